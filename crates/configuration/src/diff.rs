@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 
 use crate::{
     domains, endpoints, event_types, gates,
-    owners::Owners,
+    owners::EntryOwners,
     policies,
     report::{DiffOut, DiffReport, Section, SectionEntries},
 };
@@ -34,7 +34,7 @@ const ENTRIES_MAX: usize = 1_000;
 static COMPARISON_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone)]
-pub struct DiffState {
+pub struct DiffHandlerState {
     pub app: App,
     pub gateway: Arc<Gateway>,
 }
@@ -44,17 +44,17 @@ pub struct DiffState {
 pub struct DiffBody {
     /// The bodies of their `PUT`, by name. A section that is omitted is not compared.
     #[schema(value_type = Object, required = false)]
-    policies: Field<Entries<RawObject>>,
+    policies: Field<SectionEntriesIn<RawObject>>,
     #[schema(value_type = Object, required = false)]
-    gates: Field<Entries<RawObject>>,
+    gates: Field<SectionEntriesIn<RawObject>>,
     #[schema(value_type = Object, required = false)]
-    event_types: Field<Entries<RawObject>>,
+    event_types: Field<SectionEntriesIn<RawObject>>,
     /// The text of each domain.
     #[schema(value_type = BTreeMap<String, String>, required = false)]
-    envoy_domains: Field<Entries<String>>,
+    envoy_domains: Field<SectionEntriesIn<String>>,
     /// The bodies of their `POST`, by uid.
     #[schema(value_type = Object, required = false)]
-    operational_endpoints: Field<Entries<RawObject>>,
+    operational_endpoints: Field<SectionEntriesIn<RawObject>>,
     /// Whether the changes delete what a section doesn't list. Default: false.
     #[schema(value_type = bool, required = false)]
     prune: Field<bool>,
@@ -66,9 +66,9 @@ pub struct DiffBody {
 
 /// The entries of one section, as a JSON object keyed by name. `[]` is not accepted as an empty section, because an
 /// empty section prunes every entry.
-struct Entries<T>(BoundedMap<T, ENTRIES_MAX>);
+struct SectionEntriesIn<T>(BoundedMap<T, ENTRIES_MAX>);
 
-impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
+impl<'de, T: FromJson<'de>> FromJson<'de> for SectionEntriesIn<T> {
     const WHAT: &'static str = "an object with an entry for each name";
 
     fn from_list<A: SeqAccess<'de>>(list: A) -> Result<Option<Self>, A::Error> {
@@ -76,7 +76,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
     }
 
     fn from_object<A: MapAccess<'de>>(object: A) -> Result<Option<Self>, A::Error> {
-        Ok(BoundedMap::from_object(object)?.map(Entries))
+        Ok(BoundedMap::from_object(object)?.map(SectionEntriesIn))
     }
 }
 
@@ -98,7 +98,7 @@ object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endp
     )
 )]
 pub async fn diff_configuration(
-    State(DiffState { app, gateway }): State<DiffState>,
+    State(DiffHandlerState { app, gateway }): State<DiffHandlerState>,
     caller: Caller,
     request: Request,
 ) -> Result<Json<DiffOut>, Problem> {
@@ -121,16 +121,16 @@ pub async fn diff_configuration(
     let mut reader = SectionReader { validator: Validator::default(), sections: Vec::new() };
     let body: DiffBody = read_object(&body, &mut reader.validator)?;
     let prunes = reader.validator.optional(body.prune, || "prune".to_owned(), "true or false").unwrap_or_default();
-    let listed_policies = reader.section(Section::Policies, body.policies);
-    let listed_gates = reader.section(Section::Gates, body.gates);
-    let listed_types = reader.section(Section::EventTypes, body.event_types);
-    let listed_domains = reader.section(Section::EnvoyDomains, body.envoy_domains);
-    let listed_endpoints = reader.section(Section::OperationalEndpoints, body.operational_endpoints);
+    let listed_policies = reader.parse_section(Section::Policies, body.policies);
+    let listed_gates = reader.parse_section(Section::Gates, body.gates);
+    let listed_types = reader.parse_section(Section::EventTypes, body.event_types);
+    let listed_domains = reader.parse_section(Section::EnvoyDomains, body.envoy_domains);
+    let listed_endpoints = reader.parse_section(Section::OperationalEndpoints, body.operational_endpoints);
     reader.sections.iter().copied().try_for_each(may_compare)?;
 
     let deadline = || Instant::now() + timeout;
     let owners = reader.validator.optional(body.owners, || "owners".to_owned(), "an object");
-    let owners = Owners::read(&app, owners, &reader.sections, deadline()).await?;
+    let owners = EntryOwners::load(&app, owners, &reader.sections, deadline()).await?;
     let mut report = DiffReport::new(reader.validator, prunes, owners);
     let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
@@ -161,13 +161,13 @@ struct SectionReader {
 }
 
 impl SectionReader {
-    fn section<T: for<'de> FromJson<'de>>(
+    fn parse_section<T: for<'de> FromJson<'de>>(
         &mut self,
         section: Section,
-        field: Field<Entries<T>>,
+        field: Field<SectionEntriesIn<T>>,
     ) -> Option<SectionEntries<T>> {
         let validator = &mut self.validator;
-        let given = validator.optional(field, || section.name().to_owned(), Entries::<T>::WHAT)?;
+        let given = validator.optional(field, || section.name().to_owned(), SectionEntriesIn::<T>::WHAT)?;
         self.sections.push(section);
         let Some(given) = given.0.all() else {
             validator.reject(section.name(), format!("must have at most {} entries", section.entries_max()));
@@ -175,7 +175,8 @@ impl SectionReader {
         };
         let mut listed = SectionEntries::new();
         for (name, entry) in given {
-            let (at, entry) = (section.path(&name), validator.required(entry, || section.path(&name), T::WHAT));
+            let (at, entry) =
+                (section.entry_path(&name), validator.required(entry, || section.entry_path(&name), T::WHAT));
             if listed.insert(name, entry).is_some() {
                 validator.reject(at, DUPLICATE);
             }

@@ -7,7 +7,7 @@ use onceward_http::problem::Problem;
 use serde_json::{Value, json};
 
 use crate::{
-    fields::changes,
+    fields::changed_fields,
     report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
@@ -17,21 +17,21 @@ pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String
     let here = domains::stored(app)?;
     for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
         let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
-        report.unlisted(Change { loses, ..Change::delete(SECTION, &domain.name) });
+        report.record_unlisted_deletion(Change { loses, ..Change::delete(SECTION, &domain.name) });
     }
     let stored = |name: &str| here.domains.iter().find(|domain| domain.name == name);
     report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
-        let (at, Some(text)) = (SECTION.path(&name), text) else { continue };
+        let (at, Some(text)) = (SECTION.entry_path(&name), text) else { continue };
         let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));
-        let Some(domain) = report.ok_or_record(&at, read)? else { continue };
+        let Some(domain) = report.ok_or_record_errors(&at, read)? else { continue };
         report.warn(&at, domain.warnings);
-        let fields = stored(&name).map(|stored| changes(&lines(&stored.text), &lines(&text)));
-        report.writes.extend(Change::write(SECTION, &name, fields));
+        let fields = stored(&name).map(|stored| changed_fields(&lines_as_json(&stored.text), &lines_as_json(&text)));
+        report.writes.extend(Change::create_or_update(SECTION, &name, fields));
     }
     Ok(())
 }
 
-fn lines(text: &str) -> Value {
+fn lines_as_json(text: &str) -> Value {
     json!({ "lines": text.trim_end().lines().collect::<Vec<_>>() })
 }

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
-    fields::{changes, secret},
+    fields::{changed_fields, secret_placeholder},
     report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
@@ -60,27 +60,27 @@ pub async fn compare(
     let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
         let (id, loses) = (Some(endpoint.id.to_string()), Some("the events that it has not got yet".to_owned()));
-        report.unlisted(Change { id, loses, ..Change::delete(SECTION, name) });
+        report.record_unlisted_deletion(Change { id, loses, ..Change::delete(SECTION, name) });
         after.extend((!report.prunes || !report.owners.may_prune(SECTION, name)).then(|| endpoint.spec.clone()));
     }
     report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
-        let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
-        report.refuse_unknown(&at, &entry, &FIELDS);
-        let Some(mut wanted) = report.ok_or_record(&at, read(&name, &entry))? else { continue };
+        let (at, Some(entry)) = (SECTION.entry_path(&name), entry) else { continue };
+        report.reject_unknown_fields(&at, &entry, &FIELDS);
+        let Some(mut wanted) = report.ok_or_record_errors(&at, parse_entry(&name, &entry))? else { continue };
         if has_credentials(&wanted.spec.url) {
             // The API never returns a stored password, so the diff couldn't detect that it has changed.
-            report.refuse(&at, "url", "must have no user or password; send them in the header Authorization");
+            report.record_error(&at, "url", "must have no user or password; send them in the header Authorization");
             continue;
         }
         let EndpointOptions { template, preset, oauth, .. } = &wanted.spec.options;
         if template.is_some() && preset.is_some() {
-            report.refuse(&at, "template", "can't stand beside a preset");
+            report.record_error(&at, "template", "can't stand beside a preset");
         }
         if oauth.as_ref().is_some_and(|oauth| oauth.client_secret.is_none()) {
-            report.refuse(&at, "oauth.clientSecret", "is missing");
+            report.record_error(&at, "oauth.clientSecret", "is missing");
         }
-        report.ok_or_record(
+        report.ok_or_record_errors(
             &at,
             endpoint::check_and_encrypt(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
         )?;
@@ -91,9 +91,12 @@ pub async fn compare(
             let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
             // The webhook URL of a chat service is itself a credential, so it is masked.
             let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_custom_body());
-            fields = Some(changes(&settings(app, &before, hides_url)?, &settings(app, &wanted, hides_url)?));
+            fields = Some(changed_fields(
+                &comparable_settings(app, &before, hides_url)?,
+                &comparable_settings(app, &wanted, hides_url)?,
+            ));
         }
-        report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));
+        report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { id, ..change }));
         after.push(wanted.spec);
     }
     Ok(after)
@@ -105,7 +108,7 @@ fn entry_name(endpoint: &EndpointView) -> String {
     endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
 }
 
-fn read(name: &str, entry: &RawObject) -> Result<ParsedEndpoint, Problem> {
+fn parse_entry(name: &str, entry: &RawObject) -> Result<ParsedEndpoint, Problem> {
     Name::parse_uid(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
     endpoint::parse(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
@@ -138,21 +141,21 @@ async fn load_settings(
     Ok(ParsedEndpoint { uid: None, spec, headers, secret })
 }
 
-fn settings(
+fn comparable_settings(
     app: &App,
     ParsedEndpoint { spec, headers, secret: key, .. }: &ParsedEndpoint,
     hides_url: bool,
 ) -> Result<Value, Problem> {
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
     if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
-        options["oauth"]["clientSecret"] = secret(&decrypt_client_secret(app, sealed)?);
+        options["oauth"]["clientSecret"] = secret_placeholder(&decrypt_client_secret(app, sealed)?);
     }
     Ok(json!({
-        "url": if hides_url { secret(spec.url.as_bytes()) } else { json!(spec.url) },
+        "url": if hides_url { secret_placeholder(spec.url.as_bytes()) } else { json!(spec.url) },
         "description": spec.description,
         "eventTypes": spec.event_types.as_ref().map(|types| types.iter().map(Name::as_str).collect::<Value>()),
-        "secret": key.as_ref().map(|key| secret(&key.key)),
-        "headers": headers.iter().map(|(name, value)| (name.clone(), secret(value.as_bytes()))).collect::<Value>(),
+        "secret": key.as_ref().map(|key| secret_placeholder(&key.key)),
+        "headers": headers.iter().map(|(name, value)| (name.clone(), secret_placeholder(value.as_bytes()))).collect::<Value>(),
         "disabled": spec.disabled,
         "throttleRate": spec.rate_limit,
         "retryScheduleSeconds": spec.retry_schedule_s,

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
-    fields::{FieldChange, changes},
+    fields::{FieldChange, changed_fields},
     report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
@@ -26,16 +26,16 @@ pub async fn compare(
     let by_name = |found: EventTypeView| Some((found.name.as_str().to_owned(), found.spec));
     let stored = BTreeMap::from_iter(event_type::collect_event_types(app, true, by_name, deadline).await?);
     for (name, _) in stored.iter().filter(|(name, spec)| !spec.archived && !listed.contains_key(*name)) {
-        report.unlisted(Change::delete(SECTION, name));
+        report.record_unlisted_deletion(Change::delete(SECTION, name));
     }
     report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
-        let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
-        report.refuse_unknown(&at, &entry, &FIELDS);
-        let Some(spec) = report.ok_or_record(&at, read(&name, &entry))? else { continue };
-        let fields = stored.get(&name).map(|stored| differences(stored, &spec));
-        let Some(change) = Change::write(SECTION, &name, fields) else { continue };
-        report.ok_or_record(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
+        let (at, Some(entry)) = (SECTION.entry_path(&name), entry) else { continue };
+        report.reject_unknown_fields(&at, &entry, &FIELDS);
+        let Some(spec) = report.ok_or_record_errors(&at, parse_entry(&name, &entry))? else { continue };
+        let fields = stored.get(&name).map(|stored| changed_event_type_fields(stored, &spec));
+        let Some(change) = Change::create_or_update(SECTION, &name, fields) else { continue };
+        report.ok_or_record_errors(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
         report.writes.push(change);
         // Compiling a JSON Schema is slow, so let other tasks run between entries.
         tokio::task::yield_now().await;
@@ -43,13 +43,13 @@ pub async fn compare(
     Ok(())
 }
 
-fn read(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
+fn parse_entry(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
     Name::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
     event_type::parse_put(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
-fn differences(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {
-    let mut fields = changes(&settings(before), &settings(after));
+fn changed_event_type_fields(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {
+    let mut fields = changed_fields(&comparable_settings(before), &comparable_settings(after));
     // The order of a schema's properties is visible to customers, so reordering them counts as a change.
     let schemas = |spec: &EventTypeSpec| spec.schemas.as_deref().and_then(onceward_yaml::compact);
     if fields.is_empty() && schemas(before) != schemas(after) {
@@ -58,7 +58,7 @@ fn differences(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange
     fields
 }
 
-fn settings(spec: &EventTypeSpec) -> Value {
+fn comparable_settings(spec: &EventTypeSpec) -> Value {
     let schemas = spec.schemas.as_deref().map(|text| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)));
     json!({
         "description": spec.description,

@@ -26,12 +26,12 @@ pub struct FieldChange {
 
 /// Returns a placeholder for a secret. It holds the secret's hash, so it can be compared, and it is masked in the
 /// output.
-pub fn secret(bytes: &[u8]) -> Value {
+pub fn secret_placeholder(bytes: &[u8]) -> Value {
     json!({ SECRET: hex::encode(Sha256::digest(bytes)) })
 }
 
 /// Serializes an API response body, without `revision` and `warnings`, which are not settings.
-pub fn settings_of(answer: impl Serialize) -> Value {
+pub fn comparable_json(answer: impl Serialize) -> Value {
     let mut value = json!(answer);
     if let Some(members) = value.as_object_mut() {
         members.retain(|name, _| !["revision", "warnings"].contains(&name.as_str()));
@@ -39,20 +39,20 @@ pub fn settings_of(answer: impl Serialize) -> Value {
     value
 }
 
-pub fn changes(before: &Value, after: &Value) -> Vec<FieldChange> {
+pub fn changed_fields(before: &Value, after: &Value) -> Vec<FieldChange> {
     let mut found = Vec::new();
-    compare("", Some(before), Some(after), &mut found);
+    collect_changes("", Some(before), Some(after), &mut found);
     found
 }
 
-fn compare(path: &str, before: Option<&Value>, after: Option<&Value>, found: &mut Vec<FieldChange>) {
+fn collect_changes(path: &str, before: Option<&Value>, after: Option<&Value>, found: &mut Vec<FieldChange>) {
     match (before, after) {
         _ if before == after => {}
         (Some(Value::Object(old)), Some(Value::Object(new)))
             if !old.contains_key(SECRET) && !new.contains_key(SECRET) =>
         {
             for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-                compare(&member(path, name), old.get(name), new.get(name), found);
+                collect_changes(&member_path(path, name), old.get(name), new.get(name), found);
             }
         }
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
@@ -60,14 +60,18 @@ fn compare(path: &str, before: Option<&Value>, after: Option<&Value>, found: &mu
             let same_end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
             let (old, new) = (&old[..old.len() - same_end], &new[..new.len() - same_end]);
             for at in 0..old.len().max(new.len()) {
-                compare(&format!("{path}[{at}]"), old.get(at), new.get(at), found);
+                collect_changes(&format!("{path}[{at}]"), old.get(at), new.get(at), found);
             }
         }
-        _ => found.push(FieldChange { field: path.to_owned(), before: before.map(masked), after: after.map(masked) }),
+        _ => found.push(FieldChange {
+            field: path.to_owned(),
+            before: before.map(mask_secrets),
+            after: after.map(mask_secrets),
+        }),
     }
 }
 
-fn member(path: &str, name: &str) -> String {
+fn member_path(path: &str, name: &str) -> String {
     match name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
         true if path.is_empty() => name.to_owned(),
         true => format!("{path}.{name}"),
@@ -75,25 +79,27 @@ fn member(path: &str, name: &str) -> String {
     }
 }
 
-fn masked(value: &Value) -> Value {
+fn mask_secrets(value: &Value) -> Value {
     match value {
         Value::Object(members) if members.contains_key(SECRET) => MASK.into(),
-        Value::Object(members) => members.iter().map(|(name, value)| (name.clone(), masked(value))).collect(),
-        Value::Array(elements) => elements.iter().map(masked).collect(),
+        Value::Object(members) => members.iter().map(|(name, value)| (name.clone(), mask_secrets(value))).collect(),
+        Value::Array(elements) => elements.iter().map(mask_secrets).collect(),
         _ => value.clone(),
     }
 }
 
 #[test]
 fn diff_lists_only_changed_fields_and_masks_secrets() {
-    let before = json!({"routes": [{"path": "/a"}, {"path": "/**"}], "key": secret(b"one"), "by name": {"a": 1}});
-    let added = json!({"path": "/b", "secrets": [secret(b"new")]});
-    let after = json!({"routes": [{"path": "/a"}, added, {"path": "/**"}], "key": secret(b"two"), "by name": {}});
+    let before =
+        json!({"routes": [{"path": "/a"}, {"path": "/**"}], "key": secret_placeholder(b"one"), "by name": {"a": 1}});
+    let added = json!({"path": "/b", "secrets": [secret_placeholder(b"new")]});
+    let after =
+        json!({"routes": [{"path": "/a"}, added, {"path": "/**"}], "key": secret_placeholder(b"two"), "by name": {}});
     let expected = json!([
         {"field": "[\"by name\"].a", "before": 1},
         {"field": "key", "before": "****", "after": "****"},
         {"field": "routes[1]", "after": {"path": "/b", "secrets": ["****"]}},
     ]);
-    assert_eq!(json!(changes(&before, &after)), expected);
-    assert_eq!(changes(&after, &after), []);
+    assert_eq!(json!(changed_fields(&before, &after)), expected);
+    assert_eq!(changed_fields(&after, &after), []);
 }

@@ -14,8 +14,8 @@ use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
 
 use crate::{
-    fields::{changes, secret, settings_of},
-    policies::ComparedPolicies,
+    fields::{changed_fields, comparable_json, secret_placeholder},
+    policies::PoliciesBeforeAndAfter,
     report::{Action, Change, DiffReport, Section, SectionEntries, check_size, entry_name_error},
 };
 
@@ -29,7 +29,7 @@ pub async fn compare(
     (app, gateway): (&App, &Gateway),
     stored: &[Gate],
     listed: Option<SectionEntries<RawObject>>,
-    policies: &ComparedPolicies,
+    policies: &PoliciesBeforeAndAfter,
 ) -> Result<(), Problem> {
     let (mut steps, mut after) = (Vec::<GateChange>::new(), Vec::new());
     for gate in
@@ -43,7 +43,7 @@ pub async fn compare(
                 steps.push((deletion, Vec::new()));
                 continue;
             }
-            Some(_) => report.unlisted(deletion),
+            Some(_) => report.record_unlisted_deletion(deletion),
             None => {}
         }
         check_unlisted_gate(report, gate, policies);
@@ -51,28 +51,31 @@ pub async fn compare(
     }
     let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
-        let (at, before) = (SECTION.path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
+        let (at, before) = (SECTION.entry_path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
-        let Some(gate) = report.ok_or_record(&at, read(gateway, &name, before, &entry))? else { continue };
+        let Some(gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
+            continue;
+        };
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
-            let warnings = report.ok_or_record(&at, gates::policies::check(&gate.spec, &policies.after))?;
+            let warnings = report.ok_or_record_errors(&at, gates::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, gates::warnings(&gate.spec));
         report.warn(&at, gates::policies::untrusted_plan_warning(gateway, &gate.spec));
         report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);
         report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
-        let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
-        steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
+        let fields =
+            before.map(|before| changed_fields(&comparable_settings(app, before), &comparable_settings(app, &gate)));
+        steps.extend(Change::create_or_update(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
         after.push(gate);
     }
     for policy in &policies.after {
         let name = policy.name.as_str();
         if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses(name)) {
             report.warn(
-                &Section::Policies.path(name),
+                &Section::Policies.entry_path(name),
                 policy_warnings::unmatchable_key_warnings(&Vec::from_iter(&after), policy),
             );
         }
@@ -86,32 +89,32 @@ pub async fn compare(
     Ok(())
 }
 
-fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
+fn parse_entry(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
     let (name, json) = (gates::name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
     Ok(Gate { spec: gates::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that
 /// they would newly cause for the gate.
-fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &ComparedPolicies) {
+fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &PoliciesBeforeAndAfter) {
     if !policies.refused.is_empty() {
         return;
     }
     let [known, found] = [&policies.before, &policies.after].map(|all| gate.spec.mismatches(all, |_| true));
     let warnings = found.warnings.into_iter().filter(|warning| !known.warnings.contains(warning));
-    report.warn(&SECTION.path(gate.name.as_str()), warnings);
+    report.warn(&SECTION.entry_path(gate.name.as_str()), warnings);
     for error in found.errors.into_iter().filter(|error| !known.errors.contains(error)) {
         let message = format!("would break the gate {:?}, whose {} {}", gate.name.as_str(), error.field, error.message);
-        report.refuse(Section::Policies.name(), "", message);
+        report.record_error(Section::Policies.name(), "", message);
     }
 }
 
 /// Returns a gate's settings as JSON for comparison. It uses hashes of the decrypted secrets, because the masks in an
 /// API response differ with each encryption.
-fn settings(app: &App, gate: &Gate) -> Value {
-    let mut value = settings_of(GateAnswerBody::new(gate, SecretMasker(None), Vec::new()));
+fn comparable_settings(app: &App, gate: &Gate) -> Value {
+    let mut value = comparable_json(GateAnswerBody::new(gate, SecretMasker(None), Vec::new()));
     // A secret that this node can't decrypt compares as different from every real secret.
-    let compared = |sealed| secret(decrypt_secret(&app.vault, sealed).as_deref().unwrap_or_default());
+    let compared = |sealed| secret_placeholder(decrypt_secret(&app.vault, sealed).as_deref().unwrap_or_default());
     for (at, route) in gate.spec.routes.iter().enumerate() {
         let Some(receive) = &route.receive else { continue };
         let shown = &mut value["routes"][at]["receive"];
@@ -142,11 +145,11 @@ fn order_changes(report: &mut DiffReport, stored: &[Gate], mut steps: Vec<GateCh
         let Some(next) = free.or_else(|| steps.iter().position(|step| is_deletion(step) && blocks(step))) else {
             for step in steps {
                 let Some((other, host)) = blocker(&step) else {
-                    report.unlisted(step.0);
+                    report.record_unlisted_deletion(step.0);
                     continue;
                 };
                 let message = format!("must not have {host:?} while the gate {other:?} has it");
-                report.refuse(&SECTION.path(&step.0.name), "hosts", message);
+                report.record_error(&SECTION.entry_path(&step.0.name), "hosts", message);
             }
             return;
         };

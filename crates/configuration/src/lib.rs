@@ -33,7 +33,7 @@ use onceward_http::{
 };
 
 pub fn routes(app: &App, gateway: &Arc<Gateway>) -> Routes {
-    let diff = routes! { diff::DiffState { app: app.clone(), gateway: gateway.clone() };
+    let diff = routes! { diff::DiffHandlerState { app: app.clone(), gateway: gateway.clone() };
         diff::diff_configuration => AnyToken, Unaudited, DOCUMENT_BYTES_MAX;
     };
     let owners = routes! { app; owners::put_owner => AnyToken, Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX; };

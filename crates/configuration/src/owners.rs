@@ -32,20 +32,20 @@ const NAME_BYTES_MAX: usize = 256;
 /// The owners of configuration entries, both as the files declare them and as the cluster stores them. The empty name
 /// means "no owner".
 #[derive(Default)]
-pub struct Owners {
+pub struct EntryOwners {
     /// For each owner, the sections and entry names in that owner's files. Empty if no file names an owner.
     listed: BTreeMap<String, BTreeMap<Section, Vec<String>>>,
     stored: BTreeMap<Section, BTreeMap<String, String>>,
 }
 
-impl Owners {
-    pub async fn read(
+impl EntryOwners {
+    pub async fn load(
         app: &App,
         given: Option<RawObject>,
         sections: &[Section],
         deadline: Instant,
-    ) -> Result<Owners, Problem> {
-        let (mut owners, format) = (Owners::default(), app.service.format());
+    ) -> Result<EntryOwners, Problem> {
+        let (mut owners, format) = (EntryOwners::default(), app.service.format());
         if let Some(given) = given {
             let wrong = |_| Problem::invalid("owners must have each owner's sections, with the names of their entries");
             owners.listed = serde_json::from_str(given.text()).map_err(wrong)?;

@@ -13,14 +13,14 @@ use onceward_http::{
 use tokio::time::Instant;
 
 use crate::{
-    fields::{FieldChange, changes, settings_of},
+    fields::{FieldChange, changed_fields, comparable_json},
     report::{Change, DiffReport, Section, SectionEntries, check_size, entry_name_error},
 };
 
 const SECTION: Section = Section::Policies;
 
 /// The policies before and after the changes, against which gates are validated.
-pub struct ComparedPolicies {
+pub struct PoliciesBeforeAndAfter {
     pub before: Vec<Policy>,
     pub after: Vec<Policy>,
     /// The names of the configuration's valid policy entries.
@@ -35,7 +35,7 @@ pub async fn compare(
     before: Vec<Policy>,
     listed: Option<SectionEntries<RawObject>>,
     deadline: impl Fn() -> Instant,
-) -> Result<ComparedPolicies, Problem> {
+) -> Result<PoliciesBeforeAndAfter, Problem> {
     let (mut after, mut refused, mut new) = (Vec::new(), Vec::new(), 0);
     for policy in &before {
         let name = policy.name.as_str();
@@ -50,7 +50,7 @@ pub async fn compare(
                     false => "; it can't be restored, because `onceward upgrade finish` has not run yet".to_owned(),
                 };
             }
-            report.unlisted(Change { loses: Some(loses), ..Change::delete(SECTION, name) });
+            report.record_unlisted_deletion(Change { loses: Some(loses), ..Change::delete(SECTION, name) });
         }
         if listed.is_none() || is_unlisted && !(report.prunes && report.owners.may_prune(SECTION, name)) {
             after.push(policy.clone());
@@ -58,23 +58,24 @@ pub async fn compare(
     }
     let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
-        let at = SECTION.path(&name);
-        let policy = entry.map(|entry| report.ok_or_record(&at, read(app, &name, &entry))).transpose()?.flatten();
+        let at = SECTION.entry_path(&name);
+        let policy =
+            entry.map(|entry| report.ok_or_record_errors(&at, parse_entry(app, &name, &entry))).transpose()?.flatten();
         let Some(policy) = policy else {
             refused.push(name);
             continue;
         };
         let stored = before.iter().find(|stored| stored.name == policy.name);
-        let settings = |policy: &Policy| settings_of(policies::policy_body(policy.clone(), &[]));
+        let settings = |policy: &Policy| comparable_json(policies::policy_body(policy.clone(), &[]));
         let fields = stored.map(|stored| {
-            let mut fields = changes(&settings(stored), &settings(&policy));
+            let mut fields = changed_fields(&settings(stored), &settings(&policy));
             if fields.is_empty() && stored.spec.exempt != policy.spec.exempt {
                 fields.push(FieldChange { field: "the ranges in exempt".to_owned(), before: None, after: None });
             }
             fields
         });
-        let loses = stored.and_then(|stored| check_edit(report, &at, &stored.spec, &policy.spec));
-        report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { loses, ..change }));
+        let loses = stored.and_then(|stored| check_lost_counts(report, &at, &stored.spec, &policy.spec));
+        report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { loses, ..change }));
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
         report.warn(&at, policy_warnings::denied_exemption_warning(app, &policy).await);
         match stored {
@@ -86,24 +87,24 @@ pub async fn compare(
     }
     report.check_capacity(SECTION, before.len(), new);
     let listed = after[kept..].iter().map(|policy| policy.name.clone()).collect();
-    Ok(ComparedPolicies { before, after, listed, refused })
+    Ok(PoliciesBeforeAndAfter { before, after, listed, refused })
 }
 
 pub async fn warn_of_unsubscribed_events(
     report: &mut DiffReport,
     app: &App,
-    policies: &ComparedPolicies,
+    policies: &PoliciesBeforeAndAfter,
     planned: Option<&[EndpointSpec]>,
 ) {
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
         report.warn(
-            &SECTION.path(policy.name.as_str()),
+            &SECTION.entry_path(policy.name.as_str()),
             policy_warnings::unsubscribed_event_warnings(app, &policy.spec, planned).await,
         );
     }
 }
 
-fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
+fn parse_entry(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::parse_policy_name(name).map_err(entry_name_error)?;
     let mut spec = policies::parse(&name, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
     policies::adapt_to_cluster_format(app, &mut spec)?;
@@ -135,15 +136,15 @@ async fn edit_warnings(
 
 /// Returns a description of the usage counts that a policy edit would lose. Such an edit is reported as an error unless
 /// the run prunes.
-fn check_edit(report: &mut DiffReport, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
+fn check_lost_counts(report: &mut DiffReport, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
     if before.keep_periods() > 0 && after.kind.calendar().is_none() {
         let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";
-        report.refuse(at, "algorithm", message);
+        report.record_error(at, "algorithm", message);
         return None;
     }
     let (field, loses) = lost_counts::describe_counts_lost_by_edit(before, after)?;
     if !report.prunes {
-        report.refuse(at, field, format!("would lose {loses}; only a run with --prune does that"));
+        report.record_error(at, field, format!("would lose {loses}; only a run with --prune does that"));
     }
     Some(loses)
 }

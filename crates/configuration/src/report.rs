@@ -15,7 +15,7 @@ use onceward_settings::Permission;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use utoipa::ToSchema;
 
-use crate::{fields::FieldChange, owners::Owners};
+use crate::{fields::FieldChange, owners::EntryOwners};
 
 /// The entries of one configuration section, by name. An entry of the wrong JSON type is `None`, and its error has
 /// already been reported.
@@ -68,7 +68,7 @@ impl Section {
     }
 
     /// Returns the path of an entry in the request body, such as `gates["shop"]`, for errors and warnings.
-    pub fn path(self, name: &str) -> String {
+    pub fn entry_path(self, name: &str) -> String {
         format!("{}[{:?}]", self.name(), name.chars().take(256).collect::<String>())
     }
 }
@@ -104,7 +104,7 @@ pub struct Change {
 impl Change {
     /// Builds an update from the differing `fields`, or a creation if `fields` is `None` because the cluster has no
     /// such entry. Returns `None` if nothing differs.
-    pub fn write(section: Section, name: &str, fields: Option<Vec<FieldChange>>) -> Option<Change> {
+    pub fn create_or_update(section: Section, name: &str, fields: Option<Vec<FieldChange>>) -> Option<Change> {
         let action = if fields.is_some() { Action::Update } else { Action::Create };
         let change = Change { action, fields: fields.unwrap_or_default(), ..Change::delete(section, name) };
         (action == Action::Create || !change.fields.is_empty()).then_some(change)
@@ -136,7 +136,7 @@ pub struct DiffOut {
 
 pub struct DiffReport {
     pub prunes: bool,
-    pub owners: Owners,
+    pub owners: EntryOwners,
     /// All changes except the deletions that run last. Within a section, they are in the order in which to apply them.
     pub writes: Vec<Change>,
     deletions: Vec<Change>,
@@ -145,19 +145,19 @@ pub struct DiffReport {
 }
 
 impl DiffReport {
-    pub fn new(validator: Validator, prunes: bool, owners: Owners) -> DiffReport {
+    pub fn new(validator: Validator, prunes: bool, owners: EntryOwners) -> DiffReport {
         DiffReport { prunes, owners, writes: Vec::new(), deletions: Vec::new(), warnings: Vec::new(), validator }
     }
 
     /// Records the deletion of an entry that is in the cluster but not in the configuration, unless it belongs to
     /// another owner.
-    pub fn unlisted(&mut self, deletion: Change) {
+    pub fn record_unlisted_deletion(&mut self, deletion: Change) {
         self.deletions.extend(Some(deletion).filter(|it| self.owners.may_prune(it.section, &it.name)));
     }
 
     /// Records a validation error. `at` is the path of the entry, and `field` is empty if the error concerns the whole
     /// entry.
-    pub fn refuse(&mut self, at: &str, field: &str, message: impl Into<String>) {
+    pub fn record_error(&mut self, at: &str, field: &str, message: impl Into<String>) {
         self.validator.reject(if field.is_empty() { at.to_owned() } else { format!("{at}.{field}") }, message);
     }
 
@@ -167,22 +167,24 @@ impl DiffReport {
 
     /// Returns the value of `outcome`, or records its validation errors for the entry at `at` and returns `None`. Only
     /// a server error aborts the comparison.
-    pub fn ok_or_record<T>(&mut self, at: &str, outcome: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    pub fn ok_or_record_errors<T>(&mut self, at: &str, outcome: Result<T, Problem>) -> Result<Option<T>, Problem> {
         match outcome {
             Ok(value) => return Ok(Some(value)),
             Err(problem) if problem.status.is_server_error() => return Err(problem),
-            Err(problem) if problem.errors.is_empty() => self.refuse(at, "", problem.detail),
-            Err(problem) => problem.errors.into_iter().for_each(|error| self.refuse(at, &error.field, error.message)),
+            Err(problem) if problem.errors.is_empty() => self.record_error(at, "", problem.detail),
+            Err(problem) => {
+                problem.errors.into_iter().for_each(|error| self.record_error(at, &error.field, error.message))
+            }
         }
         Ok(None)
     }
 
     /// Records an error for each field of `entry` that is not in `known`. The Svix-compatible API ignores unknown
     /// fields, but in a configuration file they are mistakes.
-    pub fn refuse_unknown(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
+    pub fn reject_unknown_fields(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
         let names: BTreeMap<String, IgnoredAny> = serde_json::from_str(entry.text()).unwrap_or_default();
         for name in names.keys().filter(|name| !known.contains(&name.as_str())) {
-            self.refuse(at, &excerpt(name), format!("is unknown; expected one of: {}", known.join(", ")));
+            self.record_error(at, &excerpt(name), format!("is unknown; expected one of: {}", known.join(", ")));
         }
     }
 
@@ -192,13 +194,13 @@ impl DiffReport {
         let max = section.entries_max();
         if new > 0 && (stored + new) as u64 > max {
             let message = format!("adds {new} entries to the cluster's {stored}, and at most {max} are allowed");
-            self.refuse(section.name(), "", message + "; prune in a run of its own first");
+            self.record_error(section.name(), "", message + "; prune in a run of its own first");
         }
     }
 
     /// Adds the changes of ownership to the report. An existing entry that is listed in a file without an owner keeps
     /// its stored owner.
-    fn change_owners(&mut self) {
+    fn record_owner_changes(&mut self) {
         let owners = std::mem::take(&mut self.owners);
         let claims = owners.declared_owners();
         for change in self.writes.iter_mut().chain(&mut self.deletions).filter(|it| it.action != Action::Update) {
@@ -210,7 +212,7 @@ impl DiffReport {
             if !owner.is_empty() && !claims.contains_key(&(*section, name.as_str())) {
                 let remedy = format!("rename it, or add `owner: {owner}` if this is their file");
                 let message = format!("overwrites an entry of the owner {owner:?}; {remedy}");
-                self.warnings.push(Warning { field: section.path(name), message });
+                self.warnings.push(Warning { field: section.entry_path(name), message });
             }
         }
         let positions = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
@@ -225,7 +227,7 @@ impl DiffReport {
                 fields.push(FieldChange { field, before: before.map(Into::into), after: Some(wanted.into()) });
                 *owner = Some(wanted.to_owned());
                 self.warn(
-                    &section.path(name),
+                    &section.entry_path(name),
                     before.map(|other| format!("takes this entry from the owner {other:?}")),
                 );
             }
@@ -233,7 +235,7 @@ impl DiffReport {
     }
 
     pub fn finish(mut self) -> Result<DiffOut, Problem> {
-        self.change_owners();
+        self.record_owner_changes();
         self.writes.sort_by_key(|change| change.section);
         self.deletions.sort_by_key(|change| std::cmp::Reverse(change.section));
         let mut out = DiffOut { changes: self.writes, unlisted: self.deletions, warnings: self.warnings };
