@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes};
 
 use crate::{
-    encoding::{FieldReader, MalformedError, VERSION, members, put_maybe_log_id, put_members},
+    encoding::{FieldReader, MalformedError, VERSION, put_maybe_log_id, put_members, read_members},
     types::{LogId, Members, SnapshotMeta, StoredMembers},
 };
 
@@ -45,11 +45,11 @@ impl AppliedPosition {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<AppliedPosition, MalformedError> {
-        let mut reader = FieldReader::versioned(bytes.clone())?;
+        let mut reader = FieldReader::from_versioned(bytes.clone())?;
         let log_id = reader.maybe_log_id()?;
         let members_log_id = reader.maybe_log_id()?;
-        let members = members(&mut reader)?;
-        reader.end("applied position")?;
+        let members = read_members(&mut reader)?;
+        reader.expect_end("applied position")?;
         Ok(AppliedPosition::new(log_id, StoredMembers::new(members_log_id, members)))
     }
 

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::config::Timing;
+use crate::config::RaftTiming;
 
 /// A leader that has resigned waits this many election timeouts before it campaigns again, which gives the others two
 /// election rounds.
@@ -23,11 +23,11 @@ pub(crate) struct CampaignDelay {
 }
 
 impl CampaignDelay {
-    pub(crate) fn set_defers_to_others(&self, defers_to_others: bool) {
+    pub(crate) fn set_delays_campaigns(&self, defers_to_others: bool) {
         self.defers_to_others.store(defers_to_others, Ordering::Relaxed);
     }
 
-    pub(crate) fn resign(&self, term: u64) {
+    pub(crate) fn record_resignation(&self, term: u64) {
         *self.resigned() = Some((term, Instant::now()));
     }
 
@@ -36,7 +36,7 @@ impl CampaignDelay {
     }
 
     /// Returns how long a pre-vote for `term` has to wait.
-    pub(crate) fn delay(&self, term: u64, timing: &Timing) -> Duration {
+    pub(crate) fn pre_vote_delay(&self, term: u64, timing: &RaftTiming) -> Duration {
         let resigned = self.resigned().filter(|(resigned, _)| resigned + 1 == term);
         let rest = resigned.map(|(_, at)| (RESIGNED_TIMEOUTS * timing.election_max).saturating_sub(at.elapsed()));
         rest.max(self.defers_to_others.load(Ordering::Relaxed).then_some(timing.election_max)).unwrap_or_default()

@@ -37,13 +37,13 @@ const STAMP_AGE_MAX_US: u64 = 500_000;
 
 /// A clock pair, and the machine's uptime at the same instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StoredPair {
+pub(crate) struct StoredClockPair {
     pub(crate) pair: ClockPair,
     uptime: Option<Uptime>,
 }
 
-impl StoredPair {
-    pub(crate) fn read(store: &dyn Store, shard: ShardId) -> Result<Option<StoredPair>, ConsensusError> {
+impl StoredClockPair {
+    pub(crate) fn read(store: &dyn Store, shard: ShardId) -> Result<Option<StoredClockPair>, ConsensusError> {
         let corrupt = |error: codec::DecodeError| ConsensusError::Corrupt {
             what: format!("the clock pair of shard {shard}"),
             detail: error.to_string(),
@@ -52,12 +52,12 @@ impl StoredPair {
         let pair = codec::decode(&row).map_err(corrupt)?;
         let row = store.get(Family::RaftMeta, &keys::uptime(shard))?;
         let row: Option<(ClockPair, Uptime)> = row.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?;
-        Ok(Some(StoredPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
+        Ok(Some(StoredClockPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
     }
 
     /// Adds the pair to `set`. The uptime goes into a separate row, which older releases ignore. They overwrite only
     /// the pair's row, so the uptime row includes a copy of the pair to detect a mismatch.
-    pub(crate) fn put(self, shard: ShardId, set: &mut WriteSet) {
+    pub(crate) fn add_to_write_set(self, shard: ShardId, set: &mut WriteSet) {
         set.put(Family::RaftMeta, keys::clock_pair(shard), codec::encode(&self.pair));
         if let Some(uptime) = self.uptime {
             set.put(Family::RaftMeta, keys::uptime(shard), codec::encode(&(self.pair, uptime)));
@@ -71,14 +71,14 @@ impl StoredPair {
 
     /// Estimates the current shard time from the wall-clock time since the pair was taken. If the machine has not
     /// rebooted, the elapsed uptime caps that, in case the wall clock is ahead.
-    fn estimate(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
+    fn estimate_shard_time(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
         let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
         self.pair.estimate(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
     }
 
     /// Returns the downtime that the estimate assumes from the wall clock alone, or `None` if the machine's uptime
     /// bounds the estimate.
-    fn downtime(self, wall_ms: u64, uptime: Option<Uptime>) -> Option<Downtime> {
+    fn assumed_downtime(self, wall_ms: u64, uptime: Option<Uptime>) -> Option<Downtime> {
         let until_ms = wall_ms.saturating_sub(PAIR_SLACK_MS);
         self.age_us(uptime).is_none().then_some(Downtime { since: self.pair, until_ms })
     }
@@ -99,17 +99,17 @@ pub(crate) struct GroupClock {
 struct ClockState {
     running: ShardClock,
     /// The last pair that was stored, by this process or the previous one.
-    pair: Option<StoredPair>,
+    pair: Option<StoredClockPair>,
     pair_taken_us: Option<u64>,
     /// The greatest timestamp that is known to be in the log or in the state.
     last_stamp: ShardTime,
     /// The pair from before this member began to catch up. It is kept until a leader sends a timestamp of its own,
     /// because old timestamps don't show how much time has passed since they were made.
-    pair_before_catching_up: Option<StoredPair>,
+    pair_before_catching_up: Option<StoredClockPair>,
 }
 
 impl ClockState {
-    fn pair_for_estimate(&self, now_us: u64) -> Option<StoredPair> {
+    fn pair_for_estimate(&self, now_us: u64) -> Option<StoredClockPair> {
         match self.running.now(now_us) {
             Some(_) => self.pair_before_catching_up,
             None => self.pair,
@@ -118,7 +118,7 @@ impl ClockState {
 }
 
 impl GroupClock {
-    pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredPair>) -> GroupClock {
+    pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredClockPair>) -> GroupClock {
         GroupClock {
             clock,
             stamp_requested: Notify::new(),
@@ -132,7 +132,7 @@ impl GroupClock {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
         let state = &mut *state;
-        if let (Some(StoredPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
+        if let (Some(StoredClockPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
             let pair_time = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
             // If the stored pair is ahead of the log, a restarted process would estimate too late a time. So store a
             // new pair at once in that case, and also if the pair is far behind.
@@ -151,7 +151,7 @@ impl GroupClock {
     }
 
     /// Returns whether `stamp` is the log's last timestamp, and too old to set a follower's clock from.
-    pub(crate) fn is_outdated(&self, stamp: ShardTime) -> bool {
+    pub(crate) fn is_stamp_outdated(&self, stamp: ShardTime) -> bool {
         let (now_us, state) = (self.monotonic_us(), self.lock());
         stamp >= state.last_stamp && state.running.now(now_us).is_some_and(|now| now.since_us(stamp) > STAMP_AGE_MAX_US)
     }
@@ -186,43 +186,43 @@ impl GroupClock {
     }
 
     /// Converts a reading of this machine's monotonic clock to shard time.
-    pub(crate) fn at(&self, monotonic_us: u64) -> Option<ShardTime> {
+    pub(crate) fn shard_time_at(&self, monotonic_us: u64) -> Option<ShardTime> {
         if faults::active(Fault::ClockFollowsWall) { self.now() } else { self.lock().running.now(monotonic_us) }
     }
 
     /// Returns the shard time if the clock is running and was set from a leader's own timestamp. Otherwise it estimates
     /// the time from a stored pair.
-    pub(crate) fn estimate(&self) -> ShardTime {
+    pub(crate) fn estimate_shard_time(&self) -> ShardTime {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let state = self.lock();
         let least = state.running.now(now_us).unwrap_or_default().max(state.last_stamp);
-        state.pair_for_estimate(now_us).map_or(least, |pair| pair.estimate(wall_ms, uptime, least))
+        state.pair_for_estimate(now_us).map_or(least, |pair| pair.estimate_shard_time(wall_ms, uptime, least))
     }
 
     /// Returns the downtime that [`GroupClock::estimate`] assumes, if only the wall clock supports it.
-    pub(crate) fn downtime(&self) -> Option<Downtime> {
+    pub(crate) fn assumed_downtime(&self) -> Option<Downtime> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
-        self.lock().pair_for_estimate(now_us)?.downtime(wall_ms, uptime)
+        self.lock().pair_for_estimate(now_us)?.assumed_downtime(wall_ms, uptime)
     }
 
     /// Returns a new pair to store, unless the last one is still fresh.
-    pub(crate) fn take_pair_if_due(&self) -> Option<StoredPair> {
+    pub(crate) fn new_clock_pair_if_due(&self) -> Option<StoredClockPair> {
         let now_us = self.monotonic_us();
         let fresh = |taken_us: u64| now_us.saturating_sub(taken_us) < PAIR_EVERY_US;
-        if self.lock().pair_taken_us.is_some_and(fresh) { None } else { self.take_pair() }
+        if self.lock().pair_taken_us.is_some_and(fresh) { None } else { self.new_clock_pair() }
     }
 
     /// Discards the clock pair in memory. The caller deletes the stored copy.
-    pub(crate) fn forget_pair(&self) {
+    pub(crate) fn discard_clock_pair(&self) {
         let mut state = self.lock();
         (state.pair, state.pair_taken_us) = (None, None);
     }
 
     /// Returns a new pair to store now, or `None` if the clock is not running.
-    pub(crate) fn take_pair(&self) -> Option<StoredPair> {
+    pub(crate) fn new_clock_pair(&self) -> Option<StoredClockPair> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let mut state = self.lock();
-        let pair = StoredPair { pair: ClockPair { stamp: state.running.now(now_us)?, wall_ms }, uptime };
+        let pair = StoredClockPair { pair: ClockPair { stamp: state.running.now(now_us)?, wall_ms }, uptime };
         state.pair = Some(pair);
         state.pair_taken_us = Some(now_us);
         Some(pair)
@@ -272,7 +272,7 @@ mod tests {
         manual_clock.monotonic_us.store(40, Ordering::Relaxed);
         manual_clock.wall_ms.store(3_600_000, Ordering::Relaxed);
         assert_eq!(clock.now(), Some(ShardTime(540)));
-        assert_eq!(clock.estimate(), ShardTime(540));
+        assert_eq!(clock.estimate_shard_time(), ShardTime(540));
     }
 
     #[test]
@@ -280,42 +280,42 @@ mod tests {
         let manual_clock = Arc::new(ManualClock::default());
         manual_clock.wall_ms.store(10_000, Ordering::Relaxed);
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
-        let clock = GroupClock::new(manual_clock.clone(), Some(StoredPair { pair, uptime: None }));
+        let clock = GroupClock::new(manual_clock.clone(), Some(StoredClockPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
-        assert_eq!(clock.estimate(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
-        assert_eq!(clock.downtime(), Some(Downtime { since: pair, until_ms: 10_000 - PAIR_SLACK_MS }));
+        assert_eq!(clock.estimate_shard_time(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
+        assert_eq!(clock.assumed_downtime(), Some(Downtime { since: pair, until_ms: 10_000 - PAIR_SLACK_MS }));
         manual_clock.wall_ms.store(0, Ordering::Relaxed);
         clock.record_stamp(ShardTime(1_500_000));
-        assert_eq!(clock.estimate(), ShardTime(1_500_000), "a wall clock set back adds nothing");
+        assert_eq!(clock.estimate_shard_time(), ShardTime(1_500_000), "a wall clock set back adds nothing");
         clock.start_from_estimate(ShardTime(1_500_000));
-        assert_eq!(clock.downtime(), None);
+        assert_eq!(clock.assumed_downtime(), None);
     }
 
     #[test]
     fn uptime_caps_the_time_estimate_only_if_the_machine_has_not_rebooted() {
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
-        let stored = StoredPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
+        let stored = StoredClockPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
         let passed_ms = |wall_ms, boot, us| {
-            stored.estimate(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
+            stored.estimate_shard_time(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
                 + PAIR_SLACK_MS
         };
         assert_eq!(passed_ms(69_000, 1, 7_000_000), 2_000);
         assert_eq!(passed_ms(10_000, 1, 7_000_000), 1_000, "the smaller one counts");
         assert_eq!(passed_ms(69_000, 2, 7_000_000), 60_000, "the machine has booted");
         assert_eq!(passed_ms(69_000, 1, 4_000_000), 60_000, "this is another clock");
-        let has_downtime = |boot| stored.downtime(69_000, Some(Uptime { boot, us: 7_000_000 })).is_some();
+        let has_downtime = |boot| stored.assumed_downtime(69_000, Some(Uptime { boot, us: 7_000_000 })).is_some();
         assert_eq!([1, 2].map(has_downtime), [false, true]);
     }
 
     #[test]
     fn stored_uptime_is_ignored_if_it_belongs_to_another_clock_pair() {
         let (store, shard) = (onceward_storage::MemoryStore::new(), ShardId(1));
-        let stored = |wall_ms, uptime| StoredPair { pair: ClockPair { stamp: ShardTime(5), wall_ms }, uptime };
+        let stored = |wall_ms, uptime| StoredClockPair { pair: ClockPair { stamp: ShardTime(5), wall_ms }, uptime };
         for pair in [stored(1, Some(Uptime { boot: 1, us: 2 })), stored(2, None)] {
             let mut set = WriteSet::new();
-            pair.put(shard, &mut set);
+            pair.add_to_write_set(shard, &mut set);
             store.write(&set).unwrap();
-            assert_eq!(StoredPair::read(&store, shard).unwrap(), Some(pair));
+            assert_eq!(StoredClockPair::read(&store, shard).unwrap(), Some(pair));
         }
     }
 
@@ -323,14 +323,14 @@ mod tests {
     fn clock_pairs_are_taken_once_a_second_while_the_clock_runs() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
-        assert_eq!(clock.take_pair_if_due(), None);
+        assert_eq!(clock.new_clock_pair_if_due(), None);
         clock.start_from_estimate(ShardTime(7));
-        assert!(clock.take_pair_if_due().is_some());
+        assert!(clock.new_clock_pair_if_due().is_some());
         manual_clock.monotonic_us.store(PAIR_EVERY_US - 1, Ordering::Relaxed);
-        assert_eq!(clock.take_pair_if_due(), None);
+        assert_eq!(clock.new_clock_pair_if_due(), None);
         manual_clock.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
         assert_eq!(
-            clock.take_pair_if_due().map(|it| it.pair),
+            clock.new_clock_pair_if_due().map(|it| it.pair),
             Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
         );
     }
@@ -340,11 +340,14 @@ mod tests {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
         clock.set_from_stamp(ShardTime(3_600_000_000));
-        assert!(clock.take_pair_if_due().is_some());
+        assert!(clock.new_clock_pair_if_due().is_some());
         clock.set_from_stamp(ShardTime(3_600_000_000 - PAIR_AHEAD_MAX_US));
-        assert_eq!(clock.take_pair_if_due(), None, "delays vary");
+        assert_eq!(clock.new_clock_pair_if_due(), None, "delays vary");
         clock.set_from_stamp(ShardTime(5));
-        assert_eq!(clock.take_pair_if_due().map(|it| it.pair), Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 }));
+        assert_eq!(
+            clock.new_clock_pair_if_due().map(|it| it.pair),
+            Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 })
+        );
     }
 
     #[test]

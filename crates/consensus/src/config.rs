@@ -49,7 +49,7 @@ const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
 /// The intervals and timeouts of the Raft protocol. All members should use the same values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// The leader sends a heartbeat at this interval when it has nothing else to send to a member.
     pub heartbeat: Duration,
     /// Election timeouts lie between `election_min` and `election_max`, and each voter draws from its own part of that
@@ -66,9 +66,9 @@ pub struct Timing {
     pub move_bytes_per_s: u64,
 }
 
-impl Default for Timing {
+impl Default for RaftTiming {
     fn default() -> Self {
-        Timing {
+        RaftTiming {
             heartbeat: Duration::from_millis(240),
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(700),
@@ -79,7 +79,7 @@ impl Default for Timing {
     }
 }
 
-impl Timing {
+impl RaftTiming {
     /// Returns how long a leader still counts as the leader after a majority last acknowledged it, or after a follower
     /// last heard from it. No voter campaigns sooner, so a leader is not considered lost before the others may elect a
     /// new one. The value only decides how soon requests are refused. Safety doesn't depend on it: entries that a
@@ -107,7 +107,7 @@ pub struct GroupConfig {
     pub me: MemberId,
     /// This member's index among the group's voters, from 0. The voter with the lowest index campaigns first.
     pub voter_index: usize,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     /// The log is purged after this many new entries.
     pub snapshot_every_entries: u64,
     /// The log is purged after it has grown by this many bytes.
@@ -138,7 +138,7 @@ impl GroupConfig {
             data_shards: 1,
             me,
             voter_index: 0,
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
             snapshot_every_bytes: SNAPSHOT_EVERY_BYTES,
             keep_entries: KEEP_ENTRIES,
@@ -153,7 +153,7 @@ impl GroupConfig {
     }
 
     /// Builds openraft's configuration. Its defaults suit examples, so the comments below say why a setting differs.
-    pub(crate) fn raft(&self) -> Result<Arc<Config>, ConsensusError> {
+    pub(crate) fn to_openraft_config(&self) -> Result<Arc<Config>, ConsensusError> {
         let timing = &self.timing;
         let election_timeouts = timing.election_timeouts(self.voter_index);
         let config = Config {
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn election_timeout_ranges_of_voters_are_at_least_a_round_trip_apart() {
-        let timing = Timing::default();
+        let timing = RaftTiming::default();
         let timeouts: Vec<_> =
             (0..REPLICATION_FACTOR).map(|voter_index| timing.election_timeouts(voter_index)).collect();
         assert!(

@@ -28,7 +28,7 @@ pub(crate) struct FieldReader {
 
 impl FieldReader {
     /// Checks the leading version byte and returns a reader of the rest.
-    pub(crate) fn versioned(bytes: Bytes) -> Result<FieldReader, MalformedError> {
+    pub(crate) fn from_versioned(bytes: Bytes) -> Result<FieldReader, MalformedError> {
         let mut reader = FieldReader { rest: bytes };
         match reader.u8("version")? {
             VERSION => Ok(reader),
@@ -73,7 +73,7 @@ impl FieldReader {
     }
 
     /// Fails if any bytes are left.
-    pub(crate) fn end(self, what: &'static str) -> Result<(), MalformedError> {
+    pub(crate) fn expect_end(self, what: &'static str) -> Result<(), MalformedError> {
         if self.rest.is_empty() { Ok(()) } else { Err(MalformedError(what)) }
     }
 
@@ -136,11 +136,11 @@ pub(crate) fn put_payload(to: &mut Vec<u8>, payload: &Payload) {
 }
 
 /// Decodes all of `bytes` as an entry's payload.
-pub(crate) fn payload(bytes: Bytes) -> Result<Payload, MalformedError> {
+pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload, MalformedError> {
     let mut reader = FieldReader { rest: bytes };
     match reader.u8("payload")? {
         BLANK => {
-            reader.end("payload")?;
+            reader.expect_end("payload")?;
             Ok(Payload::Blank)
         }
         NORMAL => {
@@ -148,8 +148,8 @@ pub(crate) fn payload(bytes: Bytes) -> Result<Payload, MalformedError> {
             Ok(Payload::Normal(Batch { stamp, encoded: reader.rest() }))
         }
         MEMBERS => {
-            let members = members(&mut reader)?;
-            reader.end("payload")?;
+            let members = read_members(&mut reader)?;
+            reader.expect_end("payload")?;
             Ok(Payload::Membership(members))
         }
         _ => Err(MalformedError("payload")),
@@ -169,7 +169,7 @@ pub(crate) fn put_members(to: &mut Vec<u8>, members: &Members) {
     nodes.iter().for_each(|id| to.put_u64(*id));
 }
 
-pub(crate) fn members(reader: &mut FieldReader) -> Result<Members, MalformedError> {
+pub(crate) fn read_members(reader: &mut FieldReader) -> Result<Members, MalformedError> {
     let ids = |reader: &mut FieldReader| -> Result<Vec<u64>, MalformedError> {
         let count = reader.u32("members")? as usize;
         // The count is checked against the input's length before any memory is allocated for the ids.

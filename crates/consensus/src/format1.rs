@@ -22,7 +22,7 @@ use crate::{
     log::value::{decode_entry, encode_entry, encode_purged, read_positions},
     network::Network,
     state::{Raft, ReplicaState},
-    types::{Payload, member},
+    types::{Payload, member_id},
 };
 
 const BATCH_ENTRIES: usize = 1_024;
@@ -93,13 +93,13 @@ impl PostMigrationSync {
     /// Sends the state to the members that lack it, and returns whether all have it now. The caller must have applied
     /// an entry of `term`, because only then is its state beyond every commit index that earlier leaders sent to the
     /// members.
-    pub(crate) async fn send(&self, raft: &Raft, network: &Network, term: u64) -> bool {
+    pub(crate) async fn send_missing_snapshots(&self, raft: &Raft, network: &Network, term: u64) -> bool {
         let metrics = raft.metrics().borrow_watched().clone();
         let Some(progress) = metrics.replication.filter(|_| metrics.state == ServerState::Leader) else { return false };
         if metrics.current_term != term {
             return false;
         }
-        let others = progress.iter().filter(|(id, _)| **id != metrics.id && self.needs_snapshot(term, member(**id)));
+        let others = progress.iter().filter(|(id, _)| **id != metrics.id && self.needs_snapshot(term, member_id(**id)));
         let sent = others.map(|(&id, matched)| async move {
             // A member that lags may be getting a snapshot from openraft, and it accepts only one at a time.
             if matched.is_none_or(|matched| matched.leader_id.term != term) {
@@ -107,7 +107,7 @@ impl PostMigrationSync {
             }
             let is_installed = network.push_snapshot(id, metrics.vote, Arc::clone(&self.state)).await;
             if is_installed {
-                self.synced().insert((term, member(id)));
+                self.synced().insert((term, member_id(id)));
             }
             is_installed
         });

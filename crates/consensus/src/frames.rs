@@ -12,7 +12,8 @@ use crate::{
         self, FieldReader, MalformedError, VERSION, payload_bytes, put_log_id, put_maybe_log_id, put_payload, put_vote,
     },
     types::{
-        AppendRequest, AppendResult, Entry, LogId, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse,
+        AppendRequest, AppendResult, Entry, LeaderTransferRequest, LeaderTransferResponse, LogId, Vote, VoteRequest,
+        VoteResponse,
     },
 };
 
@@ -58,7 +59,7 @@ pub(crate) enum AppendResponse {
 
 impl AppendResponse {
     /// Converts openraft's result for a request whose entries end at `last`.
-    pub(crate) fn of(result: AppendResult, last: Option<LogId>) -> AppendResponse {
+    pub(crate) fn from_openraft(result: AppendResult, last: Option<LogId>) -> AppendResponse {
         match result {
             Ok(through) if through == last => AppendResponse::Success,
             Ok(through) => AppendResponse::PartialSuccess(through),
@@ -91,7 +92,7 @@ pub(crate) struct WireVoteRequest {
 }
 
 impl WireVoteRequest {
-    pub(crate) fn of(rpc: &VoteRequest) -> WireVoteRequest {
+    pub(crate) fn from_openraft(rpc: &VoteRequest) -> WireVoteRequest {
         WireVoteRequest {
             vote: rpc.vote,
             last_log_id: rpc.last_log_id,
@@ -130,21 +131,21 @@ pub(crate) struct Transfer {
 
 /// Checks a request's version, and returns its target member and a reader of the rest.
 pub(crate) fn read_request_header(body: Bytes) -> Result<(MemberId, FieldReader), MalformedError> {
-    let mut reader = FieldReader::versioned(body)?;
+    let mut reader = FieldReader::from_versioned(body)?;
     let target = MemberId::from_u64(reader.u64("member")?);
     Ok((target, reader))
 }
 
-fn request(to: MemberId, capacity: usize) -> Vec<u8> {
+fn encode_request_header(to: MemberId, capacity: usize) -> Vec<u8> {
     let mut body = Vec::with_capacity(9 + capacity);
     body.put_u8(VERSION);
     body.put_u64(to.to_u64());
     body
 }
 
-pub(crate) fn append_request(to: MemberId, rpc: &AppendRequest) -> Bytes {
+pub(crate) fn encode_append_request(to: MemberId, rpc: &AppendRequest) -> Bytes {
     let entries_bytes: usize = rpc.entries.iter().map(|entry| 20 + payload_bytes(&entry.payload)).sum();
-    let mut body = request(to, 64 + entries_bytes);
+    let mut body = encode_request_header(to, 64 + entries_bytes);
     put_vote(&mut body, &rpc.vote);
     put_maybe_log_id(&mut body, rpc.prev_log_id.as_ref());
     put_maybe_log_id(&mut body, rpc.leader_commit.as_ref());
@@ -179,13 +180,13 @@ pub(crate) fn read_append_request(mut reader: FieldReader) -> Result<AppendReque
         }
         next = next.saturating_add(1);
         let length = reader.u32("entry")? as usize;
-        entries.push(Entry { log_id, payload: encoding::payload(reader.bytes(length, "entry")?)? });
+        entries.push(Entry { log_id, payload: encoding::decode_payload(reader.bytes(length, "entry")?)? });
     }
-    reader.end("append request")?;
+    reader.expect_end("append request")?;
     Ok(AppendRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-pub(crate) fn append_response(response: &AppendResponse) -> Bytes {
+pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
     let mut body = vec![VERSION];
     match response {
         AppendResponse::Success => body.put_u8(0),
@@ -203,7 +204,7 @@ pub(crate) fn append_response(response: &AppendResponse) -> Bytes {
 }
 
 pub(crate) fn read_append_response(body: Bytes) -> Result<AppendResponse, MalformedError> {
-    let mut reader = FieldReader::versioned(body)?;
+    let mut reader = FieldReader::from_versioned(body)?;
     let response = match reader.u8("append response")? {
         0 => AppendResponse::Success,
         1 => AppendResponse::PartialSuccess(reader.maybe_log_id()?),
@@ -211,12 +212,12 @@ pub(crate) fn read_append_response(body: Bytes) -> Result<AppendResponse, Malfor
         3 => AppendResponse::HigherVote(reader.vote()?),
         _ => return Err(MalformedError("append response")),
     };
-    reader.end("append response")?;
+    reader.expect_end("append response")?;
     Ok(response)
 }
 
-pub(crate) fn vote_request(to: MemberId, rpc: &WireVoteRequest) -> Bytes {
-    let mut body = request(to, 64);
+pub(crate) fn encode_vote_request(to: MemberId, rpc: &WireVoteRequest) -> Bytes {
+    let mut body = encode_request_header(to, 64);
     put_vote(&mut body, &rpc.vote);
     put_maybe_log_id(&mut body, rpc.last_log_id.as_ref());
     body.put_u8(u8::from(rpc.is_handover));
@@ -229,11 +230,11 @@ pub(crate) fn read_vote_request(mut reader: FieldReader) -> Result<WireVoteReque
         last_log_id: reader.maybe_log_id()?,
         is_handover: reader.flag("vote request")?,
     };
-    reader.end("vote request")?;
+    reader.expect_end("vote request")?;
     Ok(rpc)
 }
 
-pub(crate) fn vote_response(response: &VoteResponse) -> Bytes {
+pub(crate) fn encode_vote_response(response: &VoteResponse) -> Bytes {
     let mut body = vec![VERSION];
     put_vote(&mut body, &response.vote);
     put_maybe_log_id(&mut body, response.last_log_id.as_ref());
@@ -242,29 +243,29 @@ pub(crate) fn vote_response(response: &VoteResponse) -> Bytes {
 }
 
 pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse, MalformedError> {
-    let mut reader = FieldReader::versioned(body)?;
+    let mut reader = FieldReader::from_versioned(body)?;
     let vote = reader.vote()?;
     let last_log_id = reader.maybe_log_id()?;
     let granted = reader.flag("vote response")?;
-    reader.end("vote response")?;
+    reader.expect_end("vote response")?;
     Ok(VoteResponse::new(vote, last_log_id, granted))
 }
 
-pub(crate) fn transfer_request(to: MemberId, rpc: &TransferRequest) -> Bytes {
-    let mut body = request(to, 64);
+pub(crate) fn encode_leader_transfer_request(to: MemberId, rpc: &LeaderTransferRequest) -> Bytes {
+    let mut body = encode_request_header(to, 64);
     put_vote(&mut body, rpc.from_leader());
     body.put_u64(*rpc.to_node_id());
     put_maybe_log_id(&mut body, rpc.last_log_id());
     Bytes::from(body)
 }
 
-pub(crate) fn read_transfer_request(mut reader: FieldReader) -> Result<TransferRequest, MalformedError> {
-    let rpc = TransferRequest::new(reader.vote()?, reader.u64("member")?, reader.maybe_log_id()?);
-    reader.end("transfer request")?;
+pub(crate) fn read_leader_transfer_request(mut reader: FieldReader) -> Result<LeaderTransferRequest, MalformedError> {
+    let rpc = LeaderTransferRequest::new(reader.vote()?, reader.u64("member")?, reader.maybe_log_id()?);
+    reader.expect_end("transfer request")?;
     Ok(rpc)
 }
 
-pub(crate) fn transfer_response(response: &TransferResponse) -> Bytes {
+pub(crate) fn encode_leader_transfer_response(response: &LeaderTransferResponse) -> Bytes {
     let mut body = vec![VERSION];
     match response {
         Ok(()) => body.put_u8(0),
@@ -282,8 +283,8 @@ pub(crate) fn transfer_response(response: &TransferResponse) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_transfer_response(body: Bytes) -> Result<TransferResponse, MalformedError> {
-    let mut reader = FieldReader::versioned(body)?;
+pub(crate) fn read_leader_transfer_response(body: Bytes) -> Result<LeaderTransferResponse, MalformedError> {
+    let mut reader = FieldReader::from_versioned(body)?;
     let response = match reader.u8("transfer response")? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: reader.vote()?, actual: reader.vote()? }),
@@ -292,69 +293,69 @@ pub(crate) fn read_transfer_response(body: Bytes) -> Result<TransferResponse, Ma
         }
         _ => return Err(MalformedError("transfer response")),
     };
-    reader.end("transfer response")?;
+    reader.expect_end("transfer response")?;
     Ok(response)
 }
 
-fn put_transfer(to: &mut Vec<u8>, transfer: &Transfer) {
+fn put_snapshot_transfer(to: &mut Vec<u8>, transfer: &Transfer) {
     put_vote(to, &transfer.vote);
     to.put_u64(transfer.number);
     to.put_u64(transfer.bytes);
 }
 
-fn read_transfer(reader: &mut FieldReader) -> Result<Transfer, MalformedError> {
+fn read_snapshot_transfer(reader: &mut FieldReader) -> Result<Transfer, MalformedError> {
     Ok(Transfer { vote: reader.vote()?, number: reader.u64("transfer")?, bytes: reader.u64("transfer")? })
 }
 
-pub(crate) fn snapshot_chunk(to: MemberId, chunk: &SnapshotChunk) -> Bytes {
-    let mut body = request(to, 48 + chunk.bytes.len());
-    put_transfer(&mut body, &chunk.transfer);
+pub(crate) fn encode_snapshot_chunk(to: MemberId, chunk: &SnapshotChunk) -> Bytes {
+    let mut body = encode_request_header(to, 48 + chunk.bytes.len());
+    put_snapshot_transfer(&mut body, &chunk.transfer);
     body.put_u64(chunk.offset);
     body.put_slice(&chunk.bytes);
     Bytes::from(body)
 }
 
 pub(crate) fn read_snapshot_chunk(mut reader: FieldReader) -> Result<SnapshotChunk, MalformedError> {
-    let transfer = read_transfer(&mut reader)?;
+    let transfer = read_snapshot_transfer(&mut reader)?;
     Ok(SnapshotChunk { transfer, offset: reader.u64("offset")?, bytes: reader.rest() })
 }
 
-pub(crate) fn snapshot_install(to: MemberId, transfer: &Transfer) -> Bytes {
-    let mut body = request(to, 40);
-    put_transfer(&mut body, transfer);
+pub(crate) fn encode_snapshot_install(to: MemberId, transfer: &Transfer) -> Bytes {
+    let mut body = encode_request_header(to, 40);
+    put_snapshot_transfer(&mut body, transfer);
     Bytes::from(body)
 }
 
 pub(crate) fn read_snapshot_install(mut reader: FieldReader) -> Result<Transfer, MalformedError> {
-    let transfer = read_transfer(&mut reader)?;
-    reader.end("install request")?;
+    let transfer = read_snapshot_transfer(&mut reader)?;
+    reader.expect_end("install request")?;
     Ok(transfer)
 }
 
 /// Encodes the offer of a snapshot whose rows take about `bytes` on disk.
-pub(crate) fn snapshot_offer(to: MemberId, bytes: &u64) -> Bytes {
-    let mut body = request(to, 8);
+pub(crate) fn encode_snapshot_offer(to: MemberId, bytes: &u64) -> Bytes {
+    let mut body = encode_request_header(to, 8);
     body.put_u64(*bytes);
     Bytes::from(body)
 }
 
 pub(crate) fn read_snapshot_offer(mut reader: FieldReader) -> Result<u64, MalformedError> {
     let bytes = reader.u64("offer")?;
-    reader.end("offer")?;
+    reader.expect_end("offer")?;
     Ok(bytes)
 }
 
 /// Encodes the response to an install request, which is the receiver's vote.
-pub(crate) fn snapshot_response(vote: &Vote) -> Bytes {
+pub(crate) fn encode_snapshot_response(vote: &Vote) -> Bytes {
     let mut body = vec![VERSION];
     put_vote(&mut body, vote);
     Bytes::from(body)
 }
 
 pub(crate) fn read_snapshot_response(body: Bytes) -> Result<Vote, MalformedError> {
-    let mut reader = FieldReader::versioned(body)?;
+    let mut reader = FieldReader::from_versioned(body)?;
     let vote = reader.vote()?;
-    reader.end("install response")?;
+    reader.expect_end("install response")?;
     Ok(vote)
 }
 
@@ -396,32 +397,39 @@ mod tests {
         let vote_rpc = WireVoteRequest { vote, last_log_id: Some(log_id(3, 7)), is_handover: true };
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(3, 7)), actual: None });
         vec![
-            ("append_request", append_request(TARGET, &append()), |b| {
+            ("append_request", encode_append_request(TARGET, &append()), |b| {
                 read_request_header(b).and_then(|(_, reader)| read_append_request(reader)).is_ok()
             }),
-            ("append_response", append_response(&AppendResponse::PartialSuccess(Some(log_id(3, 7)))), |b| {
+            ("append_response", encode_append_response(&AppendResponse::PartialSuccess(Some(log_id(3, 7)))), |b| {
                 read_append_response(b).is_ok()
             }),
-            ("vote_request", vote_request(TARGET, &vote_rpc), |b| {
+            ("vote_request", encode_vote_request(TARGET, &vote_rpc), |b| {
                 read_request_header(b).and_then(|(_, reader)| read_vote_request(reader)).is_ok()
             }),
-            ("vote_response", vote_response(&VoteResponse::new(vote, None, true)), |b| read_vote_response(b).is_ok()),
+            ("vote_response", encode_vote_response(&VoteResponse::new(vote, None, true)), |b| {
+                read_vote_response(b).is_ok()
+            }),
             (
                 "transfer_request",
-                transfer_request(TARGET, &TransferRequest::new(Vote::new_committed(4, 1), 2, Some(log_id(3, 7)))),
-                |b| read_request_header(b).and_then(|(_, reader)| read_transfer_request(reader)).is_ok(),
+                encode_leader_transfer_request(
+                    TARGET,
+                    &LeaderTransferRequest::new(Vote::new_committed(4, 1), 2, Some(log_id(3, 7))),
+                ),
+                |b| read_request_header(b).and_then(|(_, reader)| read_leader_transfer_request(reader)).is_ok(),
             ),
-            ("transfer_response", transfer_response(&refused), |b| read_transfer_response(b).is_ok()),
-            ("snapshot_piece", snapshot_chunk(TARGET, &chunk), |b| {
+            ("transfer_response", encode_leader_transfer_response(&refused), |b| {
+                read_leader_transfer_response(b).is_ok()
+            }),
+            ("snapshot_piece", encode_snapshot_chunk(TARGET, &chunk), |b| {
                 read_request_header(b).and_then(|(_, reader)| read_snapshot_chunk(reader)).is_ok()
             }),
-            ("snapshot_install", snapshot_install(TARGET, &transfer), |b| {
+            ("snapshot_install", encode_snapshot_install(TARGET, &transfer), |b| {
                 read_request_header(b).and_then(|(_, reader)| read_snapshot_install(reader)).is_ok()
             }),
-            ("snapshot_offer", snapshot_offer(TARGET, &9), |b| {
+            ("snapshot_offer", encode_snapshot_offer(TARGET, &9), |b| {
                 read_request_header(b).and_then(|(_, reader)| read_snapshot_offer(reader)).is_ok()
             }),
-            ("snapshot_response", snapshot_response(&vote), |b| read_snapshot_response(b).is_ok()),
+            ("snapshot_response", encode_snapshot_response(&vote), |b| read_snapshot_response(b).is_ok()),
         ]
     }
 
@@ -433,7 +441,7 @@ mod tests {
 
     #[test]
     fn frames_survive_a_round_trip() {
-        let (target, reader) = read_request_header(append_request(TARGET, &append())).unwrap();
+        let (target, reader) = read_request_header(encode_append_request(TARGET, &append())).unwrap();
         let read = read_append_request(reader).unwrap();
         assert_eq!(target, TARGET);
         assert_eq!(read.entries, append().entries);
@@ -470,17 +478,18 @@ mod tests {
         let leader = Vote::new_committed(4, 1);
         let plain = VoteRequest::new(Vote::new(5, 2), None);
         let handover = VoteRequest { leadership_transfer_from: Some(leader), ..plain.clone() };
-        assert_eq!(WireVoteRequest::of(&plain).into_request(leader), plain);
-        assert_eq!(WireVoteRequest::of(&handover).into_request(leader), handover);
+        assert_eq!(WireVoteRequest::from_openraft(&plain).into_request(leader), plain);
+        assert_eq!(WireVoteRequest::from_openraft(&handover).into_request(leader), handover);
         for other in [Vote::new_committed(3, 1), Vote::new_committed(5, 3), Vote::new(4, 3)] {
-            assert_eq!(WireVoteRequest::of(&handover).into_request(other), plain, "{other}");
+            assert_eq!(WireVoteRequest::from_openraft(&handover).into_request(other), plain, "{other}");
         }
     }
 
     #[test]
     fn append_response_that_acknowledges_unsent_entries_is_rejected() {
-        let read =
-            |index| AppendResponse::of(Ok(Some(log_id(4, index))), append().last_log_id()).into_result(&append());
+        let read = |index| {
+            AppendResponse::from_openraft(Ok(Some(log_id(4, index))), append().last_log_id()).into_result(&append())
+        };
         assert_eq!([read(9), read(10)], [9, 10].map(|index| Ok(Ok(Some(log_id(4, index))))));
         assert!(read(11).is_err());
         assert!(AppendResponse::Conflict.into_result(&AppendRequest { prev_log_id: None, ..append() }).is_err());
@@ -490,7 +499,7 @@ mod tests {
     fn append_request_with_non_consecutive_entries_is_rejected() {
         let mut rpc = append();
         rpc.entries.remove(1);
-        let (_, reader) = read_request_header(append_request(TARGET, &rpc)).unwrap();
+        let (_, reader) = read_request_header(encode_append_request(TARGET, &rpc)).unwrap();
         assert!(read_append_request(reader).is_err());
     }
 }

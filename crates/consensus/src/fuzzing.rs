@@ -29,16 +29,16 @@ pub const SHARD: ShardId = ShardId(1);
 /// Panics if the new encoding decodes to a different value.
 pub fn peer_messages(body: &[u8]) {
     let body = Bytes::copy_from_slice(body);
-    assert_request_round_trip(&body, frames::read_append_request, frames::append_request);
-    assert_request_round_trip(&body, frames::read_vote_request, frames::vote_request);
-    assert_request_round_trip(&body, frames::read_transfer_request, frames::transfer_request);
-    assert_request_round_trip(&body, frames::read_snapshot_chunk, frames::snapshot_chunk);
-    assert_request_round_trip(&body, frames::read_snapshot_install, frames::snapshot_install);
-    assert_request_round_trip(&body, frames::read_snapshot_offer, frames::snapshot_offer);
-    assert_round_trip(&body, frames::read_append_response, frames::append_response);
-    assert_round_trip(&body, frames::read_vote_response, frames::vote_response);
-    assert_round_trip(&body, frames::read_transfer_response, frames::transfer_response);
-    assert_round_trip(&body, frames::read_snapshot_response, frames::snapshot_response);
+    assert_request_round_trip(&body, frames::read_append_request, frames::encode_append_request);
+    assert_request_round_trip(&body, frames::read_vote_request, frames::encode_vote_request);
+    assert_request_round_trip(&body, frames::read_leader_transfer_request, frames::encode_leader_transfer_request);
+    assert_request_round_trip(&body, frames::read_snapshot_chunk, frames::encode_snapshot_chunk);
+    assert_request_round_trip(&body, frames::read_snapshot_install, frames::encode_snapshot_install);
+    assert_request_round_trip(&body, frames::read_snapshot_offer, frames::encode_snapshot_offer);
+    assert_round_trip(&body, frames::read_append_response, frames::encode_append_response);
+    assert_round_trip(&body, frames::read_vote_response, frames::encode_vote_response);
+    assert_round_trip(&body, frames::read_leader_transfer_response, frames::encode_leader_transfer_response);
+    assert_round_trip(&body, frames::read_snapshot_response, frames::encode_snapshot_response);
 }
 
 /// Decodes `bytes` as the applied position that is stored beside a shard's rows, and encodes it again.
@@ -60,8 +60,8 @@ pub fn open_log(store: Arc<dyn Store>) -> Result<(), String> {
     let entries = block_on(async { log.get_log_reader().await.try_get_log_entries(..).await });
     let text = |error: std::io::Error| error.to_string();
     for entry in entries.map_err(text)? {
-        log.bytes_through(Some(entry.log_id.index)).map_err(text)?;
-        log.index_before(entry.log_id.index, log.bytes()).map_err(text)?;
+        log.total_bytes_through(Some(entry.log_id.index)).map_err(text)?;
+        log.index_bytes_before(entry.log_id.index, log.bytes()).map_err(text)?;
     }
     Ok(())
 }

@@ -40,12 +40,12 @@ pub(crate) struct SnapshotReceiver {
 pub(crate) struct IncomingSnapshot {
     from: MemberId,
     transfer: Transfer,
-    loading: Mutex<LoadState>,
+    loading: Mutex<SnapshotLoadProgress>,
     is_installing: AtomicBool,
     installed: SetOnce<Result<Bytes, String>>,
 }
 
-struct LoadState {
+struct SnapshotLoadProgress {
     /// The byte offset at which the next chunk must begin.
     offset: u64,
     /// Writes the chunks to the store. It is `None` once the transfer has failed or finished.
@@ -54,7 +54,7 @@ struct LoadState {
 }
 
 impl IncomingSnapshot {
-    fn loading(&self) -> MutexGuard<'_, LoadState> {
+    fn loading(&self) -> MutexGuard<'_, SnapshotLoadProgress> {
         self.loading.lock()
     }
 
@@ -108,19 +108,19 @@ impl SnapshotReceiver {
     }
 
     /// Loads a chunk. After an error the leader has to start the transfer again.
-    pub(crate) async fn chunk(&self, from: MemberId, chunk: SnapshotChunk) -> Result<(), String> {
-        let receiving = match self.matching_transfer(from, &chunk.transfer) {
-            Err(_) if chunk.offset == 0 => self.begin(from, chunk.transfer)?,
+    pub(crate) async fn receive_chunk(&self, from: MemberId, receive_chunk: SnapshotChunk) -> Result<(), String> {
+        let receiving = match self.matching_transfer(from, &receive_chunk.transfer) {
+            Err(_) if receive_chunk.offset == 0 => self.begin_transfer(from, receive_chunk.transfer)?,
             expected => expected?,
         };
         // Loading may block on the disk, and it continues if the leader stops waiting.
-        spawn_blocking_or_inline(move || receiving.load_chunk(chunk.offset, &chunk.bytes))
+        spawn_blocking_or_inline(move || receiving.load_chunk(receive_chunk.offset, &receive_chunk.bytes))
             .await
             .map_err(|error| error.to_string())?
     }
 
     /// Drops the transfer in progress, if there is one.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn abort_transfer(&self) {
         lock(&self.transfer).take();
     }
 
@@ -132,12 +132,16 @@ impl SnapshotReceiver {
     }
 
     /// Begins a transfer. It replaces the current one, unless that comes from the leader of a later term.
-    fn begin(&self, from: MemberId, transfer: Transfer) -> Result<Arc<IncomingSnapshot>, String> {
+    fn begin_transfer(&self, from: MemberId, transfer: Transfer) -> Result<Arc<IncomingSnapshot>, String> {
         let term = |transfer: &Transfer| transfer.vote.leader_id.term;
         if lock(&self.transfer).as_ref().is_some_and(|current| term(&current.transfer) > term(&transfer)) {
             return Err("a later leader sends a snapshot".to_owned());
         }
-        let loading = LoadState { offset: 0, install: Some(self.state.begin_install()), last_chunk_at: Instant::now() };
+        let loading = SnapshotLoadProgress {
+            offset: 0,
+            install: Some(self.state.begin_install()),
+            last_chunk_at: Instant::now(),
+        };
         let receiving = Arc::new(IncomingSnapshot {
             from,
             transfer,

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::{
     state::Raft,
-    types::{Vote, member},
+    types::{Vote, member_id},
 };
 
 /// The leader of a group, as far as this member knows.
@@ -27,15 +27,15 @@ pub struct Leadership {
 /// a new leader only after two disk syncs, and requests through a node with a slow disk must not wait for those.
 pub(crate) fn observe_leader(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool {
     let heard =
-        Leadership { leader: Some(member(vote.leader_id.voted_for)), term: vote.leader_id.term, am_leader: false };
+        Leadership { leader: Some(member_id(vote.leader_id.voted_for)), term: vote.leader_id.term, am_leader: false };
     if *leadership.borrow() != heard {
-        publish(leadership, heard);
+        publish_unless_stale(leadership, heard);
     }
     *leadership.borrow() == heard
 }
 
 /// Publishes `now`, unless a later term is already known.
-fn publish(leadership: &watch::Sender<Leadership>, now: Leadership) {
+fn publish_unless_stale(leadership: &watch::Sender<Leadership>, now: Leadership) {
     leadership.send_if_modified(|last| {
         let leader = now.leader.or(last.leader.filter(|_| now.term == last.term));
         let now = Leadership { leader, ..now };
@@ -58,9 +58,9 @@ pub(crate) async fn track_leadership(
             // Only the leader writes entries of its term. Once it has applied one, it has applied all entries of
             // earlier terms.
             let am_leader = server.state == ServerState::Leader && *applied_term.borrow_and_update() == term;
-            Leadership { leader: server.current_leader.map(member), term, am_leader }
+            Leadership { leader: server.current_leader.map(member_id), term, am_leader }
         };
-        publish(&leadership, now);
+        publish_unless_stale(&leadership, now);
         tokio::select! {
             changed = WatchReceiver::changed(&mut server) => if changed.is_err() { break },
             changed = applied_term.changed() => if changed.is_err() { break },

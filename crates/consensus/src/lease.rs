@@ -39,7 +39,7 @@ impl LeaderLease {
         LeaderLease { clock, acknowledged: Mutex::default(), expired_count: AtomicU64::new(0) }
     }
 
-    /// Returns how often [`LeaderLease::renewed_us`] has found that the lease had expired.
+    /// Returns how often [`LeaderLease::last_renewal_us`] has found that the lease had expired.
     pub(crate) fn expired_count(&self) -> u64 {
         self.expired_count.load(Ordering::Relaxed)
     }
@@ -59,7 +59,7 @@ impl LeaderLease {
 
     /// Returns the time of the lease's last renewal, or `None` if `me`, the leader of `term`, has no valid lease at
     /// `now_us`. During a membership change, a renewal needs a majority in each set of voters.
-    pub(crate) fn renewed_us<'v>(
+    pub(crate) fn last_renewal_us<'v>(
         &self,
         me: u64,
         term: u64,
@@ -114,24 +114,24 @@ mod tests {
     fn lease_starts_when_the_last_append_acknowledged_by_a_majority_was_sent() {
         let voters = [BTreeSet::from([1, 2, 3, 4, 5])];
         let lease = lease(&[(2, 7, 100), (3, 7, 300), (4, 7, 200), (3, 7, 50)]);
-        assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US - 1), Some(200));
-        assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US), None);
-        assert_eq!((lease.renewed_us(1, 8, voters.iter(), 400), lease.expired_count()), (None, 1));
+        assert_eq!(lease.last_renewal_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US - 1), Some(200));
+        assert_eq!(lease.last_renewal_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US), None);
+        assert_eq!((lease.last_renewal_us(1, 8, voters.iter(), 400), lease.expired_count()), (None, 1));
     }
 
     #[test]
     fn acks_from_other_terms_or_from_non_voters_do_not_renew_the_lease() {
         let voters = [BTreeSet::from([1, 2, 3])];
-        assert_eq!(lease(&[(2, 6, 0), (3, 8, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
-        assert_eq!(lease(&[(4, 7, 0), (5, 7, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
-        assert_eq!(lease(&[(2, 7, 0)]).renewed_us(1, 7, voters.iter(), 1), Some(0));
-        assert_eq!(lease(&[]).renewed_us(1, 7, [BTreeSet::from([1])].iter(), 9), Some(9), "alone");
+        assert_eq!(lease(&[(2, 6, 0), (3, 8, 0)]).last_renewal_us(1, 7, voters.iter(), 1), None);
+        assert_eq!(lease(&[(4, 7, 0), (5, 7, 0)]).last_renewal_us(1, 7, voters.iter(), 1), None);
+        assert_eq!(lease(&[(2, 7, 0)]).last_renewal_us(1, 7, voters.iter(), 1), Some(0));
+        assert_eq!(lease(&[]).last_renewal_us(1, 7, [BTreeSet::from([1])].iter(), 9), Some(9), "alone");
     }
 
     #[test]
     fn lease_needs_a_majority_of_both_voter_sets_during_joint_consensus() {
         let voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])];
-        assert_eq!(lease(&[(2, 7, 0), (3, 7, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
-        assert_eq!(lease(&[(2, 7, 5), (5, 7, 3)]).renewed_us(1, 7, voters.iter(), 9), Some(3));
+        assert_eq!(lease(&[(2, 7, 0), (3, 7, 0)]).last_renewal_us(1, 7, voters.iter(), 1), None);
+        assert_eq!(lease(&[(2, 7, 5), (5, 7, 3)]).last_renewal_us(1, 7, voters.iter(), 9), Some(3));
     }
 }

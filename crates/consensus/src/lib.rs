@@ -35,7 +35,7 @@ mod tests;
 mod types;
 
 pub use blocking::spawn_blocking_or_inline;
-pub use config::{GroupConfig, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing};
+pub use config::{GroupConfig, KEEP_BYTES, KEEP_ENTRIES, RaftTiming, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use frames::METHODS;
 pub use group::{Group, GroupFuture, GroupStatus, StateHash};

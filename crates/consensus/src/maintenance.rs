@@ -17,16 +17,16 @@ use crate::{
     lagging::LaggingFollowers,
     log::{LogOffset, RaftLog},
     state::{Raft, ReplicaState},
-    types::member,
+    types::member_id,
 };
 
 /// Flushes applied rows when `after` has passed since the first became dirty, or sooner if there are many. It returns
 /// only on an error, which is fatal.
-pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> String {
+pub(crate) async fn flush_rows_loop(state: Arc<ReplicaState>, after: Duration) -> String {
     loop {
-        state.dirty().await;
+        state.wait_for_dirty_rows().await;
         // The rows are flushed in either case: when the overlay is full, and when the time is up.
-        let _ = timeout(after, state.full()).await;
+        let _ = timeout(after, state.wait_for_flush_threshold()).await;
         let flushing = Arc::clone(&state);
         match spawn_blocking_or_inline(move || flushing.flush()).await {
             Ok(Ok(())) => {}
@@ -74,7 +74,7 @@ pub(crate) async fn purge_log_loop(
     config: GroupConfig,
 ) -> Option<String> {
     let mut grown = log.watch_end();
-    let mut cut = log.beginning();
+    let mut cut = log.start_offset();
     loop {
         let mut keep_bytes = config.keep_bytes;
         tokio::select! {
@@ -100,7 +100,7 @@ pub(crate) async fn purge_log_loop(
             let (log, state) = (log.clone(), Arc::clone(&state));
             let (lagging, config) = (Arc::clone(&lagging), config.clone());
             spawn_blocking_or_inline(move || {
-                purge_through(&log, &state, &lagging, &config, keep_bytes, written, &matched)
+                last_purgeable_index(&log, &state, &lagging, &config, keep_bytes, written, &matched)
             })
             .await
         };
@@ -119,13 +119,13 @@ fn replication_positions(raft: &Raft, me: MemberId) -> Option<(u64, Vec<(MemberI
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != me.to_u64());
-    let matched = others.map(|(id, matched)| (member(*id), matched.map_or(0, |id| id.index))).collect();
+    let matched = others.map(|(id, matched)| (member_id(*id), matched.map_or(0, |id| id.index))).collect();
     Some((metrics.snapshot?.index, matched))
 }
 
 /// Returns the last index that can be purged: its rows are flushed here, and every other member either has the entry or
 /// has been waited for long enough.
-fn purge_through(
+fn last_purgeable_index(
     log: &RaftLog,
     state: &ReplicaState,
     lagging: &LaggingFollowers,
@@ -137,10 +137,10 @@ fn purge_through(
     let disk_space = state.disk_space();
     let keep_bytes = if disk_space.is_low() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
     let by_entries = written.checked_sub(config.keep_entries);
-    let Some(wanted) = by_entries.max(log.index_before(written, keep_bytes)?) else { return Ok(None) };
+    let Some(wanted) = by_entries.max(log.index_bytes_before(written, keep_bytes)?) else { return Ok(None) };
     let purged = log.purged().map_or(0, |id| id.index);
     let through = lagging.purge_cutoff(purged, wanted, matched, |needed| {
-        let held_back = log.bytes_through(Some(wanted))?.saturating_sub(log.bytes_through(Some(needed))?);
+        let held_back = log.total_bytes_through(Some(wanted))?.saturating_sub(log.total_bytes_through(Some(needed))?);
         // Sending a snapshot costs as many bytes as the state takes, so it pays to keep as much log to avoid one. About
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();

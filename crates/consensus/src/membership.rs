@@ -19,7 +19,7 @@ use crate::{
     error::ConsensusError,
     leadership::Leadership,
     state::Raft,
-    types::{RaftTypes, member},
+    types::{RaftTypes, member_id},
 };
 
 /// A member counts as caught up if it is at most this many entries behind, which it gets within a round trip or two.
@@ -34,16 +34,16 @@ const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the voters and the learners of the effective membership, and whether a membership change is under way.
-pub(crate) fn members(metrics: &RaftMetrics<RaftTypes>) -> (BTreeSet<MemberId>, BTreeSet<MemberId>, bool) {
+pub(crate) fn voters_and_learners(metrics: &RaftMetrics<RaftTypes>) -> (BTreeSet<MemberId>, BTreeSet<MemberId>, bool) {
     let membership = metrics.membership_config.membership();
-    let voters: BTreeSet<MemberId> = membership.voter_ids().map(member).collect();
-    let learners = membership.non_write_voter_ids().map(member).collect();
+    let voters: BTreeSet<MemberId> = membership.voter_ids().map(member_id).collect();
+    let learners = membership.non_write_voter_ids().map(member_id).collect();
     (voters, learners, membership.get_joint_config().len() > 1)
 }
 
 /// Adds `new` as a learner, unless it is already a member.
 pub(crate) async fn add_learner(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
-    let (voters, learners, _) = members(&raft.metrics().borrow_watched());
+    let (voters, learners, _) = voters_and_learners(&raft.metrics().borrow_watched());
     if voters.contains(&new) || learners.contains(&new) {
         return Ok(());
     }
@@ -52,8 +52,8 @@ pub(crate) async fn add_learner(raft: &Raft, new: MemberId) -> Result<(), Consen
 
 /// Replaces `old` with `new` and removes `old` from the group. If `old` was a voter, `new` becomes a voter after it has
 /// caught up. A second call finishes an interrupted replacement and otherwise changes nothing.
-pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result<(), ConsensusError> {
-    let (voters, learners, joint) = members(&raft.metrics().borrow_watched());
+pub(crate) async fn replace_member(raft: &Raft, old: MemberId, new: MemberId) -> Result<(), ConsensusError> {
+    let (voters, learners, joint) = voters_and_learners(&raft.metrics().borrow_watched());
     let has_old = voters.contains(&old) || learners.contains(&old);
     if !has_old && !joint && (voters.contains(&new) || learners.contains(&new)) {
         return Ok(());
@@ -61,7 +61,7 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     add_learner(raft, new).await?;
     let change = if voters.contains(&old) {
         wait_until_caught_up(raft, new).await?;
-        let (voters, _, _) = members(&raft.metrics().borrow_watched());
+        let (voters, _, _) = voters_and_learners(&raft.metrics().borrow_watched());
         let wanted = voters.into_iter().filter(|voter| *voter != old).chain([new]);
         ChangeMembers::ReplaceAllVoters(wanted.map(MemberId::to_u64).collect())
     } else if learners.contains(&old) {
@@ -85,10 +85,12 @@ pub(crate) async fn reconcile_members(
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         match metrics.state == ServerState::Leader && metrics.current_term == term {
-            true => {
-                Ok((members(&metrics), caught_up_followers(&metrics, TokioInstant::now() - lease), member(metrics.id)))
-            }
-            false => Err(ConsensusError::NotLeader { hint: metrics.current_leader.map(member) }),
+            true => Ok((
+                voters_and_learners(&metrics),
+                caught_up_followers(&metrics, TokioInstant::now() - lease),
+                member_id(metrics.id),
+            )),
+            false => Err(ConsensusError::NotLeader { hint: metrics.current_leader.map(member_id) }),
         }
     };
     for new in voters.iter().chain(learners) {
@@ -151,7 +153,7 @@ fn caught_up_followers(
     let caught_up = |id: u64| {
         let matched = metrics.replication.as_ref()?.get(&id)?.as_ref()?.index;
         let responded = *(*metrics.heartbeat.as_ref()?.get(&id)?)?;
-        (matched >= needed && responded >= responded_since).then_some((matched, responded, member(id)))
+        (matched >= needed && responded >= responded_since).then_some((matched, responded, member_id(id)))
     };
     metrics.membership_config.membership().nodes().filter_map(|(id, _)| caught_up(*id)).collect()
 }
@@ -165,7 +167,7 @@ async fn wait_until_caught_up(raft: &Raft, new: MemberId) -> Result<(), Consensu
         {
             let now = metrics.borrow_watched();
             let Some(replication) = &now.replication else {
-                return Err(ConsensusError::NotLeader { hint: now.current_leader.map(member) });
+                return Err(ConsensusError::NotLeader { hint: now.current_leader.map(member_id) });
             };
             let matched = replication.get(&new.to_u64()).and_then(|matched| matched.as_ref().map(|id| id.index));
             let behind = now.last_log_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
@@ -191,7 +193,7 @@ fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) ->
     match error {
         RaftError::Fatal(fatal) => ConsensusError::Stopped(fatal.to_string()),
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            ConsensusError::NotLeader { hint: forward.leader_id.map(member) }
+            ConsensusError::NotLeader { hint: forward.leader_id.map(member_id) }
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
@@ -204,18 +206,18 @@ fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) ->
 /// most up-to-date follower, and among equals the one that responded last. A leader stops serving once it begins a
 /// handover, so it never picks a follower that would have to catch up first or that didn't respond within `lease`. If
 /// the follower fails, openraft calls an election, which this member may win.
-pub(crate) async fn handover(
+pub(crate) async fn transfer_leadership(
     raft: &Raft,
     mut leadership: watch::Receiver<Leadership>,
     lease: Duration,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Result<(), ConsensusError> {
     let metrics = raft.metrics().borrow_watched().clone();
-    let (me, term) = (member(metrics.id), metrics.current_term);
+    let (me, term) = (member_id(metrics.id), metrics.current_term);
     if metrics.state != ServerState::Leader || leadership.borrow().term > term {
         return Ok(());
     }
-    let best = best_follower(&metrics, me, TokioInstant::now() - lease, may_lead);
+    let best = best_successor(&metrics, me, TokioInstant::now() - lease, may_lead);
     let best = best.ok_or_else(|| ConsensusError::Unavailable("no follower can take over leadership".to_owned()))?;
     raft.trigger().transfer_leader(best.to_u64()).await.map_err(|fatal| ConsensusError::Stopped(fatal.to_string()))?;
     match timeout(HANDOVER_TIMEOUT, leadership.wait_for(|now| now.term > term && now.leader.is_some())).await {
@@ -227,25 +229,25 @@ pub(crate) async fn handover(
 /// Begins a handover even if no follower can complete it. The heartbeats stop either way, so the others elect a leader.
 pub(crate) async fn resign(raft: &Raft, campaigns: &CampaignDelay, lease: Duration, successors: &[NodeId]) {
     let metrics = raft.metrics().borrow_watched().clone();
-    let (me, since, (voters, ..)) = (member(metrics.id), TokioInstant::now() - lease, members(&metrics));
+    let (me, since, (voters, ..)) = (member_id(metrics.id), TokioInstant::now() - lease, voters_and_learners(&metrics));
     let caught_up =
-        successors.iter().find_map(|successor| best_follower(&metrics, me, since, |member| member.node == *successor));
+        successors.iter().find_map(|successor| best_successor(&metrics, me, since, |member| member.node == *successor));
     if let Some(successor) = caught_up.or_else(|| voters.into_iter().find(|voter| successors.contains(&voter.node)))
         && metrics.state == ServerState::Leader
     {
-        campaigns.resign(metrics.current_term);
+        campaigns.record_resignation(metrics.current_term);
         // Ignore the error: a group that has stopped reports that itself.
         drop(raft.trigger().transfer_leader(successor.to_u64()).await);
     }
 }
 
-fn best_follower(
+fn best_successor(
     metrics: &RaftMetrics<RaftTypes>,
     me: MemberId,
     responded_since: TokioInstant,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Option<MemberId> {
-    let (voters, ..) = members(metrics);
+    let (voters, ..) = voters_and_learners(metrics);
     let caught_up = caught_up_followers(metrics, responded_since).into_iter();
     let followers = caught_up.filter(|(_, _, it)| *it != me && voters.contains(it) && may_lead(*it));
     followers.max().map(|(_, _, best)| best)
@@ -274,7 +276,7 @@ mod tests {
             let matched = [(me, 1000), (near, near_at), (far, far_at)];
             metrics.replication = Some(matched.map(|(of, index)| (of.to_u64(), Some(log_id(1, index)))).into());
             metrics.heartbeat = Some(voters.map(|of| (of, Some(SerdeInstant::new(responded)))).into());
-            best_follower(&metrics, me, responded_since, |_| true)
+            best_successor(&metrics, me, responded_since, |_| true)
         };
         assert_eq!(best(999, 998, responded), Some(near));
         assert_eq!(best(1000 - CAUGHT_UP_ENTRIES, 0, responded), Some(near));

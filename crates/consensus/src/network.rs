@@ -26,17 +26,17 @@ use crate::{
     campaigns::CampaignDelay,
     clock::GroupClock,
     commits,
-    config::Timing,
+    config::RaftTiming,
     encoding::MalformedError,
     format1::PostMigrationSync,
     frames::{self, AppendResponse, RaftMethod, SnapshotChunk, Transfer, WireVoteRequest},
     lagging::LaggingFollowers,
     lease::LeaderLease,
     outgoing::OutgoingSnapshots,
-    state::{RaftSnapshot, ReplicaState, SnapshotRows},
+    state::{RaftSnapshot, ReplicaState, SnapshotSource},
     types::{
-        AppendRequest, AppendResult, LogId, Payload, RaftTypes, TransferRequest, TransferResponse, Vote, VoteRequest,
-        VoteResponse, member,
+        AppendRequest, AppendResult, LeaderTransferRequest, LeaderTransferResponse, LogId, Payload, RaftTypes, Vote,
+        VoteRequest, VoteResponse, member_id,
     },
 };
 
@@ -66,7 +66,7 @@ pub(crate) struct Network {
     pub shard: ShardId,
     pub me: MemberId,
     pub links: Arc<dyn Links>,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub lagging: Arc<LaggingFollowers>,
     pub outgoing: Arc<OutgoingSnapshots>,
     pub lease: Arc<LeaderLease>,
@@ -78,12 +78,12 @@ pub(crate) struct Network {
 impl Network {
     /// Sends a snapshot that openraft has not requested, and returns whether the member accepted it from this leader.
     pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<ReplicaState>) -> bool {
-        let sent = self.member(target, AppendKind::Entries).send_snapshot(vote, state, false).await;
+        let sent = self.member_client(target, AppendKind::Entries).send_snapshot(vote, state, false).await;
         sent.is_ok_and(|response| response.vote == vote)
     }
 
-    fn member(&self, target: u64, appends: AppendKind) -> MemberClient {
-        MemberClient { network: self.clone(), target: member(target), appends, acknowledged: None }
+    fn member_client(&self, target: u64, appends: AppendKind) -> MemberClient {
+        MemberClient { network: self.clone(), target: member_id(target), appends, acknowledged: None }
     }
 }
 
@@ -91,11 +91,11 @@ impl RaftNetworkFactory<RaftTypes> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, _: &openraft::EmptyNode) -> MemberClient {
-        self.member(target, AppendKind::Entries)
+        self.member_client(target, AppendKind::Entries)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, _: &openraft::EmptyNode) -> MemberClient {
-        self.member(target, AppendKind::Heartbeats)
+        self.member_client(target, AppendKind::Heartbeats)
     }
 }
 
@@ -150,7 +150,7 @@ impl MemberClient {
             // The next heartbeat waits for this one, and must arrive before the member starts an election.
             AppendKind::Heartbeats => (TrafficClass::Control, self.network.timing.election_min),
         };
-        let body = frames::append_request(self.target, rpc);
+        let body = frames::encode_append_request(self.target, rpc);
         let sent_us = self.network.lease.now_us();
         let response = self.call(class, RaftMethod::Append, body, timeout).await;
         let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, timeout, error))?;
@@ -162,7 +162,7 @@ impl MemberClient {
     }
 
     async fn request_vote(&self, method: RaftMethod, rpc: VoteRequest) -> Result<VoteResponse, RPCError<RaftTypes>> {
-        let body = frames::vote_request(self.target, &WireVoteRequest::of(&rpc));
+        let body = frames::encode_vote_request(self.target, &WireVoteRequest::from_openraft(&rpc));
         let response = self.call(TrafficClass::Control, method, body, VOTE_TIMEOUT).await;
         let response = response.map_err(|error| self.rpc_error(RPCTypes::Vote, VOTE_TIMEOUT, error))?;
         frames::read_vote_response(response).map_err(malformed_response)
@@ -183,7 +183,7 @@ impl MemberClient {
             number: NEXT_TRANSFER_NUMBER.fetch_add(1, Ordering::Relaxed),
             bytes: state.bytes_on_disk(),
         };
-        let offer = frames::snapshot_offer(self.target, &transfer.bytes);
+        let offer = frames::encode_snapshot_offer(self.target, &transfer.bytes);
         let refusal =
             self.call(TrafficClass::Snapshot, RaftMethod::SnapshotOffer, offer, timeout).await.map_err(failed)?;
         if !refusal.is_empty() {
@@ -193,24 +193,24 @@ impl MemberClient {
             Ok(chunks) => chunks,
             Err(error) => return Err(self.postpone_snapshot(&error).await),
         };
-        let (mut offset, mut due, sending) = (0, Instant::now(), self.network.outgoing.begin(self.target));
+        let (mut offset, mut due, sending) = (0, Instant::now(), self.network.outgoing.track_send(self.target));
         while let Some(chunk) = block_in_place_or_inline(|| chunks.next()) {
             let bytes = match chunk {
                 Ok((bytes, _)) => Bytes::from(bytes),
                 Err(error) => return Err(self.postpone_snapshot(&error).await),
             };
             let length = bytes.len() as u64;
-            let body = frames::snapshot_chunk(self.target, &SnapshotChunk { transfer, offset, bytes });
+            let body = frames::encode_snapshot_chunk(self.target, &SnapshotChunk { transfer, offset, bytes });
             self.call_with_retries(RaftMethod::SnapshotChunk, body).await.map_err(failed)?;
             offset += length;
             sending.set_offset(offset);
             if is_throttled {
-                due += self.network.outgoing.min_duration(length);
+                due += self.network.outgoing.min_send_duration(length);
                 sleep_until(due).await;
             }
         }
         drop(chunks);
-        let body = frames::snapshot_install(self.target, &transfer);
+        let body = frames::encode_snapshot_install(self.target, &transfer);
         let response = self.call_with_retries(RaftMethod::SnapshotInstall, body).await.map_err(failed)?;
         self.network.clock.request_stamp();
         Ok(SnapshotResponse::new(frames::read_snapshot_response(response).map_err(malformed_response)?))
@@ -258,7 +258,7 @@ fn malformed_response(error: MalformedError) -> RPCError<RaftTypes> {
 type AppendResponses<'s> = BoxStream<'s, Result<AppendResult, RPCError<RaftTypes>>>;
 
 impl RaftNetworkV2<RaftTypes> for MemberClient {
-    type SnapshotData = SnapshotRows;
+    type SnapshotData = SnapshotSource;
 
     async fn append_entries(
         &mut self,
@@ -276,7 +276,7 @@ impl RaftNetworkV2<RaftTypes> for MemberClient {
             Payload::Normal(batch) => Some(batch.stamp),
             _ => None,
         });
-        let is_outdated = stamp.is_some_and(|stamp| self.network.clock.is_outdated(stamp));
+        let is_outdated = stamp.is_some_and(|stamp| self.network.clock.is_stamp_outdated(stamp));
         let response = self.append(self.appends, &rpc).await?;
         match response {
             AppendResponse::Success => {
@@ -317,7 +317,7 @@ impl RaftNetworkV2<RaftTypes> for MemberClient {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<RaftTypes>> {
-        let delay = self.network.campaign_delay.delay(rpc.vote.leader_id.term, &self.network.timing);
+        let delay = self.network.campaign_delay.pre_vote_delay(rpc.vote.leader_id.term, &self.network.timing);
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -331,13 +331,13 @@ impl RaftNetworkV2<RaftTypes> for MemberClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<RaftTypes>, StreamingError<RaftTypes>> {
-        let SnapshotRows::Live(state) = snapshot.snapshot else {
+        let SnapshotSource::Live(state) = snapshot.snapshot else {
             return Err(StreamingError::Unreachable(Unreachable::from_string("the rows are not in a state yet")));
         };
         self.network.lagging.snapshot_sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         // Limit the bandwidth only for a moving replica. A voter that lags may be needed for the majority, and so may a
         // voter's replacement.
-        let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter).node == self.target.node);
+        let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member_id(voter).node == self.target.node);
         let send = self.send_snapshot(vote, state, self.target.serial > 0 && !votes);
         futures::select_biased! {
             closed = Box::pin(cancel.fuse()) => Err(StreamingError::Closed(closed)),
@@ -347,14 +347,14 @@ impl RaftNetworkV2<RaftTypes> for MemberClient {
 
     async fn transfer_leader(
         &mut self,
-        rpc: TransferRequest,
+        rpc: LeaderTransferRequest,
         option: RPCOption,
-    ) -> Result<TransferResponse, RPCError<RaftTypes>> {
+    ) -> Result<LeaderTransferResponse, RPCError<RaftTypes>> {
         let timeout = option.hard_ttl();
-        let body = frames::transfer_request(self.target, &rpc);
+        let body = frames::encode_leader_transfer_request(self.target, &rpc);
         let response = self.call(TrafficClass::Control, RaftMethod::Transfer, body, timeout).await;
         let response = response.map_err(|error| self.rpc_error(RPCTypes::TransferLeader, timeout, error))?;
-        frames::read_transfer_response(response).map_err(malformed_response)
+        frames::read_leader_transfer_response(response).map_err(malformed_response)
     }
 
     fn backoff(&self) -> Option<Backoff> {

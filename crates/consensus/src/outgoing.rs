@@ -15,7 +15,7 @@ pub(crate) struct OutgoingSnapshots {
 }
 
 /// A guard for one snapshot that is being sent. Its progress is reported until the guard is dropped.
-pub(crate) struct SendProgress<'o> {
+pub(crate) struct SendProgressGuard<'o> {
     outgoing: &'o OutgoingSnapshots,
     to: MemberId,
 }
@@ -30,12 +30,12 @@ impl OutgoingSnapshots {
     }
 
     /// Returns how long sending `bytes` must take under the bandwidth limit for moving replicas.
-    pub(crate) fn min_duration(&self, bytes: u64) -> Duration {
+    pub(crate) fn min_send_duration(&self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.move_bytes_per_s.load(Ordering::Relaxed) as f64)
     }
 
-    pub(crate) fn begin(&self, to: MemberId) -> SendProgress<'_> {
-        SendProgress { outgoing: self, to }
+    pub(crate) fn track_send(&self, to: MemberId) -> SendProgressGuard<'_> {
+        SendProgressGuard { outgoing: self, to }
     }
 
     pub(crate) fn sent_bytes(&self) -> MutexGuard<'_, BTreeMap<MemberId, u64>> {
@@ -43,13 +43,13 @@ impl OutgoingSnapshots {
     }
 }
 
-impl SendProgress<'_> {
+impl SendProgressGuard<'_> {
     pub(crate) fn set_offset(&self, offset: u64) {
         self.outgoing.sent_bytes().insert(self.to, offset);
     }
 }
 
-impl Drop for SendProgress<'_> {
+impl Drop for SendProgressGuard<'_> {
     fn drop(&mut self) {
         self.outgoing.sent_bytes().remove(&self.to);
     }

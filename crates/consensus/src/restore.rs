@@ -10,10 +10,10 @@ use onceward_storage::{Family, ShardState, Store, WriteSet, keys};
 
 use crate::{
     applied::AppliedPosition,
-    clock::StoredPair,
+    clock::StoredClockPair,
     error::ConsensusError,
     log::value::{decode_entry, encode_committed, encode_purged, encode_vote, read_positions},
-    types::{Entry, LogId, Members, Payload, StoredMembers, Vote, log_id, member, term_and_index},
+    types::{Entry, LogId, Members, Payload, StoredMembers, Vote, log_id, member_id, term_and_index},
 };
 
 /// Replayed rows are flushed when they take this many bytes.
@@ -34,16 +34,16 @@ pub struct ReplicaLogEnd {
 /// first entry that can't be read.
 pub fn log_end(state: &ShardState, is_damaged: bool) -> Result<Option<ReplicaLogEnd>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
-    let applied = visit_log(store, shard, is_damaged, applied(state)?, |_, _| Ok(()))?;
-    let wall_ms = StoredPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
+    let applied = visit_unapplied_entries(store, shard, is_damaged, read_applied_position(state)?, |_, _| Ok(()))?;
+    let wall_ms = StoredClockPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
     let sets = applied.members.membership().get_joint_config();
-    let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();
+    let voters = sets.iter().map(|set| set.iter().copied().map(member_id).collect()).collect();
     Ok(applied.log_id.map(|last| ReplicaLogEnd { last: term_and_index(&last), voters, wall_ms }))
 }
 
 /// Applies the unapplied entries of the log in `from` to `state`, which is a copy of that store's rows. That includes
 /// entries that are not known to be committed, because a lost leader may have acknowledged them.
-pub fn replay(
+pub fn replay_unapplied_entries(
     from: &Arc<dyn Store>,
     state: &mut ShardState,
     data_shards: u16,
@@ -51,9 +51,9 @@ pub fn replay(
 ) -> Result<(), ConsensusError> {
     let shard = state.shard();
     let mut machine = Machine::new(shard).with_data_shards(data_shards);
-    visit_log(from, shard, is_damaged, applied(state)?, |entry, applied| {
+    visit_unapplied_entries(from, shard, is_damaged, read_applied_position(state)?, |entry, applied| {
         if let Payload::Normal(batch) = &entry.payload {
-            machine.apply(state, &batch.decode().map_err(corrupt(shard))?).map_err(corrupt(shard))?;
+            machine.apply(state, &batch.decode().map_err(corruption_error(shard))?).map_err(corruption_error(shard))?;
             // Discard the change notifications, which have no listener here and would pile up.
             drop((machine.take_changed_keys(), machine.take_applied_limits()));
         }
@@ -72,7 +72,7 @@ pub fn replay(
 /// member that is added gets a snapshot.
 pub fn bootstrap_single_voter(state: &mut ShardState, me: MemberId) -> Result<(), ConsensusError> {
     let (shard, id) = (state.shard(), me.to_u64());
-    let (term, index) = applied(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
+    let (term, index) = read_applied_position(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
     let (term, first) = (term + 1, log_id(term + 1, index + 1));
     let members = Members::new_with_defaults(vec![BTreeSet::from([id])], []);
     state.set_applied(AppliedPosition::new(Some(first), StoredMembers::new(Some(first), members)).encode());
@@ -86,7 +86,7 @@ pub fn bootstrap_single_voter(state: &mut ShardState, me: MemberId) -> Result<()
 
 /// Calls `visit` for each entry after the `applied` position, together with the position that applying it leads to.
 /// Returns the last position.
-fn visit_log(
+fn visit_unapplied_entries(
     store: &Arc<dyn Store>,
     shard: ShardId,
     is_damaged: bool,
@@ -96,8 +96,8 @@ fn visit_log(
     let next = |applied: Option<LogId>| applied.map_or(0, |id| id.index + 1);
     let read = |index| -> Result<Entry, ConsensusError> {
         let value = store.get(Family::RaftLog, &keys::log_entry(shard, index))?;
-        let value = value.ok_or_else(|| corrupt(shard)(format!("entry {index} is missing")))?;
-        decode_entry(value).and_then(|stored| stored.into_entry(index)).map_err(corrupt(shard))
+        let value = value.ok_or_else(|| corruption_error(shard)(format!("entry {index} is missing")))?;
+        decode_entry(value).and_then(|stored| stored.into_entry(index)).map_err(corruption_error(shard))
     };
     // After a snapshot was installed, the rows may be beyond the end of the log.
     let last = if is_damaged { None } else { read_positions(store.as_ref(), shard)?.last };
@@ -116,11 +116,11 @@ fn visit_log(
     Ok(applied)
 }
 
-fn applied(state: &ShardState) -> Result<AppliedPosition, ConsensusError> {
+fn read_applied_position(state: &ShardState) -> Result<AppliedPosition, ConsensusError> {
     let applied = state.applied().map(|applied| AppliedPosition::decode(&applied.to_vec().into()));
-    Ok(applied.transpose().map_err(corrupt(state.shard()))?.unwrap_or_default())
+    Ok(applied.transpose().map_err(corruption_error(state.shard()))?.unwrap_or_default())
 }
 
-fn corrupt<E: ToString>(shard: ShardId) -> impl Fn(E) -> ConsensusError {
+fn corruption_error<E: ToString>(shard: ShardId) -> impl Fn(E) -> ConsensusError {
     move |error| ConsensusError::Corrupt { what: format!("the replica of shard {shard}"), detail: error.to_string() }
 }

@@ -52,7 +52,7 @@ use crate::{
 };
 
 /// The source of a snapshot's rows.
-pub(crate) enum SnapshotRows {
+pub(crate) enum SnapshotSource {
     /// The rows are in a live state, which keeps applying entries. They are read only when a member needs them, so they
     /// may be at a later position than the snapshot's metadata says.
     Live(Arc<ReplicaState>),
@@ -60,7 +60,7 @@ pub(crate) enum SnapshotRows {
     Loaded(LoadedState),
 }
 
-pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<RaftTypes, SnapshotRows>;
+pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<RaftTypes, SnapshotSource>;
 
 /// A shard's replicated state on this member.
 pub(crate) struct ReplicaState {
@@ -68,7 +68,7 @@ pub(crate) struct ReplicaState {
     data_shards: u16,
     rows: Arc<ShardRows>,
     /// Locked while an entry is applied or a snapshot replaces the state. Readers don't take this lock.
-    applying: Mutex<ApplyState>,
+    applying: Mutex<RowsAndMachine>,
     applied: Mutex<AppliedPosition>,
     /// Set when an operation has failed halfway. From then on, the rows in memory must not reach the disk.
     poisoned: AtomicBool,
@@ -108,7 +108,7 @@ pub enum StateChange {
 /// gets its replies. It must return quickly.
 pub type OnStateChange = Box<dyn Fn(StateChange) + Send + Sync>;
 
-struct ApplyState {
+struct RowsAndMachine {
     rows: ShardState,
     machine: Machine,
 }
@@ -156,7 +156,7 @@ impl ReplicaState {
             on_change: OnceLock::new(),
             is_converted: AtomicBool::new(is_converted(&rows)),
             rows: Arc::clone(rows.rows()),
-            applying: Mutex::new(ApplyState {
+            applying: Mutex::new(RowsAndMachine {
                 rows,
                 machine: Machine::new(shard).with_data_shards(config.data_shards),
             }),
@@ -179,11 +179,11 @@ impl ReplicaState {
         self.is_converted.load(Ordering::Acquire)
     }
 
-    pub(crate) fn clock(&self) -> Result<ShardTime, RowsError> {
+    pub(crate) fn last_applied_stamp(&self) -> Result<ShardTime, RowsError> {
         self.read(|rows| Machine::new(self.shard).clock(rows))
     }
 
-    pub(crate) fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
+    pub(crate) fn next_expiry_time(&self) -> Result<Option<ShardTime>, RowsError> {
         self.read(|rows| Machine::new(self.shard).next_due(rows))
     }
 
@@ -234,12 +234,12 @@ impl ReplicaState {
     }
 
     /// Waits until there are rows to flush.
-    pub(crate) async fn dirty(&self) {
+    pub(crate) async fn wait_for_dirty_rows(&self) {
         self.dirty.notified().await;
     }
 
     /// Waits until there are so many rows to flush that the flush should start now.
-    pub(crate) async fn full(&self) {
+    pub(crate) async fn wait_for_flush_threshold(&self) {
         self.full.notified().await;
     }
 
@@ -310,7 +310,7 @@ impl ReplicaState {
             _ => None,
         };
         let mut applying = self.applying();
-        let ApplyState { rows, machine } = &mut *applying;
+        let RowsAndMachine { rows, machine } = &mut *applying;
         #[cfg(feature = "faults")]
         if faults::active(Fault::RefillOnLeaderChange)
             && self.applied().log_id.is_some_and(|last| last.leader_id != entry.log_id.leader_id)
@@ -397,18 +397,18 @@ impl ReplicaState {
     }
 
     /// Wraps a loaded state in openraft's snapshot type.
-    pub(crate) fn loaded(&self, loaded: LoadedState) -> Result<RaftSnapshot, ConsensusError> {
-        let meta = self.decode(&loaded)?.snapshot_meta();
-        Ok(Snapshot { meta, snapshot: SnapshotRows::Loaded(loaded) })
+    pub(crate) fn to_raft_snapshot(&self, to_raft_snapshot: LoadedState) -> Result<RaftSnapshot, ConsensusError> {
+        let meta = self.decode_loaded_position(&to_raft_snapshot)?.snapshot_meta();
+        Ok(Snapshot { meta, snapshot: SnapshotSource::Loaded(to_raft_snapshot) })
     }
 
-    fn decode(&self, loaded: &LoadedState) -> Result<AppliedPosition, ConsensusError> {
+    fn decode_loaded_position(&self, loaded: &LoadedState) -> Result<AppliedPosition, ConsensusError> {
         Ok(loaded.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?.unwrap_or_default())
     }
 
     /// Replaces the state with a loaded snapshot.
-    fn install(&self, loaded: LoadedState) -> Result<(), ConsensusError> {
-        let applied = self.decode(&loaded)?;
+    fn replace_with_snapshot(&self, loaded: LoadedState) -> Result<(), ConsensusError> {
+        let applied = self.decode_loaded_position(&loaded)?;
         let log_id = applied.log_id;
         {
             let _writing = self.writing();
@@ -431,7 +431,7 @@ impl ReplicaState {
     }
 
     /// Loads the rows of another state in the same process, without using the network.
-    pub(crate) fn load(&self, from: &ReplicaState) -> Result<LoadedState, StorageError> {
+    pub(crate) fn load_from_local_replica(&self, from: &ReplicaState) -> Result<LoadedState, StorageError> {
         let mut install = self.begin_install();
         for chunk in from.snapshot_chunks()? {
             install.load_chunk(&chunk?.0.into())?;
@@ -439,7 +439,7 @@ impl ReplicaState {
         install.finish()
     }
 
-    fn applying(&self) -> MutexGuard<'_, ApplyState> {
+    fn applying(&self) -> MutexGuard<'_, RowsAndMachine> {
         self.applying.lock().expect("a panic while applying ends the process")
     }
 
@@ -517,7 +517,7 @@ impl Drop for StateMachine {
 }
 
 impl RaftStateMachine<RaftTypes> for StateMachine {
-    type SnapshotData = SnapshotRows;
+    type SnapshotData = SnapshotSource;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembers)> {
@@ -561,27 +561,30 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         SnapshotBuilder { state: Arc::clone(&self.state) }
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotRows) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotSource) -> io::Result<()> {
         let failed = |error: StorageError| io::Error::other(error.to_string());
         // The stored clock pair may be ahead of the snapshot's time. If both were on disk, the clock would be fast
         // after a restart, so the pair is deleted first.
-        self.log.forget_pair().await.map_err(failed)?;
+        self.log.delete_clock_pair().await.map_err(failed)?;
         run_blocking_on_state(&self.state, move |state| {
             let loaded = match snapshot {
-                SnapshotRows::Loaded(loaded) => loaded,
-                SnapshotRows::Live(other) => state.load(&other)?,
+                SnapshotSource::Loaded(loaded) => loaded,
+                SnapshotSource::Live(other) => state.load_from_local_replica(&other)?,
             };
-            state.install(loaded)
+            state.replace_with_snapshot(loaded)
         })
         .await?;
-        let stamp = self.state.clock().map_err(|error| io::Error::other(error.to_string()))?;
+        let stamp = self.state.last_applied_stamp().map_err(|error| io::Error::other(error.to_string()))?;
         self.log.on_snapshot_installed(stamp).await.map_err(failed)
     }
 
     /// Returns the snapshot for a member that the log can't bring up to date.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let meta = self.state.snapshot_meta();
-        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotRows::Live(Arc::clone(&self.state)) }))
+        Ok(meta
+            .last_log_id
+            .is_some()
+            .then(|| Snapshot { meta, snapshot: SnapshotSource::Live(Arc::clone(&self.state)) }))
     }
 }
 
@@ -590,11 +593,11 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<RaftTypes> for SnapshotBuilder {
-    type SnapshotData = SnapshotRows;
+    type SnapshotData = SnapshotSource;
 
     /// Builds a snapshot by flushing the applied rows. That is cheap, because all other rows are already in the engine.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let meta = run_blocking_on_state(&self.state, |state| Ok(state.checkpoint()?)).await?;
-        Ok(Snapshot { meta, snapshot: SnapshotRows::Live(Arc::clone(&self.state)) })
+        Ok(Snapshot { meta, snapshot: SnapshotSource::Live(Arc::clone(&self.state)) })
     }
 }

@@ -57,8 +57,8 @@ pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<RaftTypes>;
 pub(crate) type AppendResult = openraft::raft::AppendResult<RaftTypes>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypes>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypes>;
-pub(crate) type TransferRequest = openraft::raft::TransferLeaderRequest<RaftTypes>;
-pub(crate) type TransferResponse = openraft::raft::TransferLeaderResponse<RaftTypes>;
+pub(crate) type LeaderTransferRequest = openraft::raft::TransferLeaderRequest<RaftTypes>;
+pub(crate) type LeaderTransferResponse = openraft::raft::TransferLeaderResponse<RaftTypes>;
 
 /// Builds a log id from a term and an index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
@@ -71,7 +71,7 @@ pub(crate) fn term_and_index(log_id: &LogId) -> (u64, u64) {
     (log_id.leader_id.term, log_id.index)
 }
 
-pub(crate) fn member(id: u64) -> MemberId {
+pub(crate) fn member_id(id: u64) -> MemberId {
     MemberId::from_u64(id)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use onceward_consensus::Timing;
+use onceward_consensus::RaftTiming;
 use onceward_core::format::Format;
 use onceward_core::{
     cluster::NodeId,
@@ -141,12 +141,12 @@ pub fn store_options(settings: &StorageSettings) -> StoreOptions {
 fn tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
     let ms = |ms: u32| Duration::from_millis(u64::from(ms));
     Tuning {
-        timing: Timing {
+        timing: RaftTiming {
             heartbeat: ms(settings.heartbeat_ms),
             election_min: ms(settings.election_min_ms),
             election_max: ms(settings.election_max_ms),
             move_bytes_per_s,
-            ..Timing::default()
+            ..RaftTiming::default()
         },
         snapshot_every_entries: settings.snapshot_entries,
         snapshot_every_bytes: settings.snapshot_bytes,

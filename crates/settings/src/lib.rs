@@ -212,7 +212,7 @@ section! {
 section! {
     RaftSettings {
         heartbeat_ms: u32 = 240, in 20..=5_000;
-        /// The election timeouts of a shard's replicas, see `onceward_consensus::Timing`.
+        /// The election timeouts of a shard's replicas, see `onceward_consensus::RaftTiming`.
         election_min_ms: u32 = 500, in 100..=30_000;
         election_max_ms: u32 = 700, in 150..=60_000;
         /// A shard's log is cut after this many entries, or after `snapshot_bytes`.

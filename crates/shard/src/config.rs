@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use onceward_consensus::{
-    ConsensusError, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing,
+    ConsensusError, KEEP_BYTES, KEEP_ENTRIES, RaftTiming, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES,
 };
 use onceward_core::{
     cluster::{NodeId, REPLICATION_FACTOR},
@@ -62,7 +62,7 @@ pub struct NodeConfig {
 /// The timeouts and limits that an operator may set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub snapshot_every_entries: u64,
     pub snapshot_every_bytes: u64,
     /// How many log entries are always kept, so that a replica that lags a little needs no snapshot.
@@ -113,7 +113,7 @@ const RETENTION_US: u64 = 90 * 86_400_000_000;
 impl Default for Tuning {
     fn default() -> Self {
         Tuning {
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
             snapshot_every_bytes: SNAPSHOT_EVERY_BYTES,
             keep_entries: KEEP_ENTRIES,

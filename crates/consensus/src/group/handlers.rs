@@ -10,12 +10,12 @@ use onceward_transport::TrafficClass;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::{Group, GroupFuture, Inner};
+use super::{Group, GroupFuture, GroupInner};
 use crate::{
     blocking::block_in_place_or_inline,
     frames::{self, AppendResponse, RaftMethod},
     leadership,
-    types::{AppendRequest, LogId, Vote, member},
+    types::{AppendRequest, LogId, Vote, member_id},
 };
 
 impl Group {
@@ -30,7 +30,7 @@ impl Group {
     ) -> GroupFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let inner = &self.inner;
-            self.expect_started().map_err(|error| error.to_string())?;
+            self.check_started().map_err(|error| error.to_string())?;
             let method = RaftMethod::from_u8(method).ok_or_else(|| format!("method {method} is unknown"))?;
             let (target, reader) = frames::read_request_header(body).map_err(error_text)?;
             if target != inner.me {
@@ -44,9 +44,9 @@ impl Group {
                     // means that the replica has lost durable data.
                     let acknowledged =
                         rpc.prev_log_id.filter(|_| class == TrafficClass::Control && !inner.config.accepts_log_loss);
-                    match (self.append(rpc).await?, acknowledged) {
-                        (AppendResponse::Conflict, Some(entry)) => Err(self.report_loss(entry, from)),
-                        (response, _) => Ok(frames::append_response(&response)),
+                    match (self.handle_append(rpc).await?, acknowledged) {
+                        (AppendResponse::Conflict, Some(entry)) => Err(self.fail_on_lost_entry(entry, from)),
+                        (response, _) => Ok(frames::encode_append_response(&response)),
                     }
                 }
                 RaftMethod::Vote | RaftMethod::PreVote => {
@@ -57,24 +57,24 @@ impl Group {
                         RaftMethod::Vote => inner.raft.vote(rpc).await,
                         _ => inner.raft.pre_vote(rpc).await,
                     };
-                    Ok(frames::vote_response(&response.map_err(error_text)?))
+                    Ok(frames::encode_vote_response(&response.map_err(error_text)?))
                 }
                 RaftMethod::Transfer => {
-                    let rpc = frames::read_transfer_request(reader).map_err(error_text)?;
+                    let rpc = frames::read_leader_transfer_request(reader).map_err(error_text)?;
                     check_sender(from, rpc.from_leader())?;
                     let response = inner.raft.handle_transfer_leader(rpc).await.map_err(error_text)?;
-                    Ok(frames::transfer_response(&response))
+                    Ok(frames::encode_leader_transfer_response(&response))
                 }
                 RaftMethod::SnapshotChunk => {
                     let chunk = frames::read_snapshot_chunk(reader).map_err(error_text)?;
                     check_sender(from, &chunk.transfer.vote)?;
-                    inner.incoming.chunk(from, chunk).await?;
+                    inner.incoming.receive_chunk(from, chunk).await?;
                     Ok(Bytes::new())
                 }
                 RaftMethod::SnapshotInstall => {
                     let transfer = frames::read_snapshot_install(reader).map_err(error_text)?;
                     check_sender(from, &transfer.vote)?;
-                    self.install(from, transfer).await
+                    self.install_snapshot(from, transfer).await
                 }
                 RaftMethod::SnapshotOffer => {
                     let bytes = frames::read_snapshot_offer(reader).map_err(error_text)?;
@@ -90,22 +90,22 @@ impl Group {
         })
     }
 
-    async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
+    async fn handle_append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
         if leadership::observe_leader(&self.inner.leadership, &rpc.vote) {
             *self.inner.last_heard.lock() = Some(Instant::now());
         }
         if !rpc.entries.is_empty() {
-            self.wait_for_apply().await?;
+            self.wait_for_apply_backlog().await?;
         }
         let last = rpc.last_log_id();
-        Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(error_text)?, last))
+        Ok(AppendResponse::from_openraft(self.inner.raft.append_entries(rpc).await.map_err(error_text)?, last))
     }
 
     /// Handles the discovery that this replica lacks an entry that it had acknowledged. It makes the process exit, and
     /// marks the data directory so that it won't start again: the replica may have lost votes too, and a later leader
     /// couldn't detect the loss.
-    fn report_loss(&self, entry: LogId, leader: MemberId) -> String {
-        let Inner { shard, store, on_fatal, .. } = &*self.inner;
+    fn fail_on_lost_entry(&self, entry: LogId, leader: MemberId) -> String {
+        let GroupInner { shard, store, on_fatal, .. } = &*self.inner;
         let detail = format!(
             "shard {shard} lacks entry {}, which it has acknowledged to node {}, so the newest write-ahead log (*.log) \
              has lost its end, or this is an old copy",
@@ -121,7 +121,7 @@ impl Group {
 
     /// Delays accepting new entries while too many committed bytes wait to be applied. openraft reads up to a thousand
     /// such entries into memory at once, however large they are.
-    async fn wait_for_apply(&self) -> Result<(), String> {
+    async fn wait_for_apply_backlog(&self) -> Result<(), String> {
         let (log, mut applied) = (&self.inner.log, self.applied_index());
         loop {
             let index = *applied.borrow_and_update();
@@ -133,18 +133,18 @@ impl Group {
     }
 
     /// Replaces this replica's state with a snapshot, after all of its chunks have been received.
-    async fn install(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
+    async fn install_snapshot(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
         let receiving = self.inner.incoming.matching_transfer(from, &transfer)?;
         let inner = Arc::clone(&self.inner);
         let install = move |loaded| async move {
-            let snapshot = inner.state.loaded(loaded).map_err(error_text)?;
+            let snapshot = inner.state.to_raft_snapshot(loaded).map_err(error_text)?;
             // openraft assumes, without checking, that a snapshot is never from a later term than the leader that sends
             // it.
             if snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term > transfer.vote.leader_id.term) {
                 return Err("the snapshot is of a later term than its leader".to_owned());
             }
             let response = inner.raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(error_text)?;
-            Ok(frames::snapshot_response(&response.vote))
+            Ok(frames::encode_snapshot_response(&response.vote))
         };
         receiving.install(install).await
     }
@@ -153,10 +153,10 @@ impl Group {
 /// Checks that a request comes from the candidate or leader that its vote names, so that no node can speak for another.
 /// A connection identifies only a node and its generation, so the replica's serial number is ignored.
 fn check_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
-    if member(vote.leader_id.voted_for).with_serial(0) == from {
+    if member_id(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());
     }
-    Err(format!("member {from} sends what is member {}'s", member(vote.leader_id.voted_for)))
+    Err(format!("member {from} sends what is member {}'s", member_id(vote.leader_id.voted_for)))
 }
 
 fn error_text(error: impl std::fmt::Display) -> String {

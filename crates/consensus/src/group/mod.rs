@@ -13,7 +13,7 @@
 //! - [`Group::propose`] appends an entry, and returns its replies once a majority has it on disk and this replica has
 //!   applied it.
 //! - [`Group::read_index`] makes a following read linearizable, with one round trip to a majority (Raft's ReadIndex).
-//! - [`Group::leading_now`] needs no round trip. It relies on a leader lease: for one second after the leader has sent
+//! - [`Group::leadership_proof`] needs no round trip. It relies on a leader lease: for one second after the leader has sent
 //!   an append that a majority acknowledges, it may answer from memory. If it sent that append at 5.0 s and got the
 //!   acknowledgements at 5.2 s, the lease ends at 6.0 s.
 //!
@@ -65,7 +65,7 @@ use tokio::{
 
 use crate::{
     blocking::spawn_blocking_or_inline,
-    clock::{GroupClock, StoredPair},
+    clock::{GroupClock, StoredClockPair},
     config::GroupConfig,
     error::{ConsensusError, ProposeError, ReadError},
     format1::PostMigrationSync,
@@ -78,7 +78,7 @@ use crate::{
     network::Network,
     outgoing::OutgoingSnapshots,
     state::{ApplyStats, OnStateChange, Raft, ReplicaState, StateMachine},
-    types::{Batch, RaftTypes, ReplySender, member},
+    types::{Batch, RaftTypes, ReplySender, member_id},
 };
 
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
@@ -127,10 +127,10 @@ pub struct StateHash {
 /// A handle to one shard's Raft group on this node. Clones share the group, which runs until [`Group::stop`].
 #[derive(Clone)]
 pub struct Group {
-    inner: Arc<Inner>,
+    inner: Arc<GroupInner>,
 }
 
-struct Inner {
+struct GroupInner {
     shard: ShardId,
     me: MemberId,
     raft: Raft,
@@ -155,20 +155,20 @@ struct Inner {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl Drop for Inner {
+impl Drop for GroupInner {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Relaxed);
         self.abort_tasks();
     }
 }
 
-impl Inner {
+impl GroupInner {
     fn abort_tasks(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(JoinHandle::abort);
     }
 
-    fn started(&self) -> bool {
+    fn has_started(&self) -> bool {
         self.started.load(Ordering::Acquire)
     }
 }
@@ -186,7 +186,7 @@ impl Group {
     ) -> GroupFuture<'static, Result<Group, ConsensusError>> {
         Box::pin(async move {
             let (shard, me) = (config.shard, config.me);
-            let pair = StoredPair::read(store.as_ref(), shard)?;
+            let pair = StoredClockPair::read(store.as_ref(), shard)?;
             let lease = Arc::new(LeaderLease::new(Arc::clone(&clock)));
             let clock = Arc::new(GroupClock::new(clock, pair));
             let log = RaftLog::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
@@ -208,7 +208,7 @@ impl Group {
             };
             let raft = Raft::build(
                 me.to_u64(),
-                config.raft()?,
+                config.to_openraft_config()?,
                 network.clone(),
                 log.clone(),
                 StateMachine::new(Arc::clone(&state), log.clone(), Arc::clone(&on_fatal)),
@@ -220,8 +220,8 @@ impl Group {
             // disk. So write the changed rows now.
             let written = Arc::clone(&state);
             spawn_blocking_or_inline(move || written.flush()).await.map_err(|error| opening(error.to_string()))??;
-            clock.record_stamp(state.clock().map_err(|error| opening(error.to_string()))?);
-            let inner = Inner {
+            clock.record_stamp(state.last_applied_stamp().map_err(|error| opening(error.to_string()))?);
+            let inner = GroupInner {
                 shard,
                 me,
                 incoming: SnapshotReceiver::new(Arc::clone(&state)),
@@ -292,7 +292,7 @@ impl Group {
             Arc::clone(&inner.request_log_purge),
             inner.config.clone(),
         );
-        let behind = maintenance::write_behind(state, inner.config.flush_after);
+        let behind = maintenance::flush_rows_loop(state, inner.config.flush_after);
         let mut tasks = inner.tasks.lock();
         tasks.push(tokio::spawn(abort_on_panic(follow)));
         tasks.push(tokio::spawn(abort_on_panic({
@@ -310,7 +310,7 @@ impl Group {
     /// the group exists.
     pub fn initialize(&self, members: BTreeSet<MemberId>) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
+            self.check_started()?;
             let stopped = |fatal: openraft::errors::Fatal<RaftTypes>| ConsensusError::Stopped(fatal.to_string());
             if self.inner.raft.is_initialized().await.map_err(stopped)? {
                 return Ok(());
@@ -358,7 +358,7 @@ impl Group {
             match outcome.await {
                 Ok(Ok(response)) => Ok(response.data),
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                    Err(ProposeError::NotLeader { hint: forward.leader_id.map(member) })
+                    Err(ProposeError::NotLeader { hint: forward.leader_id.map(member_id) })
                 }
                 Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => {
                     Err(ProposeError::Unknown("the entry gave way to another leader's".to_owned()))
@@ -384,14 +384,14 @@ impl Group {
     pub fn read_index(&self) -> GroupFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
             let inner = &self.inner;
-            if !inner.started() {
+            if !inner.has_started() {
                 return Err(ReadError::NotLeader { hint: None });
             }
             let unavailable = |error: &dyn std::fmt::Display| ReadError::Unavailable(error.to_string());
             let confirmed =
                 inner.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| match error {
                     RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
-                        ReadError::NotLeader { hint: forward.leader_id.map(member) }
+                        ReadError::NotLeader { hint: forward.leader_id.map(member_id) }
                     }
                     RaftError::APIError(error @ LinearizableReadError::QuorumNotEnough(_)) => unavailable(&error),
                     RaftError::Fatal(fatal) => unavailable(&fatal),
@@ -424,14 +424,14 @@ impl Group {
 
     /// Returns the earliest time in the shard's expiry table, when a row must be checked because it may have expired or
     /// its lease may have ended.
-    pub fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
-        self.inner.state.next_due()
+    pub fn next_expiry_time(&self) -> Result<Option<ShardTime>, RowsError> {
+        self.inner.state.next_expiry_time()
     }
 
     /// Returns the timestamp of the last applied entry. Unlike [`Group::shard_clock`], it doesn't advance between
     /// entries.
-    pub fn state_clock(&self) -> Result<ShardTime, RowsError> {
-        self.inner.state.clock()
+    pub fn last_applied_stamp(&self) -> Result<ShardTime, RowsError> {
+        self.inner.state.last_applied_stamp()
     }
 
     /// Returns a receiver that always has the index of the last applied entry, and is notified when it changes.
@@ -446,13 +446,13 @@ impl Group {
     /// Returns whether the shard had a working leader within the last `lease`. A follower judges by the last append
     /// that it received, and the leader by the last acknowledgement from a majority.
     pub fn heard_from_leader_within(&self, lease: Duration) -> bool {
-        self.time_since_contact().is_some_and(|silence| silence <= lease)
+        self.time_since_leader_contact().is_some_and(|silence| silence <= lease)
     }
 
     /// Returns the term and the current shard time if this replica leads and its leader lease is valid, so that it may
     /// answer from memory. One reading of the local clock decides both, so a pause of the process can't separate the
     /// check from the time. On `None`, the caller must go through a majority.
-    pub fn leading_now(&self) -> Option<LeadershipProof> {
+    pub fn leadership_proof(&self) -> Option<LeadershipProof> {
         let inner = &self.inner;
         let now_us = inner.lease.now_us();
         let metrics = inner.raft.metrics();
@@ -461,19 +461,19 @@ impl Group {
             return None;
         }
         let (term, voters) = (metrics.current_term, metrics.membership_config.membership().get_joint_config());
-        let renewed_us = inner.lease.renewed_us(inner.me.to_u64(), term, voters.iter(), now_us)?;
-        let now = inner.clock.at(now_us)?;
+        let renewed_us = inner.lease.last_renewal_us(inner.me.to_u64(), term, voters.iter(), now_us)?;
+        let now = inner.clock.shard_time_at(now_us)?;
         Some(LeadershipProof { term, now, renewed: ShardTime(now.0.saturating_sub(now_us - renewed_us)) })
     }
 
-    /// Returns how often [`Group::leading_now`] has refused because the leader lease had expired, for metrics.
+    /// Returns how often [`Group::leadership_proof`] has refused because the leader lease had expired, for metrics.
     pub fn lease_expired_count(&self) -> u64 {
         self.inner.lease.expired_count()
     }
 
     /// Returns how long ago this replica last heard from its leader or, if it leads, from a majority. Returns `None` if
     /// that hasn't happened since it was opened.
-    pub fn time_since_contact(&self) -> Option<Duration> {
+    pub fn time_since_leader_contact(&self) -> Option<Duration> {
         let newest_term = self.inner.leadership.borrow().term;
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -494,17 +494,17 @@ impl Group {
     /// Returns the term of the last entry in this replica's log. A reading of the shard clock that is taken afterwards
     /// is no later than that term's last timestamp in this log, plus the time that has really passed since.
     pub fn last_log_term(&self) -> Option<u64> {
-        self.inner.log.last().map(|last| last.leader_id.term)
+        self.inner.log.last_log_id().map(|last| last.leader_id.term)
     }
 
     /// Returns the index of the last entry in this replica's log. It also works before [`Group::run`].
     pub fn last_log_index(&self) -> Option<u64> {
-        self.inner.log.last().map(|last| last.index)
+        self.inner.log.last_log_id().map(|last| last.index)
     }
 
     /// Returns the current shard time: the timestamp of the last entry or snapshot that arrived from another replica,
     /// plus the local time since. A leader's own entries don't set it. It may run slow, but never fast. After a
-    /// restart, it is `None` until such an entry or snapshot arrives, or until [`Group::adopt_clock`] starts it.
+    /// restart, it is `None` until such an entry or snapshot arrives, or until [`Group::start_shard_clock`] starts it.
     pub fn shard_clock(&self) -> Option<ShardTime> {
         self.inner.clock.now()
     }
@@ -513,25 +513,25 @@ impl Group {
     /// while it catches up from a snapshot or from entries of previous leaders, it estimates from the shard time and
     /// wall-clock time that it had stored before. A clock set from old entries would lack the time since they were
     /// written.
-    pub fn estimate_clock(&self) -> ShardTime {
-        self.inner.clock.estimate()
+    pub fn estimate_shard_time(&self) -> ShardTime {
+        self.inner.clock.estimate_shard_time()
     }
 
-    /// Returns the stored and the current times behind [`Group::estimate_clock`], if that estimate rests on the wall
+    /// Returns the stored and the current times behind [`Group::estimate_shard_time`], if that estimate rests on the wall
     /// clock alone. That is so if it comes from stored times, and the machine may have rebooted since they were stored.
-    pub fn downtime(&self) -> Option<Downtime> {
-        self.inner.clock.downtime()
+    pub fn assumed_downtime(&self) -> Option<Downtime> {
+        self.inner.clock.assumed_downtime()
     }
 
     /// Waits until a follower needs a fresh log entry from this leader to set its shard clock by. That happens when it
     /// has caught up from old entries or from a snapshot, whose timestamps are behind.
-    pub async fn stamp_requested(&self) {
+    pub async fn wait_for_stamp_request(&self) {
         self.inner.clock.stamp_requested().await;
     }
 
     /// Starts the shard clock on a leader that has none after a restart. It starts at `stamp`, or at the last log
     /// entry's timestamp if that is later.
-    pub fn adopt_clock(&self, stamp: ShardTime) {
+    pub fn start_shard_clock(&self, stamp: ShardTime) {
         self.inner.clock.start_from_estimate(stamp);
     }
 
@@ -546,7 +546,7 @@ impl Group {
         Box::pin(async move {
             let inner = &self.inner;
             let Leadership { am_leader, term, .. } = *inner.leadership.borrow();
-            am_leader && inner.post_migration_sync.send(&inner.raft, &inner.network, term).await
+            am_leader && inner.post_migration_sync.send_missing_snapshots(&inner.raft, &inner.network, term).await
         })
     }
 
@@ -554,16 +554,18 @@ impl Group {
     /// nothing if this replica isn't the leader.
     pub fn handover_to<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> GroupFuture<'a, Result<(), ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
+            self.check_started()?;
             let lease = self.inner.config.timing.election_max;
-            membership::handover(&self.inner.raft, self.leadership(), lease, |member| nodes.contains(&member.node))
-                .await
+            membership::transfer_leadership(&self.inner.raft, self.leadership(), lease, |member| {
+                nodes.contains(&member.node)
+            })
+            .await
         })
     }
 
     /// Sets whether this replica delays standing for election, so that a healthier one is likely to win first.
-    pub fn set_defers_to_others(&self, defers: bool) {
-        self.inner.network.campaign_delay.set_defers_to_others(defers);
+    pub fn set_delays_campaigns(&self, defers: bool) {
+        self.inner.network.campaign_delay.set_delays_campaigns(defers);
     }
 
     /// Returns whether this replica won the latest election that it knows of, and hasn't resigned. It may still be
@@ -577,7 +579,7 @@ impl Group {
     /// replica is up to date. If there is none, the other replicas hold an election. It does nothing if this replica
     /// isn't the leader, or if none of `successors` is a voter.
     pub fn resign<'a>(&'a self, successors: &'a [NodeId]) -> GroupFuture<'a, ()> {
-        let Inner { raft, network, .. } = &*self.inner;
+        let GroupInner { raft, network, .. } = &*self.inner;
         Box::pin(membership::resign(raft, &network.campaign_delay, network.timing.election_max, successors))
     }
 
@@ -585,7 +587,7 @@ impl Group {
     /// it is harmless.
     pub fn add_learner(&self, new: MemberId) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
+            self.check_started()?;
             membership::add_learner(&self.inner.raft, new).await
         })
     }
@@ -595,8 +597,8 @@ impl Group {
     /// interrupted replacement.
     pub fn replace_member(&self, old: MemberId, new: MemberId) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
-            membership::replace(&self.inner.raft, old, new).await
+            self.check_started()?;
+            membership::replace_member(&self.inner.raft, old, new).await
         })
     }
 
@@ -610,7 +612,7 @@ impl Group {
         learners: &'a BTreeSet<MemberId>,
     ) -> GroupFuture<'a, Result<bool, ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
+            self.check_started()?;
             membership::reconcile_members(
                 &self.inner.raft,
                 term,
@@ -627,7 +629,7 @@ impl Group {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config().iter();
-        sets.map(|set| set.iter().copied().map(member).collect()).collect()
+        sets.map(|set| set.iter().copied().map(member_id).collect()).collect()
     }
 
     /// Returns whether [`Group::stop`] has been called. A stopped replica's rows may be deleted at any moment, so a
@@ -648,7 +650,7 @@ impl Group {
             (inner.state.applied_index(), inner.log.bytes(), inner.state.dirty_rows());
         let metrics = inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (voters, learners, joint) = membership::members(&metrics);
+        let (voters, learners, joint) = membership::voters_and_learners(&metrics);
         GroupStatus {
             leader,
             term,
@@ -677,7 +679,7 @@ impl Group {
 
     /// Returns the term and the index of the last applied entry, with a view of the rows at that point that later
     /// entries don't change. It blocks its thread while it writes the cached rows to RocksDB.
-    pub fn freeze(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
+    pub fn freeze_state(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         self.inner.state.freeze_with_position()
     }
 
@@ -717,7 +719,7 @@ impl Group {
     /// Asks Raft to take a snapshot of the applied state, which allows the log before it to be purged.
     pub fn snapshot_now(&self) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
-            self.expect_started()?;
+            self.check_started()?;
             let asked = self.inner.raft.trigger().snapshot().await;
             asked.map_err(|fatal| ConsensusError::Stopped(fatal.to_string()))
         })
@@ -732,7 +734,7 @@ impl Group {
             // Wait for openraft's task to end. Its errors were reported when they happened, so the result is ignored.
             drop(inner.raft.shutdown().await);
             inner.abort_tasks();
-            inner.incoming.abandon();
+            inner.incoming.abort_transfer();
             let state = Arc::clone(&inner.state);
             match spawn_blocking_or_inline(move || state.flush()).await {
                 Ok(Ok(())) => {}
@@ -749,8 +751,8 @@ impl Group {
         })
     }
 
-    fn expect_started(&self) -> Result<(), ConsensusError> {
-        if self.inner.started() {
+    fn check_started(&self) -> Result<(), ConsensusError> {
+        if self.inner.has_started() {
             return Ok(());
         }
         Err(ConsensusError::Unavailable(format!("the group of shard {} isn't started", self.inner.shard)))

@@ -30,7 +30,7 @@ use self::{
     value::{LogPositions, encode_committed, encode_entry, encode_purged, encode_vote},
 };
 use crate::{
-    clock::{GroupClock, StoredPair},
+    clock::{GroupClock, StoredClockPair},
     error::ConsensusError,
     types::{Entry, LogId, Payload, RaftTypes, Vote},
 };
@@ -52,23 +52,23 @@ fn end_offset(positions: &LogPositions) -> LogOffset {
 /// A handle to the log of one group. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    shared: Arc<LogShared>,
+    shared: Arc<SharedLogState>,
 }
 
-struct LogShared {
+struct SharedLogState {
     shard: ShardId,
     me: MemberId,
     store: Arc<dyn Store>,
     writer: LogWriter,
     clock: Arc<GroupClock>,
-    state: Mutex<LogMemory>,
+    state: Mutex<InMemoryLogState>,
     /// Changes whenever an append becomes durable or fails. It holds the number of durable appends, or the error.
     progress: watch::Sender<Result<u64, String>>,
     /// Publishes the end of the log to the task that purges it.
     watch_end: watch::Sender<LogOffset>,
 }
 
-struct LogMemory {
+struct InMemoryLogState {
     positions: LogPositions,
     /// Whether `positions.committed` has changed and has not been submitted to the writer yet.
     committed_changed: bool,
@@ -85,7 +85,7 @@ impl RaftLog {
     ) -> Result<RaftLog, ConsensusError> {
         let positions = value::read_positions(&*store, shard)?;
         let log = RaftLog {
-            shared: Arc::new(LogShared {
+            shared: Arc::new(SharedLogState {
                 shard,
                 me,
                 store,
@@ -93,20 +93,20 @@ impl RaftLog {
                 clock,
                 progress: watch::Sender::new(Ok(0)),
                 watch_end: watch::Sender::new(end_offset(&positions)),
-                state: Mutex::new(LogMemory { positions, committed_changed: false, tail: LogTail::default() }),
+                state: Mutex::new(InMemoryLogState { positions, committed_changed: false, tail: LogTail::default() }),
             }),
         };
-        log.find_last_stamp()?;
+        log.load_last_stamp()?;
         Ok(log)
     }
 
     /// Passes the timestamps of the last few entries to the shard clock. If none of them has one, the clock may start
     /// from an earlier time, which is safe.
-    fn find_last_stamp(&self) -> Result<(), ConsensusError> {
+    fn load_last_stamp(&self) -> Result<(), ConsensusError> {
         const ENTRIES: u64 = 16;
         let Some(last) = self.shared.lock().positions.last else { return Ok(()) };
         let entries = self.shared.read(last.index.saturating_sub(ENTRIES), last.index + 1, usize::MAX);
-        let entries = entries.map_err(|error| self.shared.corrupt(&error))?;
+        let entries = entries.map_err(|error| self.shared.corruption_error(&error))?;
         for entry in entries {
             if let Payload::Normal(batch) = entry.payload {
                 self.shared.clock.record_stamp(batch.stamp);
@@ -136,8 +136,8 @@ impl RaftLog {
 
     /// Returns the total size of all entries ever appended up to and including `index`. If the log doesn't have that
     /// entry, it returns the total up to the last purged entry.
-    pub(crate) fn bytes_through(&self, index: Option<u64>) -> io::Result<u64> {
-        let found = index.map(|index| self.shared.find(index)).transpose()?.flatten();
+    pub(crate) fn total_bytes_through(&self, index: Option<u64>) -> io::Result<u64> {
+        let found = index.map(|index| self.shared.find_id_and_offset(index)).transpose()?.flatten();
         Ok(found.map_or_else(|| self.shared.lock().positions.purged_bytes, |(_, bytes)| bytes))
     }
 
@@ -147,11 +147,11 @@ impl RaftLog {
         if committed <= Some(index) {
             return Ok(0);
         }
-        Ok(self.bytes_through(committed)?.saturating_sub(self.bytes_through(Some(index))?))
+        Ok(self.total_bytes_through(committed)?.saturating_sub(self.total_bytes_through(Some(index))?))
     }
 
     /// Returns the position of the last purged entry, after which the log now begins.
-    pub(crate) fn beginning(&self) -> LogOffset {
+    pub(crate) fn start_offset(&self) -> LogOffset {
         let positions = &self.shared.lock().positions;
         LogOffset { bytes: positions.purged_bytes, index: positions.purged.map_or(0, |purged| purged.index) }
     }
@@ -164,13 +164,14 @@ impl RaftLog {
 
     /// Returns the greatest index such that the entries after it, up to and including `through`, take at least `bytes`.
     /// Returns `None` if the log is shorter than that.
-    pub(crate) fn index_before(&self, through: u64, bytes: u64) -> io::Result<Option<u64>> {
+    pub(crate) fn index_bytes_before(&self, through: u64, bytes: u64) -> io::Result<Option<u64>> {
         let (first, last) = {
             let positions = &self.shared.lock().positions;
             (positions.first, positions.last.map_or(0, |last| last.index))
         };
         let through = through.min(last);
-        let bytes_through = |index| Ok::<u64, io::Error>(self.shared.find(index)?.map_or(0, |(_, bytes)| bytes));
+        let bytes_through =
+            |index| Ok::<u64, io::Error>(self.shared.find_id_and_offset(index)?.map_or(0, |(_, bytes)| bytes));
         let Some(target) = bytes_through(through)?.checked_sub(bytes) else { return Ok(None) };
         // A binary search finds the first index whose running total of bytes exceeds the target.
         let (mut low, mut high) = (first, through);
@@ -183,16 +184,16 @@ impl RaftLog {
 
     /// Returns the id of the last entry. A reading of the shard clock after this call takes that entry's timestamp into
     /// account.
-    pub(crate) fn last(&self) -> Option<LogId> {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.shared.lock().positions.last
     }
 
     /// Deletes the stored clock pair. The deletion reaches the disk before anything that is written later.
-    pub(crate) async fn forget_pair(&self) -> Result<(), StorageError> {
+    pub(crate) async fn delete_clock_pair(&self) -> Result<(), StorageError> {
         self.shared.clock.set_catching_up(true);
-        self.shared.clock.forget_pair();
+        self.shared.clock.discard_clock_pair();
         let mut set = WriteSet::new();
-        StoredPair::delete(self.shared.shard, &mut set);
+        StoredClockPair::delete(self.shared.shard, &mut set);
         self.shared.write(set, false).await
     }
 
@@ -205,22 +206,22 @@ impl RaftLog {
     /// Stores a clock pair, and waits until everything written so far is durable.
     pub(crate) async fn sync(&self) -> Result<(), StorageError> {
         let mut set = WriteSet::new();
-        self.shared.put_pair(&mut set, true);
+        self.shared.put_clock_pair(&mut set, true);
         self.shared.write(set, true).await
     }
 }
 
-impl LogShared {
-    fn lock(&self) -> MutexGuard<'_, LogMemory> {
+impl SharedLogState {
+    fn lock(&self) -> MutexGuard<'_, InMemoryLogState> {
         self.state.lock()
     }
 
-    fn corrupt(&self, error: &io::Error) -> ConsensusError {
+    fn corruption_error(&self, error: &io::Error) -> ConsensusError {
         ConsensusError::Corrupt { what: format!("the log of shard {}", self.shard), detail: error.to_string() }
     }
 
     /// Waits until `reached` returns true. It is checked again each time an append becomes durable.
-    async fn wait_until(&self, mut reached: impl FnMut(&LogMemory) -> bool) -> io::Result<()> {
+    async fn wait_until(&self, mut reached: impl FnMut(&InMemoryLogState) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         loop {
             if let Err(error) = &*progress.borrow_and_update() {
@@ -244,10 +245,10 @@ impl LogShared {
         receiver.await.unwrap_or_else(|_| Err(StorageError::Stopped { reason: "the log writer is gone".to_owned() }))
     }
 
-    fn put_pair(&self, set: &mut WriteSet, now: bool) {
-        let pair = if now { self.clock.take_pair() } else { self.clock.take_pair_if_due() };
+    fn put_clock_pair(&self, set: &mut WriteSet, now: bool) {
+        let pair = if now { self.clock.new_clock_pair() } else { self.clock.new_clock_pair_if_due() };
         if let Some(pair) = pair {
-            pair.put(self.shard, set);
+            pair.add_to_write_set(self.shard, set);
         }
     }
 
@@ -267,7 +268,7 @@ impl LogShared {
     }
 
     /// Adds entries to the tail and returns the write set that stores them.
-    fn stage(&self, entries: impl Iterator<Item = Entry>) -> WriteSet {
+    fn stage_entries(&self, entries: impl Iterator<Item = Entry>) -> WriteSet {
         let state = &mut *self.lock();
         // If the committed vote names this member, it is the leader and has stamped these entries itself.
         let is_own_entry =
@@ -300,7 +301,7 @@ impl LogShared {
             set.put(Family::RaftMeta, keys::committed(self.shard), encode_committed(&committed));
             state.committed_changed = false;
         }
-        self.put_pair(&mut set, false);
+        self.put_clock_pair(&mut set, false);
         state.tail.begin_write(first.unwrap_or(u64::MAX), set.bytes());
         self.watch_end.send_replace(end_offset(&state.positions));
         set
@@ -350,7 +351,7 @@ impl RaftLogStorage<RaftTypes> for RaftLog {
         if self.shared.lock().tail.in_flight_bytes() > IN_FLIGHT_BYTES_MAX {
             self.shared.wait_until(|state| state.tail.in_flight_bytes() <= IN_FLIGHT_BYTES_MAX).await?;
         }
-        let set = self.shared.stage(entries.into_iter());
+        let set = self.shared.stage_entries(entries.into_iter());
         let shared = Arc::clone(&self.shared);
         let done = Box::new(move |outcome: Result<(), StorageError>| {
             shared.on_append_done(&outcome);
@@ -369,7 +370,7 @@ impl RaftLogStorage<RaftTypes> for RaftLog {
             let (last, last_bytes) = match last {
                 Some(last) if Some(last) > state.positions.purged => self
                     .shared
-                    .find_in(state, last.index)?
+                    .find_id_and_offset_locked(state, last.index)?
                     .ok_or_else(|| io::Error::other(format!("no entry {} to cut the log after", last.index)))
                     .map(|(id, bytes)| (Some(id), bytes))?,
                 _ => (state.positions.purged, state.positions.purged_bytes),
@@ -394,7 +395,7 @@ impl RaftLogStorage<RaftTypes> for RaftLog {
                 return Ok(());
             }
             // A snapshot may reach beyond the end of the log. In that case the whole log is purged.
-            let bytes = match self.shared.find_in(state, through.index)? {
+            let bytes = match self.shared.find_id_and_offset_locked(state, through.index)? {
                 Some((_, bytes)) => bytes,
                 None => state.positions.last_bytes,
             };

@@ -16,18 +16,18 @@ use openraft::{
     storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult},
 };
 
-use super::{LogMemory, LogShared, tail::entry_bytes, value};
+use super::{InMemoryLogState, SharedLogState, tail::entry_bytes, value};
 use crate::types::{Entry, LeaderId, LogId, RaftTypes, Vote};
 
 /// A read stops after the entry that brings it to this many bytes. This limits the size of an append request.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct LogReader {
-    shared: Arc<LogShared>,
+    shared: Arc<SharedLogState>,
 }
 
 impl LogReader {
-    pub(super) fn new(shared: Arc<LogShared>) -> LogReader {
+    pub(super) fn new(shared: Arc<SharedLogState>) -> LogReader {
         LogReader { shared }
     }
 }
@@ -39,7 +39,7 @@ enum EntrySource {
     Disk { to: u64 },
 }
 
-impl LogShared {
+impl SharedLogState {
     /// Returns the entries of `from..to` that the log has. It stops once it has gathered `bytes_max` bytes.
     pub(super) fn read(&self, mut from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
@@ -72,7 +72,7 @@ impl LogShared {
                         from += found.len() as u64;
                         entries.extend(found);
                     }
-                    None => self.check_removed(from)?,
+                    None => self.check_purged_or_truncated(from)?,
                 },
             }
         }
@@ -98,7 +98,7 @@ impl LogShared {
 
     /// Checks that an entry that wasn't found on disk was purged or truncated in the meantime, so that the read can
     /// continue. Otherwise the log has a gap, which is an error.
-    fn check_removed(&self, index: u64) -> io::Result<()> {
+    fn check_purged_or_truncated(&self, index: u64) -> io::Result<()> {
         let state = self.lock();
         let in_memory = state.tail.first().is_some_and(|first| first <= index);
         if (state.positions.first..=state.positions.last.map_or(0, |last| last.index)).contains(&index) && !in_memory {
@@ -109,15 +109,19 @@ impl LogShared {
 
     /// Returns an entry's id and the total size of all entries up to and including it. It also finds the last purged
     /// entry.
-    pub(super) fn find(&self, index: u64) -> io::Result<Option<(LogId, u64)>> {
-        self.find_in(&self.lock(), index)
+    pub(super) fn find_id_and_offset(&self, index: u64) -> io::Result<Option<(LogId, u64)>> {
+        self.find_id_and_offset_locked(&self.lock(), index)
     }
 
-    pub(super) fn find_in(&self, state: &LogMemory, index: u64) -> io::Result<Option<(LogId, u64)>> {
+    pub(super) fn find_id_and_offset_locked(
+        &self,
+        state: &InMemoryLogState,
+        index: u64,
+    ) -> io::Result<Option<(LogId, u64)>> {
         if let Some(purged) = state.positions.purged.filter(|purged| purged.index == index) {
             return Ok(Some((purged, state.positions.purged_bytes)));
         }
-        if let Some(found) = state.tail.find(index) {
+        if let Some(found) = state.tail.find_id_and_offset(index) {
             return Ok(Some(found));
         }
         if state.positions.last.is_none_or(|last| last.index < index) {
@@ -138,7 +142,7 @@ impl LogShared {
     }
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -186,7 +190,7 @@ impl RaftLogReader<RaftTypes> for LogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let shared = Arc::clone(&self.shared);
-        let (from, to) = bounds(&range);
+        let (from, to) = to_half_open_range(&range);
         stream::iter(read_in_batches(from, to, move |from, to| {
             shared.check_leader(&leader)?;
             let entries = shared.read(from, to, READ_BYTES_MAX)?;
@@ -199,7 +203,7 @@ impl RaftLogReader<RaftTypes> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (from, to) = bounds(&range);
+        let (from, to) = to_half_open_range(&range);
         self.shared.read(from, to, usize::MAX)
     }
 

@@ -118,7 +118,7 @@ impl LogTail {
     }
 
     /// Returns an entry's id and the total size of all entries up to and including it.
-    pub(crate) fn find(&self, index: u64) -> Option<(LogId, u64)> {
+    pub(crate) fn find_id_and_offset(&self, index: u64) -> Option<(LogId, u64)> {
         let cached = self.entries.get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)?;
         Some((cached.entry.log_id, cached.bytes_through))
     }
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(tail.first(), Some(0), "all of it is in flight");
         (0..63).for_each(|_| tail.mark_durable());
         assert!(tail.bytes <= TAIL_BYTES_MAX);
-        assert!(tail.first().unwrap() > 40 && tail.find(63).is_some());
+        assert!(tail.first().unwrap() > 40 && tail.find_id_and_offset(63).is_some());
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
         assert!(tail.is_durable(7) && !tail.is_durable(8));
         tail.mark_durable();
         assert!(tail.is_durable(9));
-        assert_eq!(tail.find(8).unwrap().0, log_id(2, 8));
-        assert_eq!(tail.find(10), None);
+        assert_eq!(tail.find_id_and_offset(8).unwrap().0, log_id(2, 8));
+        assert_eq!(tail.find_id_and_offset(10), None);
     }
 }

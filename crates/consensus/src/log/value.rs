@@ -31,13 +31,13 @@ pub(crate) fn encode_entry(entry: &Entry, bytes_through: u64) -> Vec<u8> {
 }
 
 pub(crate) fn decode_entry(value: Bytes) -> Result<StoredEntry, MalformedError> {
-    let mut reader = FieldReader::versioned(value)?;
+    let mut reader = FieldReader::from_versioned(value)?;
     Ok(StoredEntry { term: reader.u64("term")?, bytes_through: reader.u64("bytes")?, payload: reader.rest() })
 }
 
 impl StoredEntry {
     pub(crate) fn into_entry(self, index: u64) -> Result<Entry, MalformedError> {
-        Ok(Entry { log_id: log_id(self.term, index), payload: encoding::payload(self.payload)? })
+        Ok(Entry { log_id: log_id(self.term, index), payload: encoding::decode_payload(self.payload)? })
     }
 }
 
@@ -49,9 +49,9 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
 }
 
 fn decode_vote(value: Bytes) -> Result<Vote, MalformedError> {
-    let mut reader = FieldReader::versioned(value)?;
+    let mut reader = FieldReader::from_versioned(value)?;
     let vote = reader.vote()?;
-    reader.end("vote")?;
+    reader.expect_end("vote")?;
     Ok(vote)
 }
 
@@ -63,9 +63,9 @@ pub(crate) fn encode_committed(committed: &LogId) -> Vec<u8> {
 }
 
 fn decode_committed(value: Bytes) -> Result<LogId, MalformedError> {
-    let mut reader = FieldReader::versioned(value)?;
+    let mut reader = FieldReader::from_versioned(value)?;
     let committed = reader.log_id()?;
-    reader.end("committed position")?;
+    reader.expect_end("committed position")?;
     Ok(committed)
 }
 
@@ -78,9 +78,9 @@ pub(crate) fn encode_purged(purged: &LogId, bytes_through: u64) -> Vec<u8> {
 }
 
 fn decode_purged(value: Bytes) -> Result<(LogId, u64), MalformedError> {
-    let mut reader = FieldReader::versioned(value)?;
+    let mut reader = FieldReader::from_versioned(value)?;
     let purged = (reader.log_id()?, reader.u64("purged position")?);
-    reader.end("purged position")?;
+    reader.expect_end("purged position")?;
     Ok(purged)
 }
 

@@ -137,7 +137,7 @@ async fn handover_goes_only_to_the_allowed_nodes() {
 async fn restarted_member_estimates_the_shard_time_from_its_stored_clock() {
     let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     let leader = cluster.leader().await;
-    leader.adopt_clock(ShardTime(50_000_000));
+    leader.start_shard_clock(ShardTime(50_000_000));
     assert!(write(&cluster.groups(), "stamped").await);
     let before = leader.shard_clock().unwrap();
     let member = cluster.members.remove(&1).unwrap();
@@ -145,7 +145,7 @@ async fn restarted_member_estimates_the_shard_time_from_its_stored_clock() {
     cluster.start(member.me, member.disk).await;
     let group = &cluster.members[&1].group;
     assert_eq!(group.shard_clock(), None);
-    assert!(group.estimate_clock() >= before.max(group.state_clock().unwrap()));
+    assert!(group.estimate_shard_time() >= before.max(group.last_applied_stamp().unwrap()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -138,16 +138,16 @@ impl Follower {
             entries: entries.map(blank).collect(),
             leader_commit: Some(log_id(1, committed)),
         };
-        self.call(leader, RaftMethod::Append, frames::append_request(self.group.me(), &rpc))
+        self.call(leader, RaftMethod::Append, frames::encode_append_request(self.group.me(), &rpc))
     }
 
     async fn send(&self, leader: u16, chunk: &SnapshotChunk) -> Result<(), String> {
-        let body = frames::snapshot_chunk(self.group.me(), chunk);
+        let body = frames::encode_snapshot_chunk(self.group.me(), chunk);
         self.call(leader, RaftMethod::SnapshotChunk, body).await.map(drop)
     }
 
     fn install(&self, leader: u16, transfer: &Transfer) -> GroupFuture<'_, Result<Bytes, String>> {
-        self.call(leader, RaftMethod::SnapshotInstall, frames::snapshot_install(self.group.me(), transfer))
+        self.call(leader, RaftMethod::SnapshotInstall, frames::encode_snapshot_install(self.group.me(), transfer))
     }
 
     async fn until_applied(&self, index: u64) {
@@ -316,7 +316,7 @@ async fn follower_sets_its_shard_clock_back_to_match_an_installed_snapshot() {
         others.iter().find(|group| group.leadership().borrow().am_leader).cloned()
     })
     .await;
-    leader.adopt_clock(ShardTime::ZERO);
+    leader.start_shard_clock(ShardTime::ZERO);
     let stopped_at = lagging.status().last_log_index;
     while others.iter().any(|group| group.status().purged_index <= stopped_at) {
         assert!(write(&others, "policy").await && write(&others, &"y".repeat(60)).await);
@@ -339,7 +339,7 @@ async fn follower_sets_its_shard_clock_back_to_match_an_installed_snapshot() {
     let (me, disk) = cluster.kill(3, 0).await;
     cluster.start(me, disk).await;
     let group = &cluster.members[&3].group;
-    let (guess, led) = (group.estimate_clock(), leader.shard_clock().unwrap());
+    let (guess, led) = (group.estimate_shard_time(), leader.shard_clock().unwrap());
     assert!(guess <= led, "it guesses {} µs too much", guess.since_us(led));
 }
 
@@ -411,9 +411,9 @@ async fn request_for_another_generation_or_with_a_false_sender_is_rejected() {
         leader_commit: None,
     };
     let append = RaftMethod::Append as u8;
-    let old_generation = frames::append_request(member(1, 7), &rpc);
+    let old_generation = frames::encode_append_request(member(1, 7), &rpc);
     assert!(group.handle(usurper, TrafficClass::Log, append, old_generation).await.unwrap_err().contains("1.7"));
-    let for_another = frames::append_request(group.me(), &rpc);
+    let for_another = frames::encode_append_request(group.me(), &rpc);
     assert!(group.handle(member(8, 0), TrafficClass::Log, append, for_another).await.unwrap_err().contains("9.0"));
     for (method, body) in [(append, &b"garbage"[..]), (append, b""), (RaftMethod::Vote as u8, b"\x01"), (77, b"\x01")] {
         assert!(group.handle(usurper, TrafficClass::Log, method, Bytes::from_static(body)).await.is_err());

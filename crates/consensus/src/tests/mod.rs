@@ -30,7 +30,7 @@ use onceward_storage::{Family, LogWriter, MemoryStore, Op, StorageError, Store, 
 use onceward_transport::{CallError, Links, RefusalCode, Request, TrafficClass};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Group, GroupConfig, ProposeError, StateHash, Timing};
+use crate::{Group, GroupConfig, ProposeError, RaftTiming, StateHash};
 
 /// Every wait in these tests times out after this long, which is far more than a busy machine needs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -226,11 +226,11 @@ fn sync_time(me: MemberId) -> Duration {
 pub(crate) fn config(me: MemberId) -> GroupConfig {
     let mut config = GroupConfig::new(ShardId::SYSTEM, me);
     config.voter_index = usize::from(me.node.0.saturating_sub(1)) % REPLICATION_FACTOR;
-    config.timing = Timing {
+    config.timing = RaftTiming {
         heartbeat: Duration::from_millis(60),
         election_min: Duration::from_millis(250),
         election_max: Duration::from_millis(450),
-        ..Timing::default()
+        ..RaftTiming::default()
     };
     config.flush_after = Duration::from_millis(10);
     config
@@ -371,10 +371,10 @@ pub(crate) async fn propose(group: &Group, command: Command) -> Result<Vec<Reply
 
 pub(crate) async fn propose_all(group: &Group, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
     if group.shard_clock().is_none() {
-        group.adopt_clock(group.estimate_clock());
+        group.start_shard_clock(group.estimate_shard_time());
     }
     let term = group.leadership().borrow().term;
-    group.propose(onceward_core::command::EntryBatch { stamp: group.estimate_clock(), commands, term }).await
+    group.propose(onceward_core::command::EntryBatch { stamp: group.estimate_shard_time(), commands, term }).await
 }
 
 /// Writes a policy through whichever member accepts it, and retries after every definite refusal. Returns the policy's

@@ -115,7 +115,7 @@ fn slow_read_neither_blocks_nor_sees_later_entries() {
         state.flush().unwrap();
         assert_eq!(Machine::new(SHARD).clock(rows).unwrap(), ShardTime(1));
     });
-    assert_eq!(state.clock().unwrap(), ShardTime(2));
+    assert_eq!(state.last_applied_stamp().unwrap(), ShardTime(2));
 }
 
 #[test]
@@ -132,14 +132,14 @@ fn reads_and_flushes_proceed_while_applying_an_entry_waits_for_the_disk() {
         while begun.load(Ordering::SeqCst) == before {
             std::thread::yield_now();
         }
-        assert_eq!((state.clock().unwrap(), state.applied_index()), (ShardTime(1), Some(1)));
+        assert_eq!((state.last_applied_stamp().unwrap(), state.applied_index()), (ShardTime(1), Some(1)));
         state.flush().unwrap();
         assert_eq!(state.dirty_rows(), 0);
         assert!(!applying.is_finished());
         drop(stalled);
         applying.join().unwrap().unwrap();
     });
-    assert_eq!(state.clock().unwrap(), ShardTime(2));
+    assert_eq!(state.last_applied_stamp().unwrap(), ShardTime(2));
     assert!(state.apply_stats().engine_reads > 0);
 }
 
@@ -157,14 +157,14 @@ fn applies_and_reads_proceed_while_a_flush_is_stalled() {
             std::thread::yield_now();
         }
         state.apply(stamped_entry(2, Vec::new())).unwrap();
-        assert_eq!(state.clock().unwrap(), ShardTime(2));
+        assert_eq!(state.last_applied_stamp().unwrap(), ShardTime(2));
         assert!(!writing.is_finished());
         drop(stalled);
         writing.join().unwrap().unwrap();
     });
     assert_eq!(state.dirty_rows(), 1, "what came meanwhile is written by the next one");
     state.flush().unwrap();
-    assert_eq!((state.dirty_rows(), state.clock().unwrap()), (0, ShardTime(2)));
+    assert_eq!((state.dirty_rows(), state.last_applied_stamp().unwrap()), (0, ShardTime(2)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,7 +173,7 @@ async fn no_rows_are_flushed_after_a_snapshot_install_fails_to_sync() {
     let (log, state) = open_state(Arc::new(disk.clone()));
     let (_, elsewhere) = open_state(Arc::new(MemoryStore::new()));
     elsewhere.apply(stamped_entry(1, Vec::new())).unwrap();
-    let snapshot = state.loaded(state.load(&elsewhere).unwrap()).unwrap();
+    let snapshot = state.to_raft_snapshot(state.load_from_local_replica(&elsewhere).unwrap()).unwrap();
     let mut machine = StateMachine::new(Arc::clone(&state), log, Arc::new(|what| panic!("{what}")));
     disk.fail_next_sync();
     machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap_err();
@@ -211,8 +211,8 @@ async fn truncations_purges_and_appends_reach_the_disk_in_order() {
         found.iter().map(|entry| entry.log_id).collect::<Vec<_>>(),
         [log_id(1, 3), log_id(1, 4), log_id(1, 5), log_id(2, 6)]
     );
-    assert_eq!(log.index_before(6, all * 2 / 10).unwrap(), Some(4), "5 and 6 are two entries");
-    assert_eq!(log.index_before(6, all).unwrap(), None);
+    assert_eq!(log.index_bytes_before(6, all * 2 / 10).unwrap(), Some(4), "5 and 6 are two entries");
+    assert_eq!(log.index_bytes_before(6, all).unwrap(), None);
 
     // A snapshot reaches beyond the end of the log, and the log then starts again after it.
     log.purge(log_id(3, 20)).await.unwrap();

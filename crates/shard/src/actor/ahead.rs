@@ -83,7 +83,7 @@ impl Shard {
         if self.context.disk.is_low() || !self.leadership.borrow().am_leader {
             return None;
         }
-        self.with_cache(|memory| self.group.leading_now().map(|leading| act(memory, leading)))
+        self.with_cache(|memory| self.group.leadership_proof().map(|leading| act(memory, leading)))
     }
 
     /// Runs `act` on the locked cache of buckets. If that moves the time at which the cache needs its next log entry,

@@ -65,7 +65,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     match agreed.min().flatten() {
         Some(stamp) => {
             info!(%shard, stamp_us = stamp.0, replicas = others.len() + 1, "recovered the shard clock");
-            group.adopt_clock(stamp);
+            group.start_shard_clock(stamp);
         }
         None => {
             warn!(%shard, "no majority to recover the shard clock from");
@@ -79,7 +79,12 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
 pub(crate) fn reading(group: &Group) -> ClockReading {
     // Read the term first, so that the clocks read afterwards reflect at least that term's last entry.
     let log_term = group.last_log_term();
-    ClockReading { log_term, living: group.shard_clock(), guess: group.estimate_clock(), downtime: group.downtime() }
+    ClockReading {
+        log_term,
+        living: group.shard_clock(),
+        guess: group.estimate_shard_time(),
+        downtime: group.assumed_downtime(),
+    }
 }
 
 /// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets

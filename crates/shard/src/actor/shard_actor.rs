@@ -335,7 +335,7 @@ impl Shard {
     /// this node doesn't lead the shard.
     pub(crate) fn expiry_lag(&self) -> Option<Duration> {
         self.check_leader().ok()?;
-        let (now, due) = (self.group.shard_clock()?, self.group.next_due().ok()??);
+        let (now, due) = (self.group.shard_clock()?, self.group.next_expiry_time().ok()??);
         (due < now).then(|| Duration::from_micros(now.since_us(due)))
     }
 
@@ -406,7 +406,7 @@ impl Actor for ShardActor {
             loop {
                 let message = tokio::select! {
                     Ok(()) = leadership.changed() => ShardMessage::Leadership,
-                    () = group.stamp_requested() => ShardMessage::StampWanted,
+                    () = group.wait_for_stamp_request() => ShardMessage::StampWanted,
                 };
                 if myself.cast(message).is_err() {
                     return;
@@ -572,7 +572,7 @@ impl ShardActorState {
 
     fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<ShardMessage>) -> Result<(), RowsError> {
         if !self.expiry.is_step_running()
-            && let Some(due) = self.shard.group.next_due()?
+            && let Some(due) = self.shard.group.next_expiry_time()?
             && self.may_begin(due, now, self.expiry.delay(Instant::now()), myself)
         {
             let late = Duration::from_micros(now.since_us(due));

@@ -789,7 +789,7 @@ async fn undecodable_row_fails_only_the_reads_of_that_row() {
     let cluster = TestCluster::start(3).await;
     let shard = cluster.nodes[&1].serving().unwrap().router.context.manifest.account_shard("a");
     for node in cluster.nodes.values() {
-        node.serving().unwrap().router.local(shard).unwrap().group.freeze().unwrap();
+        node.serving().unwrap().router.local(shard).unwrap().group.freeze_state().unwrap();
         let mut state = onceward_storage::ShardState::open(node.local.config.store.clone(), shard).unwrap();
         state.put(Table::State, onceward_core::codec::keys::record("a", "bad"), Bytes::from_static(b"nonsense"));
         state.set_applied(state.applied().unwrap().to_vec().into());

@@ -130,7 +130,7 @@ impl Router {
             let grace = liveness.grace(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
-            let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.time_since_contact()?));
+            let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.time_since_leader_contact()?));
             let heard_at = liveness.0.lock().replied_at.max(by_raft);
             if is_linked && leads && heard_at.is_some_and(|at| at >= recent) {
                 // A leader whose disk hangs still sends heartbeats, so the shard must also have made progress.

@@ -353,7 +353,7 @@ impl Router {
         let lease = self.context.tuning.timing.leader_lease();
         let lost_after = lease.mul_f64(QUORUM_LOST_AFTER_LEASES);
         // A local replica knows how long the leader has been silent, so no request has to fail first to find out.
-        if let Some(silence) = local.as_ref().and_then(|local| local.group.time_since_contact()) {
+        if let Some(silence) = local.as_ref().and_then(|local| local.group.time_since_leader_contact()) {
             return silence > lease + lost_after;
         }
         view.leaderless

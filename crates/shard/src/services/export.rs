@@ -230,7 +230,7 @@ impl RunningExports {
 
 fn export(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<ChunkRequest>) -> Result<(), String> {
     let applied = *group.applied_index().borrow();
-    let (term, index, frozen) = group.freeze().map_err(|error| error.to_string())?;
+    let (term, index, frozen) = group.freeze_state().map_err(|error| error.to_string())?;
     // A replica that was deleted in the meantime looks like an empty shard.
     if index < applied {
         return Err(MOVED.to_owned());

@@ -64,5 +64,5 @@ pub(crate) fn recently_healed_nodes(router: &Router) -> Vec<NodeId> {
 /// Returns the time of the system shard, against which healing permits expire.
 fn now(router: &Router) -> ShardTime {
     let system = router.local(ShardId::SYSTEM);
-    system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.estimate_clock()))
+    system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.estimate_shard_time()))
 }

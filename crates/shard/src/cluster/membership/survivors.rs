@@ -167,7 +167,12 @@ impl Survivors {
             }
             loading.finish()?;
         }
-        restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards, old.log_damage.is_some())?;
+        restore::replay_unapplied_entries(
+            old.state.rows().store(),
+            &mut into.open(shard)?,
+            into.data_shards,
+            old.log_damage.is_some(),
+        )?;
         if newer_keys.is_some() {
             Salvager::new(&find(best.node)?.state, states).copy_limits_and_webhooks(&mut into.open(shard)?)?;
         }

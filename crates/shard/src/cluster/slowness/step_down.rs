@@ -23,7 +23,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
             let healthy = if is_damaged { shard.healthy_successors() } else { BTreeSet::new() };
             shard
                 .group
-                .set_defers_to_others(!successors.is_empty() || !healthy.is_empty() || context.speeds.is_slow_now());
+                .set_delays_campaigns(!successors.is_empty() || !healthy.is_empty() || context.speeds.is_slow_now());
             if !healthy.is_empty() && shard.check_leader().is_ok() {
                 handing_over.push(hand_over(shard, healthy));
                 continue;
