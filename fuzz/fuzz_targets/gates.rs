@@ -109,14 +109,14 @@ fuzz_target!(|input: &[u8]| {
 /// Routes a request through a gate. Its keys must be within the allowed length, and another encoding of its path must
 /// match the same route.
 fn route_request(gate: &GateSpec, request: &FuzzRequest<'_>) {
-    let Ok(Some(found)) = gate.find(request.method, request.path) else { return };
+    let Ok(Some(found)) = gate.match_route(request.method, request.path) else { return };
     if let Some(spec) = &found.route.receive {
         let headers = request.parts.iter().filter_map(|(name, values)| Some((name.strip_prefix("header.")?, values)));
         let headers: Vec<_> = headers.flat_map(|(name, values)| values.iter().map(move |it| (name, *it))).collect();
         let body = request.parts.get("body").map_or("", |values| values[0]);
         receive(&spec.signed_by, request.path, &headers, body.as_bytes());
     }
-    match found.plan(request, &HashSecret::new([7; 32]), |_| false) {
+    match found.plan_checks(request, &HashSecret::new([7; 32]), |_| false) {
         Ok(plan) => {
             assert!((found.route.limits.len()..=LIMITS_MAX).contains(&plan.checks.len()));
             assert_eq!(plan.checks.len(), plan.limits.len());
@@ -134,7 +134,7 @@ fn route_request(gate: &GateSpec, request: &FuzzRequest<'_>) {
     }
     if gate.paths == PathMatching::Any && !found.route.exempt {
         let other = equivalent_path(request.path);
-        let again = gate.find(request.method, &other).expect("it says the same").expect("a route");
+        let again = gate.match_route(request.method, &other).expect("it says the same").expect("a route");
         assert_eq!(again.route, found.route, "{other}");
     }
 }
@@ -159,6 +159,6 @@ fn envoy_lookup(written: &str, request: &FuzzRequest<'_>) {
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
     if let Some((limit, key)) = domain.find(&descriptor) {
         assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "{key}");
-        assert!(limit.rate.is_none_or(|rate| Policy::from_rate_name(&rate.policy()).is_some()));
+        assert!(limit.rate.is_none_or(|rate| Policy::from_implicit_name(&rate.policy()).is_some()));
     }
 }

@@ -107,7 +107,7 @@ fn policy(body: &[u8]) {
     assert!(spec.exempt.patterns().len() <= EXEMPT_MAX);
     for pattern in spec.exempt.patterns() {
         assert_key(pattern);
-        assert_eq!(spec.resolve(pattern, None), EffectiveRule::Exempt);
+        assert_eq!(spec.resolve_rule(pattern, None), EffectiveRule::Exempt);
     }
     assert!(spec.overrides.len() <= OVERRIDES_MAX);
     for (key, given) in &spec.overrides {
@@ -138,7 +138,7 @@ fn complete(body: &[u8]) {
     let Some((complete, _)) = accepted(complete::parse(body, None, &Caller::default(), RETENTION_US)) else { return };
     assert_record(&complete.account, &complete.key);
     assert!((1..=TOKEN_MAX).contains(&complete.token));
-    assert_response(&complete.response.clone().into_plain().expect("a plain response"));
+    assert_response(&complete.response.clone().to_uncompressed().expect("a plain response"));
     let messages = &complete.publishing.messages;
     assert!(messages.len() <= COMPLETION_MESSAGES_MAX);
     assert!(messages.iter().map(|message| message.payload.len()).sum::<usize>() <= COMPLETION_PAYLOAD_BYTES_MAX);
@@ -326,7 +326,7 @@ fn accepted<T>(parsed: Result<T, Problem>) -> Option<T> {
 }
 
 fn assert_bucket(policy: &str, key: &str) {
-    assert!(PolicyName::parse(policy).is_ok() || Policy::from_rate_name(policy).is_some());
+    assert!(PolicyName::parse(policy).is_ok() || Policy::from_implicit_name(policy).is_some());
     assert_key(key);
 }
 

@@ -16,17 +16,18 @@ use onceward_core::{
     command::{EntryBatch, Reply},
     idempotency::{self, Account, Key, RecordState},
     limits::{
-        Bucket, CheckItem, Fill, HoldId, LeaderSuccession, PeekQuery, Policy, PolicyChain, PolicyName, PolicySpec,
+        Bucket, CheckItem, FillLevel, HoldId, LeaderChangeHistory, PeekQuery, Policy, PolicyChain, PolicyName,
+        PolicySpec,
     },
-    machine::Machine,
+    machine::ShardStateMachine,
     query::{Answer, Query, answer},
     rows::{Rows, Table},
     system::NodeRecord,
-    time::{ClockPair, ShardTime},
+    time::{ShardAndWallTime, ShardTime},
     webhooks::{
-        self, AppId, AppRef, AttemptFilter, DeliveryAttemptId, DueItem, EndpointId, EndpointKey, EndpointRef,
-        MessageFilter, MessageId, MessageRef, Name, PageRequest, WebhookQuery, due, pending_delivery,
-        pending_endpoints, target,
+        self, AppId, AppRef, AttemptFilter, DeliveryAttemptId, DueIndexEntry, EndpointId, EndpointKey, EndpointRef,
+        MessageFilter, MessageId, MessageRef, Name, PageRequest, WebhookQuery, due_deliveries, pending_delivery,
+        pending_endpoints, read_delivery_target,
     },
 };
 use onceward_fuzz::{assert_bounded, assert_round_trips, dispatch, memory_bytes_max};
@@ -51,11 +52,11 @@ fuzz_target!(|input: &[u8]| assert_bounded(2 * memory_bytes_max(input), || dispa
 
 fn values(bytes: &[u8]) {
     assert_round_trips::<ShardTime>(bytes);
-    assert_round_trips::<ClockPair>(bytes);
+    assert_round_trips::<ShardAndWallTime>(bytes);
     assert_round_trips::<PolicyChain>(bytes);
     assert_round_trips::<Bucket>(bytes);
-    assert_round_trips::<Fill>(bytes);
-    assert_round_trips::<LeaderSuccession>(bytes);
+    assert_round_trips::<FillLevel>(bytes);
+    assert_round_trips::<LeaderChangeHistory>(bytes);
     assert_round_trips::<PolicyName>(bytes);
     assert_round_trips::<PolicySpec>(bytes);
     assert_round_trips::<Policy>(bytes);
@@ -65,9 +66,9 @@ fn values(bytes: &[u8]) {
     assert_round_trips::<Reply>(bytes);
     assert_round_trips::<Query>(bytes);
     assert_round_trips::<Answer>(bytes);
-    idempotency::fuzzing::record(bytes);
-    (0..=u8::MAX).filter_map(|tag| Kind::of(&[tag])).for_each(|kind| {
-        webhooks::fuzzing::row(kind, bytes);
+    idempotency::fuzzing::fuzz_record(bytes);
+    (0..=u8::MAX).filter_map(|tag| Kind::from_key(&[tag])).for_each(|kind| {
+        webhooks::fuzzing::fuzz_row(kind, bytes);
     });
     onceward_shard::fuzzing::identity(bytes);
     onceward_consensus::fuzzing::applied_position(bytes);
@@ -91,8 +92,8 @@ fn row_keys(bytes: &[u8]) {
         assert!(DeliveryAttemptId::parse(text).is_none_or(|id| id.to_string() == text));
     }
     let bytes = Bytes::copy_from_slice(bytes);
-    if let Some((at, row)) = keys::parse_due(&bytes) {
-        assert_eq!(keys::due(at, &row), bytes);
+    if let Some((at, row)) = keys::parse_expiry_entry(&bytes) {
+        assert_eq!(keys::expiry_entry(at, &row), bytes);
     }
     if let Some(index) = disk_keys::log_index(&bytes) {
         assert_eq!(disk_keys::log_entry(ShardId(u16::from_be_bytes([bytes[0], bytes[1]])), index), *bytes);
@@ -123,7 +124,7 @@ const SCHEDULED: u8 = 0x80;
 fn apply(shard: ShardId, input: &[u8]) {
     let row_keys = row_keys_by_number();
     let (mut running, mut restarted) = (empty_state(shard), empty_state(shard));
-    let mut machine = Machine::new(shard);
+    let mut machine = ShardStateMachine::new(shard);
     let mut runs = false;
     for (what, chunk) in input_chunks(input) {
         if what == BATCH {
@@ -131,7 +132,7 @@ fn apply(shard: ShardId, input: &[u8]) {
             let Ok(batch) = codec::decode::<EntryBatch>(chunk) else { return };
             let replies = machine.apply(&mut running, &batch);
             restarted.flush().expect("memory takes every write");
-            let replies_again = Machine::new(shard).apply(&mut restarted, &batch);
+            let replies_again = ShardStateMachine::new(shard).apply(&mut restarted, &batch);
             let (Ok(replies), Ok(replies_again)) = (&replies, &replies_again) else {
                 assert!(replies.is_err() && replies_again.is_err());
                 return;
@@ -140,7 +141,7 @@ fn apply(shard: ShardId, input: &[u8]) {
             assert_eq!(replies.len(), batch.commands.len());
             assert_round_trips::<Vec<Reply>>(&codec::encode(replies));
         } else if let Some(key) = row_keys.get(usize::from(what & !SCHEDULED)).filter(|_| !runs) {
-            let due = || Some(keys::due(ShardTime(u64::from_be_bytes(chunk.try_into().ok()?)), key));
+            let due = || Some(keys::expiry_entry(ShardTime(u64::from_be_bytes(chunk.try_into().ok()?)), key));
             for rows in [&mut running, &mut restarted] {
                 match what & SCHEDULED {
                     0 => rows.put(Table::State, key.clone(), Bytes::copy_from_slice(chunk)),
@@ -170,8 +171,8 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::bucket("api", "k"),
         keys::bucket("api", "key_123"),
         keys::bucket("window", "k"),
-        keys::admitted_id("api", "k", "r"),
-        keys::admitted_id("api", "key_123", "req-1"),
+        keys::admitted_request_id("api", "k", "r"),
+        keys::admitted_request_id("api", "key_123", "req-1"),
         keys::hold(HoldId(5)),
         keys::POLICY_TOTALS.clone(),
         keys::policy("api"),
@@ -183,8 +184,8 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::record("acme", "k"),
         keys::record("acme", "8e03978e-40d5"),
         keys::TOKENS.clone(),
-        keys::indeterminate(&keys::record("acme", "k")),
-        keys::indeterminate(&keys::record("acme", "8e03978e-40d5")),
+        keys::indeterminate_index(&keys::record("acme", "k")),
+        keys::indeterminate_index(&keys::record("acme", "8e03978e-40d5")),
         keys::IDS.clone(),
         keys::app(app),
         keys::app(AppId::OPERATIONAL),
@@ -198,12 +199,12 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::payload(app, message),
         keys::event_id(app, "evt-1"),
         keys::delivery(endpoint, message),
-        keys::delivery_due(endpoint, DueItem { at: ShardTime(7_000_000), message }),
+        keys::delivery_due(endpoint, DueIndexEntry { at: ShardTime(7_000_000), message }),
         keys::attempt(app, message, attempt),
         keys::attempt_of_endpoint(endpoint, attempt),
-        keys::request("token", "8e03978e-40d5"),
-        keys::clearing_app(app),
-        keys::clearing_endpoint(endpoint),
+        keys::stored_reply("token", "8e03978e-40d5"),
+        keys::app_deletion_task(app),
+        keys::endpoint_deletion_task(endpoint),
         keys::event_type("invoice.paid"),
         keys::EVENT_TYPES.clone(),
         keys::OPERATIONAL_REVISION.clone(),
@@ -216,7 +217,7 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::slots("api", "k"),
         keys::leases("k", "r"),
         keys::DATE.clone(),
-        keys::zone("UTC"),
+        keys::time_zone("UTC"),
     ]
 }
 
@@ -287,8 +288,8 @@ fn queries_of_webhooks() -> [WebhookQuery; 17] {
 fn dispatch_from(state: &ShardState) {
     let until = ShardTime(u64::MAX);
     for (endpoint, _) in pending_endpoints(state, None, 9).unwrap_or_default() {
-        drop(target(state, endpoint, until));
-        let (items, _) = due(state, endpoint, until, None, 9).unwrap_or_default();
+        drop(read_delivery_target(state, endpoint, until));
+        let (items, _) = due_deliveries(state, endpoint, until, None, 9).unwrap_or_default();
         items.iter().for_each(|item| drop(pending_delivery(state, endpoint, item.item.message)));
     }
 }

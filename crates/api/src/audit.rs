@@ -71,7 +71,7 @@ fn format_json_line(AuditEntry { number, section, event }: &AuditEntry) -> Strin
         number: *number,
         time: Instant::from_wall_ms(event.wall_ms),
         section: section.as_str(),
-        token: event.actor.token(),
+        token: event.actor.token_name(),
         link: event.actor.link(),
         account: event.actor.account(),
         client: &event.client,

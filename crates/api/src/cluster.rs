@@ -176,7 +176,7 @@ fn cluster_body(status: ClusterStatus) -> ClusterBody {
         nodes: nodes.collect(),
         shards: shards.collect(),
         replicas: layout.map(|layout| layout.replicas),
-        settled: layout.is_some_and(Layout::is_settled),
+        settled: layout.is_some_and(Layout::is_stable),
         awaited: awaited.collect(),
     }
 }

@@ -73,7 +73,7 @@ pub(crate) async fn deleted_generations(
     name: &PolicyName,
     deadline: Instant,
 ) -> Result<Vec<DeletedPolicyBody>, Problem> {
-    if !app.service.format().has(Capability::DeletedPolicies) {
+    if !app.service.format().supports(Capability::DeletedPolicies) {
         return Ok(Vec::new());
     }
     let query = query::Query::DeletedPolicies { name: name.clone() };
@@ -157,7 +157,7 @@ pub async fn delete_policy(
         Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),
     };
     if let Some(condition) = condition
-        && !condition.holds_for(Some(&stored_policy(&app, &policy, deadline).await?))
+        && !condition.is_satisfied_by(Some(&stored_policy(&app, &policy, deadline).await?))
     {
         return Err(preconditions::precondition_failed());
     }
@@ -174,7 +174,7 @@ pub async fn list_deleted_policies(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Json<DeletedPoliciesBody>, Problem> {
-    let deletions_are_final = !app.service.format().has(Capability::DeletedPolicies);
+    let deletions_are_final = !app.service.format().supports(Capability::DeletedPolicies);
     Ok(Json(DeletedPoliciesBody {
         deleted: deleted_generations(&app, &parse_policy_name(&policy)?, deadline).await?,
         deletions_are_final,

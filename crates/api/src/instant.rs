@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use onceward_core::time::utc;
+use onceward_core::time::utc_from_unix_ms;
 use serde::{Serialize, Serializer};
 
 /// The last millisecond that RFC 3339 can represent with its four-digit year.
@@ -26,7 +26,7 @@ impl Instant {
 
 impl fmt::Display for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.3}Z", utc(self.0).expect("it lies before the year 10000"))
+        write!(f, "{:.3}Z", utc_from_unix_ms(self.0).expect("it lies before the year 10000"))
     }
 }
 

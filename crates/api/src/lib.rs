@@ -138,7 +138,7 @@ impl App {
     pub fn record_shadow_error_as_denial(&self, item: &CheckItem, reason: DenialReason) {
         // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
-            CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
+            CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().supports(Capability::UncheckedShadows)));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
         let checked =
             CheckedItem { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };

@@ -240,7 +240,7 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
         ban_ms: validator.optional(body.ban_ms, path("ban_ms"), "a whole number of milliseconds"),
         overage: validator.optional(body.overage, path("overage"), Overage::WHAT).map(|it| it.0),
     };
-    validator.finish(Some(draft))?.check().map_err(Problem::invalid_fields)
+    validator.finish(Some(draft))?.validate().map_err(Problem::invalid_fields)
 }
 
 fn parse_exemptions(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
@@ -518,7 +518,7 @@ pub async fn put_policy(
 /// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
 /// the format supports them, they are treated as literal keys.
 pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
-    if app.service.format().has(Capability::ExemptRanges) {
+    if app.service.format().supports(Capability::ExemptRanges) {
         spec.exempt.enable_ranges();
     }
     if !spec.is_plain_rate() {

@@ -100,12 +100,12 @@ pub fn policies_of_gate(app: &App, gate: &Gate) -> Vec<Policy> {
 
 /// Warns about mismatches between a policy and the limits of a gate that use it.
 fn gate_warnings(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
-    if !gate.spec.uses(policy.name.as_str()) {
+    if !gate.spec.uses_policy(policy.name.as_str()) {
         return Vec::new();
     }
     // The first policy of each name is used. Put the new version first, because this node's copy may be older.
     let policies = [vec![policy.clone()], policies_of_gate(app, gate)].concat();
-    let found = gate.spec.mismatches(&policies, |name| name == policy.name.as_str());
+    let found = gate.spec.policy_mismatches(&policies, |name| name == policy.name.as_str());
     let errors = found.errors.into_iter().map(|error| format!("{} {}", error.field, error.message));
     errors.chain(found.warnings).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())).collect()
 }

@@ -57,7 +57,7 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<W
 /// Returns the `ETag` header, or no header if the cluster's format doesn't support conditional writes.
 pub(crate) fn etag_header(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
     let tag = HeaderValue::try_from(format!("\"{revision}\"")).ok();
-    AppendHeaders(tag.filter(|_| app.service.format().has(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
+    AppendHeaders(tag.filter(|_| app.service.format().supports(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
 }
 
 pub(crate) fn precondition_failed() -> Problem {

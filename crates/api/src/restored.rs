@@ -8,7 +8,7 @@ use onceward_core::{
     format::Capability,
     operation::Operation,
     query::Query,
-    restore::{RestoreRecord, Resume},
+    restore::{RestoreRecord, ResumeAfterRestore},
 };
 use onceward_http::{
     Routes,
@@ -99,7 +99,7 @@ pub async fn release_deliveries(
     State(app): State<App>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume_on_all_shards(&app, Resume::Deliveries, deadline).await
+    resume_on_all_shards(&app, ResumeAfterRestore::Deliveries, deadline).await
 }
 
 /// Lets a restored cluster begin idempotency keys of which it has no record.
@@ -118,11 +118,11 @@ pub async fn trust_unknown_keys(
     State(app): State<App>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume_on_all_shards(&app, Resume::UnknownKeys, deadline).await
+    resume_on_all_shards(&app, ResumeAfterRestore::UnknownKeys, deadline).await
 }
 
 async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
-    if !app.service.format().has(Capability::Backups) {
+    if !app.service.format().supports(Capability::Backups) {
         // A node that isn't serving yet doesn't know the cluster's format. Send it a query anyway, so that it responds
         // with 503.
         return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
@@ -134,7 +134,7 @@ async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result
 /// may still block it.
 async fn resume_on_all_shards(
     app: &App,
-    what: Resume,
+    what: ResumeAfterRestore,
     deadline: tokio::time::Instant,
 ) -> Result<Json<RestoredBody>, Problem> {
     if read_restore_state(app, deadline).await?.is_none() {
@@ -144,7 +144,7 @@ async fn resume_on_all_shards(
     let data_shards = app.service.shards().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
     let sent = async {
         try_join_all(data_shards.map(send)).await.ok()?;
-        Resume::reply(send(ShardId::SYSTEM).await.ok()?).ok()?
+        ResumeAfterRestore::reply(send(ShardId::SYSTEM).await.ok()?).ok()?
     };
     // After any failure the outcome is unknown, because some shards may have applied the command.
     Ok(Json(sent.await.ok_or(ServiceError::Unknown)?.into()))

@@ -80,7 +80,7 @@ impl Manifest {
     pub(crate) fn encode(&self) -> String {
         let stored = ChecksummedManifest { checksum: CHECKSUM_PLACEHOLDER, manifest: self };
         let text = serde_json::to_string_pretty(&stored).expect("strings and numbers are JSON") + "\n";
-        text.replacen(CHECKSUM_PLACEHOLDER, &hex(&Sha256::of([text.as_bytes()])), 1)
+        text.replacen(CHECKSUM_PLACEHOLDER, &hex(&Sha256::hash_parts([text.as_bytes()])), 1)
     }
 
     /// Parses and validates a manifest. `backup` names the backup in error messages.
@@ -92,7 +92,7 @@ impl Manifest {
         let text = str::from_utf8(bytes).map_err(|error| damaged(&error))?;
         let ManifestHeader { checksum, format, version } =
             serde_json::from_str(text).map_err(|error| damaged(&error))?;
-        if hex(&Sha256::of([text.replacen(&checksum, CHECKSUM_PLACEHOLDER, 1).as_bytes()])) != checksum {
+        if hex(&Sha256::hash_parts([text.replacen(&checksum, CHECKSUM_PLACEHOLDER, 1).as_bytes()])) != checksum {
             return Err(damaged(&"its checksum is wrong"));
         }
         if format > Format::NEWEST {

@@ -3,7 +3,7 @@
 
 use onceward_core::{
     cluster::ShardId,
-    time::{UNIX_EPOCH_UTC, utc},
+    time::{UNIX_EPOCH_UTC, utc_from_unix_ms},
 };
 
 pub(crate) const MANIFEST: &str = "manifest.json";
@@ -37,5 +37,5 @@ pub(crate) fn compact_time(wall_ms: u64) -> String {
 
 /// Formats a time as RFC 3339, in whole seconds.
 pub(crate) fn rfc3339_time(wall_ms: u64) -> String {
-    format!("{:.0}Z", utc(wall_ms).unwrap_or(UNIX_EPOCH_UTC))
+    format!("{:.0}Z", utc_from_unix_ms(wall_ms).unwrap_or(UNIX_EPOCH_UTC))
 }

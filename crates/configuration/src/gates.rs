@@ -58,7 +58,7 @@ pub async fn compare(
         };
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
-        if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
+        if !policies.refused.iter().any(|name| gate.spec.uses_policy(name)) {
             let warnings = report.ok_or_record_errors(&at, gates::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
@@ -73,7 +73,7 @@ pub async fn compare(
     }
     for policy in &policies.after {
         let name = policy.name.as_str();
-        if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses(name)) {
+        if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses_policy(name)) {
             report.warn(
                 &Section::Policies.entry_path(name),
                 policy_warnings::unmatchable_key_warnings(&Vec::from_iter(&after), policy),
@@ -100,7 +100,7 @@ fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &Policies
     if !policies.refused.is_empty() {
         return;
     }
-    let [known, found] = [&policies.before, &policies.after].map(|all| gate.spec.mismatches(all, |_| true));
+    let [known, found] = [&policies.before, &policies.after].map(|all| gate.spec.policy_mismatches(all, |_| true));
     let warnings = found.warnings.into_iter().filter(|warning| !known.warnings.contains(warning));
     report.warn(&SECTION.entry_path(gate.name.as_str()), warnings);
     for error in found.errors.into_iter().filter(|error| !known.errors.contains(error)) {

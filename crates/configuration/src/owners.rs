@@ -51,7 +51,7 @@ impl EntryOwners {
             owners.listed = serde_json::from_str(given.text()).map_err(wrong)?;
             owners.listed.keys().try_for_each(|owner| check_owner(app, owner))?;
         }
-        for &section in sections.iter().filter(|_| format.has(Capability::Owners)) {
+        for &section in sections.iter().filter(|_| format.supports(Capability::Owners)) {
             let query = Query::Owners { section: section.name().to_owned() };
             if let Answer::Owners(stored) = app.service.query(ShardId::SYSTEM, query, deadline).await? {
                 owners.stored.insert(section, stored);
@@ -91,7 +91,7 @@ fn check_owner(app: &App, owner: &str) -> Result<(), Problem> {
         PolicyName::parse(owner).map_err(|error| Problem::invalid(format!("an owner {error}")))?;
     }
     match app.service.format() {
-        format if format.has(Capability::Owners) => Ok(()),
+        format if format.supports(Capability::Owners) => Ok(()),
         format => Err(Problem::needs_upgrade("owner", Capability::Owners.format(), format)),
     }
 }

@@ -45,7 +45,7 @@ pub async fn compare(
                 format!("{}, and the plans that keys are assigned to", lost_counts::describe_all_counts(&policy.spec));
             let may_have_data = policy.spec.kind.calendar().is_some() || !policy.spec.plans.is_empty();
             if may_have_data {
-                loses += &match app.service.format().has(Capability::DeletedPolicies) {
+                loses += &match app.service.format().supports(Capability::DeletedPolicies) {
                     true => format!(", unless you run `onceward policy restore {name}` within 30 days"),
                     false => "; it can't be restored, because `onceward upgrade finish` has not run yet".to_owned(),
                 };

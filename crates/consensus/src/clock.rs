@@ -13,7 +13,7 @@ use onceward_core::{
     codec,
     faults::{self, Fault},
     seams::Clock,
-    time::{ClockPair, Downtime, ShardClock, ShardTime, Uptime},
+    time::{Downtime, ShardAndWallTime, ShardClock, ShardTime, Uptime},
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
 use parking_lot::{Mutex, MutexGuard};
@@ -38,7 +38,7 @@ const STAMP_AGE_MAX_US: u64 = 500_000;
 /// A clock pair, and the machine's uptime at the same instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoredClockPair {
-    pub(crate) pair: ClockPair,
+    pub(crate) pair: ShardAndWallTime,
     uptime: Option<Uptime>,
 }
 
@@ -51,7 +51,8 @@ impl StoredClockPair {
         let Some(row) = store.get(Family::RaftMeta, &keys::clock_pair(shard))? else { return Ok(None) };
         let pair = codec::decode(&row).map_err(corrupt)?;
         let row = store.get(Family::RaftMeta, &keys::uptime(shard))?;
-        let row: Option<(ClockPair, Uptime)> = row.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?;
+        let row: Option<(ShardAndWallTime, Uptime)> =
+            row.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?;
         Ok(Some(StoredClockPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
     }
 
@@ -73,7 +74,7 @@ impl StoredClockPair {
     /// rebooted, the elapsed uptime caps that, in case the wall clock is ahead.
     fn estimate_shard_time(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
         let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
-        self.pair.estimate(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
+        self.pair.estimate_shard_time(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
     }
 
     /// Returns the downtime that the estimate assumes from the wall clock alone, or `None` if the machine's uptime
@@ -139,7 +140,7 @@ impl GroupClock {
             let fits = pair_time.since_us(stamp) <= PAIR_AHEAD_MAX_US && stamp.since_us(pair_time) <= STAMP_AGE_MAX_US;
             state.pair_taken_us = state.pair_taken_us.filter(|_| fits);
         }
-        state.running.observe(stamp, now_us);
+        state.running.sync_to_entry(stamp, now_us);
         state.last_stamp = state.last_stamp.max(stamp);
     }
 
@@ -177,7 +178,7 @@ impl GroupClock {
         let mut state = self.lock();
         if state.running.now(now_us).is_none() {
             let stamp = stamp.max(state.last_stamp);
-            state.running.observe(stamp, now_us);
+            state.running.sync_to_entry(stamp, now_us);
         }
     }
 
@@ -199,7 +200,7 @@ impl GroupClock {
         state.pair_for_estimate(now_us).map_or(least, |pair| pair.estimate_shard_time(wall_ms, uptime, least))
     }
 
-    /// Returns the downtime that [`GroupClock::estimate`] assumes, if only the wall clock supports it.
+    /// Returns the downtime that [`GroupClock::estimate_shard_time`] assumes, if only the wall clock supports it.
     pub(crate) fn assumed_downtime(&self) -> Option<Downtime> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         self.lock().pair_for_estimate(now_us)?.assumed_downtime(wall_ms, uptime)
@@ -222,7 +223,7 @@ impl GroupClock {
     pub(crate) fn new_clock_pair(&self) -> Option<StoredClockPair> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let mut state = self.lock();
-        let pair = StoredClockPair { pair: ClockPair { stamp: state.running.now(now_us)?, wall_ms }, uptime };
+        let pair = StoredClockPair { pair: ShardAndWallTime { stamp: state.running.now(now_us)?, wall_ms }, uptime };
         state.pair = Some(pair);
         state.pair_taken_us = Some(now_us);
         Some(pair)
@@ -279,7 +280,7 @@ mod tests {
     fn restart_estimates_time_from_the_clock_pair_but_never_below_the_last_timestamp() {
         let manual_clock = Arc::new(ManualClock::default());
         manual_clock.wall_ms.store(10_000, Ordering::Relaxed);
-        let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
+        let pair = ShardAndWallTime { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
         let clock = GroupClock::new(manual_clock.clone(), Some(StoredClockPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
         assert_eq!(clock.estimate_shard_time(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
@@ -293,7 +294,7 @@ mod tests {
 
     #[test]
     fn uptime_caps_the_time_estimate_only_if_the_machine_has_not_rebooted() {
-        let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
+        let pair = ShardAndWallTime { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
         let stored = StoredClockPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
         let passed_ms = |wall_ms, boot, us| {
             stored.estimate_shard_time(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
@@ -310,7 +311,8 @@ mod tests {
     #[test]
     fn stored_uptime_is_ignored_if_it_belongs_to_another_clock_pair() {
         let (store, shard) = (onceward_storage::MemoryStore::new(), ShardId(1));
-        let stored = |wall_ms, uptime| StoredClockPair { pair: ClockPair { stamp: ShardTime(5), wall_ms }, uptime };
+        let stored =
+            |wall_ms, uptime| StoredClockPair { pair: ShardAndWallTime { stamp: ShardTime(5), wall_ms }, uptime };
         for pair in [stored(1, Some(Uptime { boot: 1, us: 2 })), stored(2, None)] {
             let mut set = WriteSet::new();
             pair.add_to_write_set(shard, &mut set);
@@ -331,7 +333,7 @@ mod tests {
         manual_clock.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
         assert_eq!(
             clock.new_clock_pair_if_due().map(|it| it.pair),
-            Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
+            Some(ShardAndWallTime { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
         );
     }
 
@@ -346,7 +348,7 @@ mod tests {
         clock.set_from_stamp(ShardTime(5));
         assert_eq!(
             clock.new_clock_pair_if_due().map(|it| it.pair),
-            Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 })
+            Some(ShardAndWallTime { stamp: ShardTime(5), wall_ms: 0 })
         );
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_core::{
     cluster::{MemberId, ShardId},
-    machine::Machine,
+    machine::ShardStateMachine,
 };
 use onceward_storage::{Family, ShardState, Store, WriteSet, keys};
 
@@ -50,12 +50,12 @@ pub fn replay_unapplied_entries(
     is_damaged: bool,
 ) -> Result<(), ConsensusError> {
     let shard = state.shard();
-    let mut machine = Machine::new(shard).with_data_shards(data_shards);
+    let mut machine = ShardStateMachine::new(shard).with_data_shards(data_shards);
     visit_unapplied_entries(from, shard, is_damaged, read_applied_position(state)?, |entry, applied| {
         if let Payload::Normal(batch) = &entry.payload {
             machine.apply(state, &batch.decode().map_err(corruption_error(shard))?).map_err(corruption_error(shard))?;
             // Discard the change notifications, which have no listener here and would pile up.
-            drop((machine.take_changed_keys(), machine.take_applied_limits()));
+            drop((machine.take_changed_keys(), machine.take_limit_changes()));
         }
         state.set_applied(applied.encode());
         if state.rows().dirty_bytes() >= FLUSH_BYTES {

@@ -20,8 +20,8 @@ use onceward_core::{
     cluster::ShardId,
     command::Reply,
     format::Format,
-    limits::AppliedLimits,
-    machine::Machine,
+    limits::AppliedLimitChanges,
+    machine::ShardStateMachine,
     rows::{ReadRows, RowsError},
     time::ShardTime,
 };
@@ -99,7 +99,7 @@ pub enum StateChange {
     /// or were changed.
     Rows(Vec<Bytes>),
     /// The effects of an entry of `term` on the rate limits. This is reported for every entry with commands.
-    Limits { term: u64, applied: AppliedLimits },
+    Limits { term: u64, applied: AppliedLimitChanges },
     /// A snapshot was installed: anything may have changed.
     All,
 }
@@ -110,7 +110,7 @@ pub type OnStateChange = Box<dyn Fn(StateChange) + Send + Sync>;
 
 struct RowsAndMachine {
     rows: ShardState,
-    machine: Machine,
+    machine: ShardStateMachine,
 }
 
 /// The counters behind [`ApplyStats`].
@@ -158,7 +158,7 @@ impl ReplicaState {
             rows: Arc::clone(rows.rows()),
             applying: Mutex::new(RowsAndMachine {
                 rows,
-                machine: Machine::new(shard).with_data_shards(config.data_shards),
+                machine: ShardStateMachine::new(shard).with_data_shards(config.data_shards),
             }),
             applied: Mutex::new(applied),
             poisoned: AtomicBool::new(false),
@@ -180,11 +180,11 @@ impl ReplicaState {
     }
 
     pub(crate) fn last_applied_stamp(&self) -> Result<ShardTime, RowsError> {
-        self.read(|rows| Machine::new(self.shard).clock(rows))
+        self.read(|rows| ShardStateMachine::new(self.shard).clock(rows))
     }
 
     pub(crate) fn next_expiry_time(&self) -> Result<Option<ShardTime>, RowsError> {
-        self.read(|rows| Machine::new(self.shard).next_due(rows))
+        self.read(|rows| ShardStateMachine::new(self.shard).next_expiry_due(rows))
     }
 
     pub(crate) fn applied_index(&self) -> Option<u64> {
@@ -293,7 +293,7 @@ impl ReplicaState {
     #[cfg(feature = "faults")]
     pub(crate) fn dry_run(&self, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         let rows = &mut self.applying().rows;
-        let replies = Machine::new(self.shard).with_data_shards(self.data_shards).apply(rows, batch);
+        let replies = ShardStateMachine::new(self.shard).with_data_shards(self.data_shards).apply(rows, batch);
         rows.undo();
         replies
     }
@@ -315,14 +315,14 @@ impl ReplicaState {
         if faults::active(Fault::RefillOnLeaderChange)
             && self.applied().log_id.is_some_and(|last| last.leader_id != entry.log_id.leader_id)
         {
-            faults::forget_buckets(rows).map_err(|error| fatal(error.to_string()))?;
+            faults::reset_all_buckets(rows).map_err(|error| fatal(error.to_string()))?;
         }
         let (mut changed, mut limits) = (Vec::new(), None);
         let replies = match &batch {
             Some(batch) => {
                 self.check_not_poisoned().map_err(|error| fatal(error.to_string()))?;
                 let mut expiring_since: Option<Instant> = None;
-                let applied = machine.apply_timed(rows, batch, &mut || match expiring_since.take() {
+                let applied = machine.apply_with_expiry_hook(rows, batch, &mut || match expiring_since.take() {
                     None => expiring_since = Some(Instant::now()),
                     Some(since) => {
                         _ = self.work.expiry_us.fetch_add(since.elapsed().as_micros() as u64, Ordering::Relaxed)
@@ -333,7 +333,7 @@ impl ReplicaState {
                     fatal(error.to_string())
                 })?;
                 changed = machine.take_changed_keys();
-                limits = Some(StateChange::Limits { term: batch.term, applied: machine.take_applied_limits() });
+                limits = Some(StateChange::Limits { term: batch.term, applied: machine.take_limit_changes() });
                 replies
             }
             None => Vec::new(),
@@ -417,7 +417,7 @@ impl ReplicaState {
             // After a failure the disk may hold either state, so rows of the old state must not be flushed any more.
             let poisoned = |_: &StorageError| self.poisoned.store(true, Ordering::Release);
             applying.rows.switch_to(loaded).inspect_err(poisoned)?;
-            applying.machine = Machine::new(self.shard).with_data_shards(self.data_shards);
+            applying.machine = ShardStateMachine::new(self.shard).with_data_shards(self.data_shards);
             self.is_converted.store(is_converted(&applying.rows), Ordering::Release);
             *self.applied() = applied;
             drop(applying);
@@ -461,7 +461,7 @@ pub(crate) struct AppliedEntry {
 }
 
 fn is_converted(rows: &ShardState) -> bool {
-    Format::of(rows).is_ok_and(|format| format == Format::ONE)
+    Format::load(rows).is_ok_and(|format| format == Format::ONE)
 }
 
 fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<AppliedPosition, ConsensusError> {

@@ -11,7 +11,7 @@ use crate::{
     sealed::SealedSecret,
     system::Gate,
     time::ShardTime,
-    webhooks::sealed_values,
+    webhooks::secrets_in_endpoint_row,
 };
 
 const US_PER_S: u64 = 1_000_000;
@@ -63,7 +63,7 @@ pub enum BackupReply {
 
 impl BackupCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<BackupReply, RowsError> {
-        let mut backups = backups(rows)?;
+        let mut backups = read_backup_state(rows)?;
         match self {
             &BackupCommand::TakeTurn { node, every_s, lease_s } => {
                 let due = backups.scheduled_at.map(|at| at.plus_us(u64::from(every_s) * US_PER_S));
@@ -87,7 +87,7 @@ impl BackupCommand {
     }
 }
 
-pub fn backups(rows: &(impl ReadRows + ?Sized)) -> Result<BackupState, RowsError> {
+pub fn read_backup_state(rows: &(impl ReadRows + ?Sized)) -> Result<BackupState, RowsError> {
     Ok(read(rows, &keys::BACKUPS)?.unwrap_or_default())
 }
 
@@ -104,8 +104,8 @@ pub struct SecretsSummary {
 impl SecretsSummary {
     /// Adds the secrets of a row to the summary. Rows that can't contain secrets are ignored.
     pub fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
-        let values = match keys::Kind::of(key).filter(|_| table == Table::State) {
-            Some(keys::Kind::Endpoint) => sealed_values(key, value)?,
+        let values = match keys::Kind::from_key(key).filter(|_| table == Table::State) {
+            Some(keys::Kind::Endpoint) => secrets_in_endpoint_row(key, value)?,
             Some(keys::Kind::Gate) => decode::<Gate>(key, value)?.spec.secrets().cloned().collect(),
             _ => return Ok(()),
         };

@@ -137,14 +137,14 @@ impl Manifest {
     pub fn account_shard(&self, account: &str) -> ShardId {
         match AppId::parse(account).map(|id| id.shard()) {
             Some(shard) if self.is_data_shard(shard) => shard,
-            _ => self.shard_for(&[account.as_bytes()]),
+            _ => self.hash_to_data_shard(&[account.as_bytes()]),
         }
     }
 
     /// Returns the shard for a new application without a uid. `seed` is the request's idempotency key, so that a retry
     /// gets the same shard.
     pub fn unnamed_app_shard(&self, seed: &[u8]) -> ShardId {
-        self.shard_for(&[seed])
+        self.hash_to_data_shard(&[seed])
     }
 
     /// Returns the shard of an application, or `None` if its id is not from this cluster.
@@ -165,7 +165,7 @@ impl Manifest {
         !shard.is_system() && shard.0 <= self.data_shards
     }
 
-    fn shard_for(&self, parts: &[&[u8]]) -> ShardId {
+    fn hash_to_data_shard(&self, parts: &[&[u8]]) -> ShardId {
         hash_to_shard(parts, self.data_shards)
     }
 }

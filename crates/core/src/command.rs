@@ -14,7 +14,7 @@ use crate::{
         SettleRecordReply, StoredResponse,
     },
     limits::{
-        AddCredits, AheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
+        AddCredits, AnswerAheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
         CopyPolicies, CreditsReply, DecideCommand, EndHold, EndLegacyHold, EndLegacyHoldReply, FenceCommand,
         ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LeaseCommand, LeaseOutcome, LegacyHold, LimitRefusal,
         RecordRefusalCommand, RefundCommand, RefundReply, ResetCommand, ResetReply, RevokeCredits, SetDate,
@@ -22,12 +22,12 @@ use crate::{
     },
     names::AppRef,
     operation::operations,
-    restore::Resume,
+    restore::ResumeAfterRestore,
     restore_record::RestoreRecord,
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
-        BATCH_WORK_MAX, CopyOperational, DeliveryOutcome, NewMessage, OPERATIONAL_EVENT_ROWS, RecordOutcomes,
+        BATCH_WORK_MAX, CopyOperationalEndpoints, DeliveryOutcome, NewMessage, OPERATIONAL_EVENT_ROWS, RecordOutcomes,
         Reencrypt, WebhookAction, WebhookCommand, WebhookReply,
     },
 };
@@ -80,7 +80,7 @@ pub enum Command {
     DeleteRecord(DeleteRecordCommand),
     Webhook(Box<WebhookCommand>),
     RecordOutcomes(RecordOutcomes),
-    CopyOperational(CopyOperational),
+    CopyOperational(CopyOperationalEndpoints),
     SettleRecord(SettleRecordCommand),
     Spend(SpendCommand),
     #[serde(rename = "Credit")]
@@ -89,8 +89,8 @@ pub enum Command {
     RunPieces,
     RaiseFormat(RaiseFormat),
     Reencrypt(Reencrypt),
-    Ahead(AheadCommand),
-    Resume(Resume),
+    Ahead(AnswerAheadCommand),
+    Resume(ResumeAfterRestore),
     Lease(LeaseCommand),
     Assign(AssignCommand),
     SetDate(SetDate),
@@ -190,7 +190,7 @@ operations! {
     SettleRecord(SettleRecordCommand) -> SettleRecordReply { Reply::SettleRecord(reply) => reply }
     Webhook(WebhookCommand) -> WebhookReply { Reply::Webhook(reply) => *reply }
     RecordOutcomes(RecordOutcomes) -> u32 { Reply::RecordOutcomes { recorded } => recorded }
-    CopyOperational(CopyOperational) -> u64 { Reply::CopyOperational { revision } => revision }
+    CopyOperational(CopyOperationalEndpoints) -> u64 { Reply::CopyOperational { revision } => revision }
     RaiseFormat(RaiseFormat) -> Format { Reply::RaiseFormat(format) => format }
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
     Lease(LeaseCommand) -> Vec<LeaseOutcome> { Reply::Lease(outcomes) => outcomes }
@@ -199,7 +199,7 @@ operations! {
     RevokeCredits(RevokeCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     SetDate(SetDate) -> () { Reply::Noted => () }
     NoteRefusal(RecordRefusalCommand) -> () { Reply::Noted => () }
-    Resume(Resume) -> Option<RestoreRecord> { Reply::Resume(restored) => restored.map(|restored| *restored) }
+    Resume(ResumeAfterRestore) -> Option<RestoreRecord> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 
 /// An upper bound on the encoded size of a command or item without its strings: tags, lengths and integers.
@@ -250,17 +250,17 @@ impl<'c> Caller<'c> {
 }
 
 fn size_of_message(message: &NewMessage) -> usize {
-    FIXED_BYTES + message.bytes()
+    FIXED_BYTES + message.size_estimate()
 }
 
 fn size_of_response(response: &Response) -> usize {
-    response.bytes() + response.parts() * PART_BYTES
+    response.bytes() + response.header_part_count() * PART_BYTES
 }
 
 impl Command {
     /// Returns whether the command may be applied on this kind of shard. The system shard holds the primary copy of the
     /// policies, the nodes, event types and operational endpoints. Data shards hold everything else.
-    pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_allowed_on_shard(&self, shard: ShardId) -> bool {
         match self {
             Command::Expire { .. }
             | Command::RunPieces
@@ -404,7 +404,7 @@ impl Command {
     }
 
     /// Returns the application to which this command publishes webhook messages, if any.
-    pub fn publishes_to(&self) -> Option<AppRef> {
+    pub fn publish_target_app(&self) -> Option<AppRef> {
         match self {
             Command::Webhook(command) => match &command.action {
                 WebhookAction::Publish(publish) => Some(publish.app.clone()),
@@ -427,11 +427,11 @@ impl Command {
         match self {
             Command::Webhook(command) if matches!(command.action, WebhookAction::Publish(_)) => fan_out(1),
             Command::Webhook(command) if matches!(command.action, WebhookAction::Receive(_)) => {
-                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marker_rows()
+                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marker_row_count()
             }
             Command::Complete(CompleteCommand { publishing, .. })
             | Command::SettleRecord(SettleRecordCommand { publishing, .. }) => {
-                DEFAULT_ROWS_ESTIMATE + fan_out(publishing.all().count())
+                DEFAULT_ROWS_ESTIMATE + fan_out(publishing.all_messages().count())
             }
             Command::RecordOutcomes(record) => record.outcomes.iter().map(DeliveryOutcome::rows_estimate).sum(),
             // Changing an endpoint may also publish an event to the operational endpoints.
@@ -491,8 +491,8 @@ impl Command {
                 }
                 Command::Complete(complete) => {
                     let names = complete.account.as_str().len() + complete.key.as_str().len();
-                    let messages = complete.publishing.all().map(size_of_message).sum::<usize>();
-                    let event = complete.publishing.event.as_ref().map_or(0, |event| FIXED_BYTES + event.bytes());
+                    let messages = complete.publishing.all_messages().map(size_of_message).sum::<usize>();
+                    let event = complete.publishing.event.as_ref().map_or(0, |event| FIXED_BYTES + event.strings_len());
                     let response = match &complete.response {
                         StoredResponse::Plain(response) => size_of_response(response),
                         StoredResponse::Compressed(
@@ -505,7 +505,7 @@ impl Command {
                     let names = settle.account.as_str().len() + settle.key.as_str().len();
                     names
                         + size_of_response(&settle.response)
-                        + settle.publishing.all().map(size_of_message).sum::<usize>()
+                        + settle.publishing.all_messages().map(size_of_message).sum::<usize>()
                 }
                 Command::Abandon(abandon) => abandon.account.as_str().len() + abandon.key.as_str().len(),
                 Command::Extend(extend) => extend.account.as_str().len() + extend.key.as_str().len(),
@@ -519,7 +519,7 @@ impl Command {
                     None => codec::encode(self).len(),
                 },
                 Command::RecordOutcomes(record) => {
-                    record.outcomes.iter().map(|outcome| OUTCOME_BYTES + outcome.bytes()).sum()
+                    record.outcomes.iter().map(|outcome| OUTCOME_BYTES + outcome.size_estimate()).sum()
                 }
                 // These commands are rare and large, so encode them to get their exact size.
                 Command::CopyPolicies(_)

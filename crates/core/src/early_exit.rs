@@ -16,7 +16,7 @@ impl<Refusal> From<RowsError> for EarlyExit<Refusal> {
 
 impl<Refusal> EarlyExit<Refusal> {
     /// Returns a refusal as `Ok`, so that it can be sent as the reply, and a storage error as `Err`.
-    pub(crate) fn refusal(self) -> Result<Refusal, RowsError> {
+    pub(crate) fn into_refusal(self) -> Result<Refusal, RowsError> {
         match self {
             EarlyExit::Refused(refusal) => Ok(refusal),
             EarlyExit::Rows(error) => Err(error),

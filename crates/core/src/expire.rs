@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::{
     codec::keys,
-    rows::{Rows, RowsError, Table, corrupt},
+    rows::{Rows, RowsError, Table, corruption_error},
     time::ShardTime,
 };
 
@@ -41,17 +41,18 @@ pub(crate) fn expire(
         let wanted = (limit - done).min(CHUNK_ROWS) as usize;
         let scheduled = rows.scan(Table::Expiry, &[], None, wanted)?;
         let last_chunk = scheduled.len() < wanted;
-        let due = scheduled.iter().map_while(|(key, _)| keys::parse_due(key).filter(|(due, _)| *due <= up_to));
+        let due = scheduled.iter().map_while(|(key, _)| keys::parse_expiry_entry(key).filter(|(due, _)| *due <= up_to));
         rows.read_ahead(&Vec::from_iter(due.map(|(_, row)| row)));
         for (key, _) in scheduled {
-            let (due, row) = keys::parse_due(&key).ok_or_else(|| corrupt(Table::Expiry, &key, "no due time"))?;
+            let (due, row) =
+                keys::parse_expiry_entry(&key).ok_or_else(|| corruption_error(Table::Expiry, &key, "no due time"))?;
             if due > up_to {
                 return Ok(done);
             }
             rows.delete(Table::Expiry, key);
             let (action, work_done) = process_due_row(rows, &row)?;
             match action {
-                ExpiryAction::RecheckAt(at) => rows.put(Table::Expiry, keys::due(at, &row), Bytes::new()),
+                ExpiryAction::RecheckAt(at) => rows.put(Table::Expiry, keys::expiry_entry(at, &row), Bytes::new()),
                 ExpiryAction::Remove => rows.delete(Table::State, row),
                 ExpiryAction::Leave => {}
             }

@@ -69,7 +69,7 @@ impl<K: Ord + Copy> FairBudget<K> {
     /// always does, so also check [`FairBudget::has_capacity`].
     pub fn may_take(&self, caller: K, amount: usize) -> bool {
         let own = self.by_caller.get(&caller).copied().unwrap_or_default();
-        is_fair(own, amount, self.max.saturating_sub(self.used + amount))
+        is_within_fair_share(own, amount, self.max.saturating_sub(self.used + amount))
     }
 
     pub fn has_capacity(&self, amount: usize) -> bool {
@@ -93,7 +93,7 @@ impl<K: Ord + Copy> FairBudget<K> {
 }
 
 /// Returns whether a caller that holds `own` may take `more`, if that leaves `left` free.
-pub fn is_fair(own: usize, more: usize, left: usize) -> bool {
+pub fn is_within_fair_share(own: usize, more: usize, left: usize) -> bool {
     own == 0 || own + more <= left
 }
 

@@ -134,7 +134,7 @@ pub const fn by_chance() -> u64 {
 }
 
 #[cfg(feature = "faults")]
-pub use chosen::{active, by_chance, choose, forget_buckets, refuse_entries, refuses_entry};
+pub use chosen::{active, by_chance, enable, refuses_entry, reject_every_nth_entry, reset_all_buckets};
 
 #[cfg(feature = "faults")]
 mod chosen {
@@ -156,7 +156,7 @@ mod chosen {
     static PROPOSED: AtomicU64 = AtomicU64::new(0);
 
     /// Makes the log reject one in `every` entries from now on.
-    pub fn refuse_entries(every: u64) {
+    pub fn reject_every_nth_entry(every: u64) {
         REFUSED_EVERY.store(every, Ordering::Relaxed);
     }
 
@@ -166,7 +166,7 @@ mod chosen {
     }
 
     /// Enables a fault in this process. Call it before anything else runs.
-    pub fn choose(fault: Fault) {
+    pub fn enable(fault: Fault) {
         CHOSEN.store(fault as u8, Ordering::Relaxed);
     }
 
@@ -299,7 +299,7 @@ mod chosen {
     }
 
     /// Resets every bucket to full, like a leader that keeps its buckets only in memory and loses them.
-    pub fn forget_buckets(rows: &mut dyn Rows) -> Result<(), RowsError> {
+    pub fn reset_all_buckets(rows: &mut dyn Rows) -> Result<(), RowsError> {
         const PAGE: usize = 1_024;
         loop {
             let page = rows.scan(Table::State, &Kind::Bucket.prefix(), None, PAGE)?;

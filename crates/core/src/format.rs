@@ -81,7 +81,7 @@ pub enum Capability {
     /// Settling an idempotency key can publish webhook messages.
     SettledMessages,
     /// An inbox keeps a copy of an event for each subscriber, and records its route and its secret. Routes support the
-    /// fields that `ReceiveSpec::exceeds_format4` checks for.
+    /// fields that `ReceiveSpec::requires_format_above_4` checks for.
     Subscribers,
     /// An inbox identifies subscribers by their secrets, and orders each subscriber's events separately. A secret can
     /// have a successor.
@@ -235,11 +235,11 @@ impl Format {
     pub const NEWEST: Format = Format::EIGHT;
 
     /// Returns the format of a shard.
-    pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {
+    pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {
         Ok(read(rows, &keys::FORMAT)?.unwrap_or_default())
     }
 
-    pub fn has(self, capability: Capability) -> bool {
+    pub fn supports(self, capability: Capability) -> bool {
         self >= capability.format()
     }
 
@@ -274,7 +274,7 @@ pub struct RaiseFormat {
 impl RaiseFormat {
     /// Returns the shard's format afterwards.
     pub(crate) fn apply(&self, rows: &mut dyn Rows) -> Result<Format, RowsError> {
-        let before = Format::of(rows)?;
+        let before = Format::load(rows)?;
         if self.to > before {
             self.to.store(rows);
         }

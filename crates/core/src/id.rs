@@ -47,7 +47,7 @@ impl Id {
     }
 
     /// Returns a bound that sorts before all ids of this time.
-    pub(crate) const fn first_at(at: ShardTime) -> Id {
+    pub(crate) const fn lower_bound_at(at: ShardTime) -> Id {
         let mut bytes = [0; ID_LEN];
         bytes.split_at_mut(8).0.copy_from_slice(&at.0.to_be_bytes());
         Id(bytes)
@@ -58,7 +58,7 @@ impl Id {
     }
 
     /// Returns the time on the shard clock at which the id was created.
-    pub fn at(&self) -> ShardTime {
+    pub fn created_at(&self) -> ShardTime {
         let [at @ .., _, _, _, _, _, _, _, _, _, _, _, _] = self.0;
         ShardTime(u64::from_be_bytes(at))
     }
@@ -171,7 +171,7 @@ impl AppId {
 }
 
 /// Returns whether a name would be parsed as an id where both names and ids are accepted.
-pub(crate) fn is_id(text: &str) -> bool {
+pub(crate) fn looks_like_id(text: &str) -> bool {
     AppId::parse(text).is_some()
         || EndpointId::parse(text).is_some()
         || MessageId::parse(text).is_some()
@@ -200,10 +200,10 @@ mod tests {
     #[test]
     fn malformed_ids_are_rejected() {
         let text = AppId(Id::new(ShardTime(5), 0, ShardId(1), [0; 6])).to_string();
-        assert!(is_id(&text) && is_id(&text.replace("app_", "msg_")));
+        assert!(looks_like_id(&text) && looks_like_id(&text.replace("app_", "msg_")));
         let too_great = format!("app_{}", "z".repeat(27));
         for other in [&text[1..], &text[..30], "app_", &text.replace("app_", "ep-"), too_great.as_str(), "app_üüü"] {
-            assert!(!is_id(other), "{other}");
+            assert!(!looks_like_id(other), "{other}");
         }
         assert_eq!(EndpointId::parse(&text), None);
     }

@@ -45,7 +45,7 @@ impl<P> JsonTemplate<P> {
         }
         let (mut template, mut depth) = (JsonTemplate { segments: Vec::new() }, 0);
         while let Some(start) = text.find('"') {
-            template.add_structure(&text[..start], &mut depth)?;
+            template.push_raw_json(&text[..start], &mut depth)?;
             let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
             let string = strings.next().and_then(Result::ok).ok_or("must have only strings of whole characters")?;
             text = &text[start + strings.byte_offset()..];
@@ -54,7 +54,7 @@ impl<P> JsonTemplate<P> {
                 false => template.add_string(&string, known)?,
             }
         }
-        template.add_structure(text, &mut depth)?;
+        template.push_raw_json(text, &mut depth)?;
         if template.segments.iter().filter(|segment| !matches!(segment, Segment::Json(_))).count() > PLACEHOLDERS_MAX {
             return Err(format!("must have at most {PLACEHOLDERS_MAX} placeholders"));
         }
@@ -62,7 +62,7 @@ impl<P> JsonTemplate<P> {
     }
 
     /// Appends the JSON between two strings, and tracks the nesting depth of its brackets.
-    fn add_structure(&mut self, json: &str, depth: &mut usize) -> Result<(), String> {
+    fn push_raw_json(&mut self, json: &str, depth: &mut usize) -> Result<(), String> {
         for byte in json.bytes() {
             *depth = (*depth + usize::from(b"[{".contains(&byte))).saturating_sub(b"]}".contains(&byte).into());
             if *depth > DEPTH_MAX {
@@ -77,7 +77,7 @@ impl<P> JsonTemplate<P> {
         if let Some(name) = rest.strip_prefix('{').and_then(|it| it.strip_suffix('}'))
             && !name.contains(['{', '}'])
         {
-            self.segments.push(Segment::Value(placeholder(name, known)?));
+            self.segments.push(Segment::Value(parse_placeholder(name, known)?));
             return Ok(());
         }
         let mut fixed = String::from('"');
@@ -94,7 +94,8 @@ impl<P> JsonTemplate<P> {
                 continue;
             }
             let (name, after) = after.split_once('}').ok_or("has a { without its }; write {{ for the character")?;
-            self.segments.extend([Segment::Json(std::mem::take(&mut fixed)), Segment::Text(placeholder(name, known)?)]);
+            self.segments
+                .extend([Segment::Json(std::mem::take(&mut fixed)), Segment::Text(parse_placeholder(name, known)?)]);
             rest = after;
         }
         self.segments.push(Segment::Json(fixed + &escaped(rest) + "\""));
@@ -115,7 +116,7 @@ impl<P> JsonTemplate<P> {
     }
 }
 
-fn placeholder<K: Placeholders>(name: &str, known: &mut K) -> Result<K::Placeholder, String> {
+fn parse_placeholder<K: Placeholders>(name: &str, known: &mut K) -> Result<K::Placeholder, String> {
     known.parse(name.trim())?.ok_or_else(|| {
         format!("has the unknown placeholder {{{name:.60}}}; there are {}, and {{{{ is the character {{", K::ALL)
     })

@@ -7,7 +7,7 @@
 //! The stamp becomes the *shard clock*, which never goes back. If the clock is at 10.0 s and an entry is stamped 9.8 s,
 //! its commands run at 10.0 s.
 //!
-//! [`Machine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps only lists of
+//! [`ShardStateMachine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps only lists of
 //! what has changed, which its caller collects after each entry.
 
 use bytes::Bytes;
@@ -23,8 +23,8 @@ use crate::{
     faults::{self, Fault},
     format::Format,
     idempotency::RecordTx,
-    limits::{AppliedLimits, LimitsState, LimitsTx},
-    placement::ShardPosition,
+    limits::{AppliedLimitChanges, LimitsState, LimitsTx},
+    placement::ShardIdAndCount,
     rows::{ReadRows, Rows, RowsError, Table, read_clock},
     time::ShardTime,
     webhooks::{EndpointCache, WebhookTx},
@@ -32,7 +32,7 @@ use crate::{
 
 /// The state machine of one shard. It caches decoded rows, so it must be replaced when a snapshot replaces the rows.
 #[derive(Debug)]
-pub struct Machine {
+pub struct ShardStateMachine {
     shard: ShardId,
     /// The shard clock: the latest stamp of any applied entry. `None` until it has been read from the rows.
     clock: Option<ShardTime>,
@@ -40,13 +40,13 @@ pub struct Machine {
     format: Format,
     limits: LimitsState,
     endpoint_cache: EndpointCache,
-    /// The keys of changed rows that some task may be waiting for. [`Machine::take_changed_keys`] collects them.
+    /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects them.
     changed_keys: Vec<Bytes>,
 }
 
-impl Machine {
-    pub fn new(shard: ShardId) -> Machine {
-        Machine {
+impl ShardStateMachine {
+    pub fn new(shard: ShardId) -> ShardStateMachine {
+        ShardStateMachine {
             shard,
             clock: None,
             format: Format::default(),
@@ -58,19 +58,19 @@ impl Machine {
 
     /// Tells the machine how many data shards there are, so that it can refuse rate-limit buckets that hash to another
     /// shard.
-    pub fn with_data_shards(mut self, data_shards: u16) -> Machine {
-        self.limits.seat = ShardPosition { shard: self.shard, data_shards };
+    pub fn with_data_shards(mut self, data_shards: u16) -> ShardStateMachine {
+        self.limits.seat = ShardIdAndCount { shard: self.shard, data_shards };
         self
     }
 
     /// Applies the commands of one log entry in order, all at the entry's time. Returns one reply for each command.
     pub fn apply(&mut self, rows: &mut dyn Rows, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
-        self.apply_timed(rows, batch, &mut || ())
+        self.apply_with_expiry_hook(rows, batch, &mut || ())
     }
 
-    /// Works like [`Machine::apply`], and calls `around_expire` before and after each `Expire` command. The caller uses
+    /// Works like [`ShardStateMachine::apply`], and calls `around_expire` before and after each `Expire` command. The caller uses
     /// that to measure the time spent on expiry, because the state machine may not read a clock itself.
-    pub fn apply_timed(
+    pub fn apply_with_expiry_hook(
         &mut self,
         rows: &mut dyn Rows,
         batch: &EntryBatch,
@@ -89,26 +89,30 @@ impl Machine {
             Format::NEWEST.store(rows);
         }
         if self.shard.is_system() {
-            return batch.commands.iter().map(|command| self.apply_one(rows, now, command, around_expire)).collect();
+            return batch
+                .commands
+                .iter()
+                .map(|command| self.apply_command(rows, now, command, around_expire))
+                .collect();
         }
         self.limits.begin_entry(rows, batch.term, now)?;
-        let replies = batch.commands.iter().map(|command| self.apply_one(rows, now, command, around_expire));
+        let replies = batch.commands.iter().map(|command| self.apply_command(rows, now, command, around_expire));
         let replies = replies.collect::<Result<_, _>>()?;
         if self.format < Format::NEWEST {
-            self.format = Format::of(rows)?;
+            self.format = Format::load(rows)?;
         }
         self.limits.end_entry(now, self.format);
         Ok(replies)
     }
 
-    fn apply_one(
+    fn apply_command(
         &mut self,
         rows: &mut dyn Rows,
         now: ShardTime,
         command: &Command,
         around_expire: &mut dyn FnMut(),
     ) -> Result<Reply, RowsError> {
-        if !command.belongs_on(self.shard) {
+        if !command.is_allowed_on_shard(self.shard) {
             return Ok(Reply::Misrouted);
         }
         let reply = match command {
@@ -194,14 +198,14 @@ impl Machine {
     }
 
     fn expire(&mut self, rows: &mut dyn Rows, now: ShardTime, up_to: ShardTime, limit: u32) -> Result<u32, RowsError> {
-        let Machine { shard, limits, endpoint_cache, changed_keys, .. } = self;
-        expire(rows, up_to.min(now), limit, |rows, row| match Kind::of(row) {
+        let ShardStateMachine { shard, limits, endpoint_cache, changed_keys, .. } = self;
+        expire(rows, up_to.min(now), limit, |rows, row| match Kind::from_key(row) {
             Some(Kind::Record) => Ok((RecordTx::new(rows, now, changed_keys).process_due_row(row)?, 0)),
             Some(
                 Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
             ) => {
                 let mut tx = WebhookTx::new(rows, now, *shard, changed_keys, endpoint_cache);
-                Ok((tx.process_due_row(row)?, tx.work()))
+                Ok((tx.process_due_row(row)?, tx.work_done()))
             }
             Some(Kind::DeletedPolicy) => Ok((crate::system::expire_deleted_policy(rows, row)?, 0)),
             Some(kind) if Kind::DELETED_WITH_POLICY.contains(&kind) => {
@@ -221,7 +225,7 @@ impl Machine {
     }
 
     /// Returns what has changed in buckets and policies since the last call, so that the leader can update its cache.
-    pub fn take_applied_limits(&mut self) -> AppliedLimits {
+    pub fn take_limit_changes(&mut self) -> AppliedLimitChanges {
         std::mem::take(&mut self.limits.applied)
     }
 
@@ -232,12 +236,12 @@ impl Machine {
 
     /// Returns when the first entry of the expiry table is due. Its row is checked then, and stays if it is still
     /// needed.
-    pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
-        next_due(rows)
+    pub fn next_expiry_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
+        next_expiry_due(rows)
     }
 }
 
-pub(crate) fn next_due(rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
+pub(crate) fn next_expiry_due(rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
     let first = rows.scan(Table::Expiry, &[], None, 1)?;
-    Ok(first.first().and_then(|(key, _)| keys::parse_due(key)).map(|(at, _)| at))
+    Ok(first.first().and_then(|(key, _)| keys::parse_expiry_entry(key)).map(|(at, _)| at))
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     account::{self, Account},
     format::{Capability, Format},
-    id::{AppId, EndpointId, MessageId, is_id},
+    id::{AppId, EndpointId, MessageId, looks_like_id},
 };
 
 /// The maximum length of a uid, an event id or the name of an event type. An application's uid is also an account name,
@@ -46,7 +46,7 @@ impl Name {
 
     /// Returns the oldest storage format in which an application can have this uid.
     pub fn required_format_as_app_uid(&self) -> Format {
-        if is_id(&self.0) { Capability::AccountsAsUids.format() } else { self.required_format() }
+        if looks_like_id(&self.0) { Capability::AccountsAsUids.format() } else { self.required_format() }
     }
 
     /// Returns the oldest storage format in which nodes can decode this name.
@@ -57,7 +57,7 @@ impl Name {
     /// Parses the uid of an endpoint. Before format 3, the uids of applications follow the same rules.
     pub fn parse_uid(text: &str) -> Result<Name, NameError> {
         let uid = Name::parse_with_max_len(text, APP_UID_BYTES_MAX)?;
-        if is_id(text) { Err(NameError::IsId) } else { Ok(uid) }
+        if looks_like_id(text) { Err(NameError::IsId) } else { Ok(uid) }
     }
 
     fn parse_with_max_len(text: &str, max: usize) -> Result<Name, NameError> {

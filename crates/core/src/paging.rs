@@ -30,7 +30,7 @@ impl<'r> CountingReader<'r> {
         self.reads.get() >= PAGE_READS_MAX || self.bytes.get() >= PAGE_READ_BYTES_MAX
     }
 
-    fn count(&self, rows: &[Row]) {
+    fn count_rows(&self, rows: &[Row]) {
         self.reads.set(self.reads.get() + rows.len());
         self.bytes.set(self.bytes.get() + rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
     }
@@ -45,7 +45,7 @@ impl ReadRows for CountingReader<'_> {
     }
 
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
-        self.rows.scan(table, prefix, after, limit).inspect(|rows| self.count(rows))
+        self.rows.scan(table, prefix, after, limit).inspect(|rows| self.count_rows(rows))
     }
 
     fn scan_back(
@@ -55,6 +55,6 @@ impl ReadRows for CountingReader<'_> {
         before: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Row>, RowsError> {
-        self.rows.scan_back(table, prefix, before, limit).inspect(|rows| self.count(rows))
+        self.rows.scan_back(table, prefix, before, limit).inspect(|rows| self.count_rows(rows))
     }
 }

@@ -17,7 +17,7 @@ pub enum Placement {
 }
 
 impl Placement {
-    pub fn other(self) -> Placement {
+    pub fn opposite(self) -> Placement {
         match self {
             Placement::PolicyAndKey => Placement::Key,
             Placement::Key => Placement::PolicyAndKey,
@@ -38,21 +38,21 @@ impl Placement {
 
 /// A shard's id and the number of data shards. The shard needs both to reject buckets that hash to another shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShardPosition {
+pub struct ShardIdAndCount {
     pub shard: ShardId,
     pub data_shards: u16,
 }
 
-impl ShardPosition {
+impl ShardIdAndCount {
     pub(crate) fn owns_bucket(self, placement: Placement, policy: &str, key: &str) -> bool {
         placement.shard(policy, key, self.data_shards) == self.shard
     }
 }
 
-impl Default for ShardPosition {
+impl Default for ShardIdAndCount {
     /// Returns the position of the only data shard in a cluster that has just one.
-    fn default() -> ShardPosition {
-        ShardPosition { shard: ShardId(1), data_shards: 1 }
+    fn default() -> ShardIdAndCount {
+        ShardIdAndCount { shard: ShardId(1), data_shards: 1 }
     }
 }
 

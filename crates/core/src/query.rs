@@ -21,7 +21,7 @@ use crate::{
     operation::answers,
     restore_record::RestoreRecord,
     rows::{ReadRows, RowsError, read_clock},
-    system::{self, DeletedPolicy, GatePage, GatesHead, NodeRecord},
+    system::{self, DeletedPolicy, GateConfigHeader, GatePage, NodeRecord},
     time::ShardTime,
     webhooks::{self, EndpointKey, SecretsPage, WebhookAnswer, WebhookQuery},
 };
@@ -128,10 +128,10 @@ pub enum Query {
 
 impl Query {
     /// Returns whether this kind of shard, system or data, can answer the query.
-    fn belongs_on(&self, shard: ShardId) -> bool {
+    fn is_allowed_on_shard(&self, shard: ShardId) -> bool {
         match self {
             Query::Clock | Query::Confidential { .. } | Query::Restored => true,
-            Query::Webhook(query) => query.belongs_on(shard),
+            Query::Webhook(query) => query.is_allowed_on_shard(shard),
             Query::Policy { .. }
             | Query::Policies { .. }
             | Query::PolicyChanges { .. }
@@ -227,7 +227,7 @@ pub enum Answer {
     Webhook(WebhookAnswer),
     Peek(CheckReply),
     /// The header row of the gate configuration, or `None` if no gate was ever created.
-    GatesHead(Option<GatesHead>),
+    GatesHead(Option<GateConfigHeader>),
     Gates(GatePage),
     Unsettled(Vec<UnsettledRecord>),
     Confidential(SecretsPage),
@@ -261,7 +261,7 @@ answers! {
     RecordPage { Answer::Records(page) => page }
     WebhookAnswer { Answer::Webhook(answer) => answer }
     CheckReply { Answer::Peek(reply) => reply }
-    Option<GatesHead> { Answer::GatesHead(head) => head }
+    Option<GateConfigHeader> { Answer::GatesHead(head) => head }
     GatePage { Answer::Gates(page) => page }
     Vec<UnsettledRecord> { Answer::Unsettled(records) => records }
     SecretsPage { Answer::Confidential(page) => page }
@@ -281,15 +281,15 @@ answers! {
 
 /// Answers a query from a shard's rows.
 pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answer, RowsError> {
-    if !query.belongs_on(shard) {
+    if !query.is_allowed_on_shard(shard) {
         return Ok(Answer::Misrouted);
     }
     Ok(match query {
-        Query::Clock => Answer::Clock { clock: read_clock(rows)?, next_due: machine::next_due(rows)? },
+        Query::Clock => Answer::Clock { clock: read_clock(rows)?, next_due: machine::next_expiry_due(rows)? },
         Query::SyncedRevision => Answer::SyncedRevision(limits::synced_revision(rows)?),
         Query::Policy { name } => Answer::Policy(system::policy(rows, name)?),
         Query::Policies { after, limit } => {
-            let (policies, more) = system::policies(rows, after.as_deref(), *limit)?;
+            let (policies, more) = system::list_policies(rows, after.as_deref(), *limit)?;
             Answer::Policies { policies, more }
         }
         Query::PolicyChanges { since, bytes_max } => {
@@ -297,16 +297,16 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
             Answer::PolicyChanges { from: *since, to, changes, head }
         }
         Query::Nodes => Answer::Nodes(system::nodes(rows)?),
-        Query::Layout => Answer::Layout(system::layout(rows)?.map(Box::new), system::nodes(rows)?),
+        Query::Layout => Answer::Layout(system::read_layout(rows)?.map(Box::new), system::nodes(rows)?),
         Query::Assignments(query) => Answer::Assignments(query.answer(rows)?),
         Query::Audit(query) => Answer::Audit(query.answer(rows)?),
-        Query::Backups => Answer::Backups(Box::new(backup::backups(rows)?)),
+        Query::Backups => Answer::Backups(Box::new(backup::read_backup_state(rows)?)),
         Query::Restored => Answer::Restored(RestoreRecord::load(rows)?.map(Box::new)),
         Query::GatesHead => Answer::GatesHead(system::gates_head(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
         Query::Replay { account, key, fingerprint } => {
-            Answer::Replay(idempotency::replay(rows, account, key, fingerprint)?)
+            Answer::Replay(idempotency::find_replay(rows, account, key, fingerprint)?)
         }
         Query::HasMovedOn { account, key, token } => {
             Answer::HasMovedOn(idempotency::has_attempt_ended(rows, account, key, *token)?)
@@ -314,10 +314,10 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Records { account, state, after, limit } => {
             Answer::Records(idempotency::list(rows, account, *state, after.as_ref(), *limit)?)
         }
-        Query::Unsettled { limit } => Answer::Unsettled(idempotency::unsettled(rows, *limit)?),
+        Query::Unsettled { limit } => Answer::Unsettled(idempotency::list_unsettled(rows, *limit)?),
         Query::Holdings { policy } => Answer::Holdings(PolicyDataSummary::scan(rows, policy.as_str())?),
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
-        Query::Owners { section } => Answer::Owners(system::owners(rows, section)?),
+        Query::Owners { section } => Answer::Owners(system::read_owners(rows, section)?),
         Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
         // Use the stored clock, so that only a committed entry can close a quota period. With a later time, a charge
         // could still be on its way into the log, or a restart could set the clock back.

@@ -27,7 +27,8 @@ impl Command {
                 Capability::CompressedPayloads.format().max(command.action.required_format())
             }
             Command::Complete(complete)
-                if complete.response.is_unhashed() || complete.publishing.all().any(NewMessage::is_compressed) =>
+                if complete.response.is_unhashed()
+                    || complete.publishing.all_messages().any(NewMessage::is_compressed) =>
             {
                 Capability::CompressedPayloads.format()
             }

@@ -38,7 +38,7 @@ impl RestoreRecord {
     /// Returns the number above which fencing tokens and sequence numbers continue: the time of the restore in
     /// microseconds. A shard's counters grow far slower than that clock, so no earlier cluster has reached this number,
     /// not even another restore of the same backup.
-    pub fn floor(&self) -> u64 {
+    pub fn token_and_sequence_floor(&self) -> u64 {
         self.restored_wall_ms.min(RestoreRecord::WALL_MS_MAX) * 1_000
     }
 

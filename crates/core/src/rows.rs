@@ -62,10 +62,10 @@ pub(crate) fn read<T: DeserializeOwned>(rows: &(impl ReadRows + ?Sized), key: &[
 
 /// Decodes a row of [`Table::State`], and reports a failure as corruption.
 pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, RowsError> {
-    codec::decode(bytes).map_err(|error| corrupt(Table::State, key, &error.to_string()))
+    codec::decode(bytes).map_err(|error| corruption_error(Table::State, key, &error.to_string()))
 }
 
-pub(crate) fn corrupt(table: Table, key: &[u8], detail: &str) -> RowsError {
+pub(crate) fn corruption_error(table: Table, key: &[u8], detail: &str) -> RowsError {
     RowsError::Corrupt { table, key: key.to_vec(), detail: detail.to_owned() }
 }
 

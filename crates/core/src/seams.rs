@@ -8,7 +8,7 @@ pub trait Clock: Send + Sync + 'static {
     /// Microseconds of a clock that never goes back and counts time in suspend (Linux: `CLOCK_BOOTTIME`).
     fn monotonic_us(&self) -> u64;
     /// Returns the milliseconds since the Unix epoch. This clock may jump, so use it only for times that are displayed,
-    /// and for [`crate::time::ClockPair`].
+    /// and for [`crate::time::ShardAndWallTime`].
     fn wall_ms(&self) -> u64;
     /// Returns how long the machine has been running, or `None` if the platform has no boot id.
     fn uptime(&self) -> Option<Uptime> {

@@ -14,7 +14,7 @@ impl Default for Sha256 {
 
 impl Sha256 {
     /// Hashes the concatenation of these parts.
-    pub fn of<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
+    pub fn hash_parts<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
         let mut hash = Sha256::default();
         parts.into_iter().for_each(|part| hash.update(part));
         hash.finalize()

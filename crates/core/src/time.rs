@@ -1,7 +1,7 @@
 //! The shard clock: the time since the shard was created. It is never a wall-clock time.
 //!
 //! It may run slow but never fast. A slow clock only delays refills and expiry; a fast one would break guarantees.
-//! Readings of the monotonic clock are passed in as arguments. Only [`utc`] deals with wall-clock time: it converts one
+//! Readings of the monotonic clock are passed in as arguments. Only [`utc_from_unix_ms`] deals with wall-clock time: it converts one
 //! to a calendar date.
 
 use jiff::{SignedDuration, civil::DateTime};
@@ -30,7 +30,7 @@ impl ShardTime {
 pub const UNIX_EPOCH_UTC: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Returns the date and the time in UTC for milliseconds since 1970, or `None` after the year 9999.
-pub fn utc(wall_ms: u64) -> Option<DateTime> {
+pub fn utc_from_unix_ms(wall_ms: u64) -> Option<DateTime> {
     UNIX_EPOCH_UTC.checked_add(SignedDuration::from_millis(wall_ms.try_into().ok()?)).ok()
 }
 
@@ -54,7 +54,7 @@ pub struct ShardClock {
 impl ShardClock {
     /// Sets the clock to the timestamp of an entry from another leader. From then on it reads that timestamp plus the
     /// monotonic time since this call. A leader doesn't pass its own entries, so that rounding errors don't add up.
-    pub fn observe(&mut self, stamp: ShardTime, monotonic_us: u64) {
+    pub fn sync_to_entry(&mut self, stamp: ShardTime, monotonic_us: u64) {
         self.anchor = Some(ClockAnchor { stamp, monotonic_us });
     }
 
@@ -68,15 +68,15 @@ impl ShardClock {
 /// A shard time and the wall-clock time of the same moment. It is stored periodically, to estimate the shard clock
 /// after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClockPair {
+pub struct ShardAndWallTime {
     pub stamp: ShardTime,
     pub wall_ms: u64,
 }
 
-impl ClockPair {
+impl ShardAndWallTime {
     /// Estimates the shard clock at `wall_now_ms`. The result is at least `last_stamp`, and no time is added if the
     /// wall clock was set back.
-    pub fn estimate(self, wall_now_ms: u64, last_stamp: ShardTime) -> ShardTime {
+    pub fn estimate_shard_time(self, wall_now_ms: u64, last_stamp: ShardTime) -> ShardTime {
         let passed_us = wall_now_ms.saturating_sub(self.wall_ms).saturating_mul(1000);
         self.stamp.plus_us(passed_us).max(last_stamp)
     }
@@ -86,7 +86,7 @@ impl ClockPair {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Downtime {
     /// The last clock readings that the replica stored before it went down.
-    pub since: ClockPair,
+    pub since: ShardAndWallTime,
     /// The replica's current wall-clock time, in Unix milliseconds.
     pub until_ms: u64,
 }

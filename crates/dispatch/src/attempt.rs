@@ -10,8 +10,8 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::ShardTime,
     webhooks::{
-        self, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, DueItem, EndpointKey, Inbox, MessageId,
-        MessageMetadata, OAuth, PendingDelivery, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
+        self, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, DueIndexEntry, EndpointKey, MessageId, MessageMetadata,
+        OAuth, PendingDelivery, QualifiedInboxName, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
     },
 };
 use onceward_schemes::sending::DeliveryToSign;
@@ -57,7 +57,7 @@ pub(crate) struct DispatchContext {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StartedDelivery {
     pub endpoint: EndpointKey,
-    pub item: DueItem,
+    pub item: DueIndexEntry,
     pub payload_bytes: usize,
     /// The endpoint's health when the attempt began.
     pub health: EndpointHealth,
@@ -114,7 +114,7 @@ impl DecryptedEndpoint {
         };
         Ok(DecryptedEndpoint {
             grant: client.map(grant).transpose()?,
-            url: url.map_or_else(|| target.url.clone(), |password| webhooks::reveal_password(&target.url, password)),
+            url: url.map_or_else(|| target.url.clone(), |password| webhooks::unmask_password(&target.url, password)),
             headers: target.headers.iter().map(header).collect::<Result<_, _>>()?,
             keys: target.secrets.iter().map(key).collect::<Result<_, _>>()?,
         })
@@ -140,7 +140,7 @@ enum AttemptRequest {
     },
     /// The attempt fails without a request.
     Unsendable(AttemptFailure),
-    ToUpstream(Inbox, ReceivedRequest),
+    ToUpstream(QualifiedInboxName, ReceivedRequest),
 }
 
 impl DispatchContext {
@@ -188,13 +188,15 @@ impl DispatchContext {
 
     fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
         let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
-        if let Some(inbox) = Inbox::from_url(&target.url) {
+        if let Some(inbox) = QualifiedInboxName::from_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(AttemptRequest::ToUpstream(inbox, request));
         }
         let mut decrypted = DecryptedEndpoint::of(target, &self.config.vault)
             .map_err(|why| format!("a secret of its endpoint can't be decrypted: {why}"))?;
-        let body = match event.as_ref().map_or_else(|| Ok(payload.clone()), |event| target.options.body(event, payload))
+        let body = match event
+            .as_ref()
+            .map_or_else(|| Ok(payload.clone()), |event| target.options.render_body(event, payload))
         {
             Ok(body) => body,
             Err(why) => return Ok(AttemptRequest::Unsendable(AttemptFailure::Template(why))),
@@ -253,7 +255,7 @@ impl DispatchContext {
 
     /// Forwards an inbox event to its upstream. Returns the response, and whether the upstream may have received the
     /// event.
-    async fn forward_to_upstream(&self, inbox: &Inbox, event: InboxEvent) -> (AttemptResponse, bool) {
+    async fn forward_to_upstream(&self, inbox: &QualifiedInboxName, event: InboxEvent) -> (AttemptResponse, bool) {
         let began = Instant::now();
         let response = match &self.config.upstreams {
             Some(upstreams) => upstreams.forward(inbox, event).await,
@@ -394,13 +396,15 @@ fn read_delivery_rows(
     now: ShardTime,
 ) -> Result<Option<DeliveryRows>, RowsError> {
     read(feed, |rows| {
-        let Some(target) = webhooks::target(rows, delivery.endpoint, now)?.filter(|target| !target.disabled) else {
+        let Some(target) =
+            webhooks::read_delivery_target(rows, delivery.endpoint, now)?.filter(|target| !target.disabled)
+        else {
             return Ok(None);
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
         let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
         let event = match target.options.has_custom_body() || target.options.second_signature.is_some() {
-            true => webhooks::event(rows, delivery.endpoint.app, delivery.item.message)?,
+            true => webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };
         Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, omits_failed_probes }))

@@ -7,7 +7,7 @@ use std::{
 
 use onceward_core::{
     rows::RowsError,
-    webhooks::{self, Inbox},
+    webhooks::{self, QualifiedInboxName},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -26,7 +26,7 @@ const PAUSE_FACTOR: u32 = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxBacklog {
-    pub inbox: Inbox,
+    pub inbox: QualifiedInboxName,
     pub events: u64,
     /// The age of the oldest waiting event, in seconds, or 0 if there is none.
     pub oldest_s: u64,
@@ -57,8 +57,8 @@ fn count(feed: &dyn ShardFeed) -> Result<Vec<InboxBacklog>, RowsError> {
             let page = read(feed, |rows| webhooks::waiting_events(rows, endpoint, &mut reached))?;
             let Some(oldest) = page.iter().min() else { return Ok(backlog) };
             backlog.events += page.len() as u64;
-            backlog.oldest_s = backlog.oldest_s.max(now.since_us(oldest.0.at()) / 1_000_000);
+            backlog.oldest_s = backlog.oldest_s.max(now.since_us(oldest.0.created_at()) / 1_000_000);
         }
     };
-    read(feed, webhooks::inboxes)?.into_iter().map(count).collect()
+    read(feed, webhooks::list_inboxes)?.into_iter().map(count).collect()
 }

@@ -19,10 +19,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::StreamExt;
 use onceward_core::{
     faults::{self, Fault},
-    machine::Machine,
+    machine::ShardStateMachine,
     rows::RowsError,
     time::ShardTime,
-    webhooks::{self, AppId, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, EndpointKey, Inbox},
+    webhooks::{self, AppId, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, EndpointKey, QualifiedInboxName},
 };
 use onceward_tasks::abort_on_panic;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -440,17 +440,19 @@ impl Dispatcher {
         let (target, has_jobs, found) = read(&*self.feed, |rows| {
             // Read the shard's clock before the due deliveries. Any delivery that is added later is then due at that
             // time or after it, so the next read can't miss it.
-            let clock = Machine::new(shard).clock(rows)?.min(now);
-            let target = webhooks::target(rows, endpoint, now)?;
-            let due = |(after, limit)| webhooks::due(rows, endpoint, now, after, limit).map(|due| (due, limit, clock));
-            Ok((target, webhooks::has_jobs(rows, endpoint)?, wanted.map(due).transpose()?))
+            let clock = ShardStateMachine::new(shard).clock(rows)?.min(now);
+            let target = webhooks::read_delivery_target(rows, endpoint, now)?;
+            let due = |(after, limit)| {
+                webhooks::due_deliveries(rows, endpoint, now, after, limit).map(|due| (due, limit, clock))
+            };
+            Ok((target, webhooks::has_running_jobs(rows, endpoint)?, wanted.map(due).transpose()?))
         })?;
         let Some(DeliveryTarget { url, rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled)
         else {
             queue.close();
             return Ok(());
         };
-        (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, Inbox::from_url(&url));
+        (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, QualifiedInboxName::from_url(&url));
         queue.url = url.into();
         queue.rates = DeliveryRates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {

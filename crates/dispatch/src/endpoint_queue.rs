@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_core::{
     time::ShardTime,
-    webhooks::{BACKLOG_MAX, DueDelivery, DueItem, Inbox},
+    webhooks::{BACKLOG_MAX, DueDelivery, DueIndexEntry, QualifiedInboxName},
 };
 use tokio::time::Instant;
 
@@ -33,7 +33,7 @@ pub(crate) struct EndpointQueue {
     read_ahead: ReadAheadBuffer,
     /// Deliveries that are started, but whose outcome is not recorded yet. They are still due in the rows, and must not
     /// be started again.
-    started_items: BTreeSet<DueItem>,
+    started_items: BTreeSet<DueIndexEntry>,
     running: InFlight,
     /// Whether the rows may have due deliveries that aren't in `read_ahead`.
     unread: bool,
@@ -57,12 +57,12 @@ pub(crate) struct EndpointQueue {
     /// The position in the index of due deliveries from which reads start. Everything before it is recorded, and
     /// nothing new can appear there, because a command never schedules a delivery before its own timestamp. Without it,
     /// each read would have to skip all rows that were deleted since the last compaction.
-    read_from: Option<DueItem>,
+    read_from: Option<DueIndexEntry>,
     pub url: Arc<str>,
     pub rates: DeliveryRates,
     /// The inbox, if this endpoint forwards an inbox's events. The inbox's route then sets the rate and the
     /// concurrency.
-    pub inbox: Option<Inbox>,
+    pub inbox: Option<QualifiedInboxName>,
     /// The configured maximum of concurrent attempts.
     pub concurrency: usize,
     pub probes: InboxProbes,
@@ -156,7 +156,7 @@ impl EndpointQueue {
     }
 
     /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.
-    pub(crate) fn next_read(&self) -> Option<(Option<DueItem>, usize)> {
+    pub(crate) fn next_read(&self) -> Option<(Option<DueIndexEntry>, usize)> {
         let read_ahead = if self.should_seek_new() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
         (self.unread && (self.read_ahead.is_empty() || self.should_seek_new()))
             .then(|| (self.read_from, self.started_items.len() + read_ahead))
@@ -178,7 +178,8 @@ impl EndpointQueue {
         next: Option<Instant>,
         clock: ShardTime,
     ) {
-        self.read_from = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
+        self.read_from =
+            Some(DueIndexEntry::lower_bound_at(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
         let (sought_new, is_full) = (self.should_seek_new(), found.len() >= limit);
         // Compare by message id, because an event that is rescheduled while its probe runs has a different due time.
@@ -191,7 +192,7 @@ impl EndpointQueue {
         }
     }
 
-    fn running_probe(&self) -> Option<DueItem> {
+    fn running_probe(&self) -> Option<DueIndexEntry> {
         self.probes.last.filter(|probe| self.started_items.contains(probe))
     }
 
@@ -251,13 +252,13 @@ impl EndpointQueue {
     }
 
     /// Unmarks a delivery whose outcome has been applied to the rows.
-    pub(crate) fn mark_recorded(&mut self, item: DueItem) {
+    pub(crate) fn mark_recorded(&mut self, item: DueIndexEntry) {
         self.started_items.remove(&item);
         self.unread |= self.probes.last == Some(item);
     }
 
     /// Unmarks a started delivery whose outcome will not be recorded, so that it is read again.
-    pub(crate) fn abandon(&mut self, item: DueItem) {
+    pub(crate) fn abandon(&mut self, item: DueIndexEntry) {
         self.started_items.remove(&item);
         self.unread = true;
     }
@@ -311,9 +312,9 @@ mod tests {
     use crate::bounds::NEW_IN_A_ROW_MAX;
 
     /// A message that was published at this time.
-    fn item(at: u64) -> DueItem {
+    fn item(at: u64) -> DueIndexEntry {
         let id = Bytes::from([&at.to_be_bytes()[..], &[1; 12]].concat());
-        DueItem { at: ShardTime(at), message: codec::decode(&codec::encode(&id)).unwrap() }
+        DueIndexEntry { at: ShardTime(at), message: codec::decode(&codec::encode(&id)).unwrap() }
     }
 
     fn due(at: u64) -> DueDelivery {
@@ -342,7 +343,7 @@ mod tests {
         }
         assert_eq!(
             queue.next_read(),
-            Some((Some(DueItem::before(ShardTime(0))), 2 * READ_AHEAD)),
+            Some((Some(DueIndexEntry::lower_bound_at(ShardTime(0))), 2 * READ_AHEAD)),
             "what is in flight is read again, and left out"
         );
         queue.buffer_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
@@ -358,14 +359,18 @@ mod tests {
         queue.mark_recorded(item(20));
         queue.mark_changed();
         queue.buffer_rows(dues([10, 30]), 64, None, ShardTime(100));
-        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
+        assert_eq!(queue.read_from, Some(DueIndexEntry::lower_bound_at(ShardTime(10))), "10 is still in flight");
         queue.mark_recorded(item(10));
         queue.mark_changed();
         queue.buffer_rows(dues([30]), 64, None, ShardTime(20));
-        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
+        assert_eq!(
+            queue.read_from,
+            Some(DueIndexEntry::lower_bound_at(ShardTime(20))),
+            "something may come in that is due at 20"
+        );
         queue.mark_changed();
         queue.buffer_rows(dues([30]), 64, None, ShardTime(100));
-        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(30))));
+        assert_eq!(queue.read_from, Some(DueIndexEntry::lower_bound_at(ShardTime(30))));
         queue.stop();
         queue.mark_changed();
         assert_eq!(
@@ -377,7 +382,7 @@ mod tests {
 
     #[test]
     fn new_messages_overtake_redeliveries_without_starving_them() {
-        let again = |at| DueDelivery { item: DueItem { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
+        let again = |at| DueDelivery { item: DueIndexEntry { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
         let deliver = |queue: &mut EndpointQueue, rows: &mut Vec<DueDelivery>| {
             if let Some((_, limit)) = queue.next_read() {
                 queue.buffer_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
@@ -385,7 +390,7 @@ mod tests {
             let started = queue.start(Instant::now())?;
             queue.mark_recorded(started.item);
             rows.retain(|due| *due != started);
-            Some(started.item.is_new())
+            Some(started.item.is_initial_delivery())
         };
         let (mut queue, mut rows) = (changed_queue(), (0..BACKLOG_MAX as u64).map(again).collect());
         assert_eq!([(); 3].map(|()| deliver(&mut queue, &mut rows)), [Some(false); 3]);

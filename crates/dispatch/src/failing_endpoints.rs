@@ -57,7 +57,7 @@ impl FailingEndpoints {
         let page = webhooks::endpoints_after(rows, after, FAILURE_SCAN_PAGE)?;
         for endpoint in &page {
             let known_ms = self.0.lock().get(endpoint).map(|known| known.last_wall_ms);
-            for answer in webhooks::last_failures(rows, *endpoint, SCANNED_FAILURES_MAX)?.iter().rev() {
+            for answer in webhooks::recent_failed_responses(rows, *endpoint, SCANNED_FAILURES_MAX)?.iter().rev() {
                 if known_ms < Some(answer.started_wall_ms) {
                     self.record_failure(*endpoint, answer);
                 }

@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use onceward_core::{
-    fair::is_fair,
+    fair::is_within_fair_share,
     webhooks::{AppId, EndpointKey},
 };
 
@@ -94,7 +94,7 @@ impl AppShares {
 fn is_within_share(of_app: usize, of_endpoint: usize, more: usize, left: usize) -> bool {
     let part = left / ENDPOINT_SHARE_DIVISOR;
     let to_app = if of_endpoint == 0 { left + part } else { left };
-    is_fair(of_app, more, to_app) && is_fair(of_endpoint, more, part)
+    is_within_fair_share(of_app, more, to_app) && is_within_fair_share(of_endpoint, more, part)
 }
 
 #[cfg(test)]

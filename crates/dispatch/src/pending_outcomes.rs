@@ -130,7 +130,7 @@ fn weight(outcome: &DeliveryOutcome) -> usize {
 mod tests {
     use onceward_core::{
         time::ShardTime,
-        webhooks::{DueItem, EndpointId, EndpointKey, MessageId, ReceiverResponse},
+        webhooks::{DueIndexEntry, EndpointId, EndpointKey, MessageId, ReceiverResponse},
     };
 
     use super::*;
@@ -152,7 +152,7 @@ mod tests {
             started_wall_ms: 1,
             url: String::new(),
         };
-        let (endpoint_key, item) = (EndpointKey { app, endpoint }, DueItem { at: ShardTime(number), message });
+        let (endpoint_key, item) = (EndpointKey { app, endpoint }, DueIndexEntry { at: ShardTime(number), message });
         let (health, began) = (EndpointHealth::Healthy, Instant::now());
         let delivery = StartedDelivery { endpoint: endpoint_key, item, payload_bytes: 9, health, began };
         let verdict = DeliveryVerdict::Succeeded;

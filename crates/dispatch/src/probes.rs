@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use onceward_core::{
     rows::{ReadRows, RowsError},
     time::ShardTime,
-    webhooks::{self, DueDelivery, DueItem, EndpointKey, MessageId},
+    webhooks::{self, DueDelivery, DueIndexEntry, EndpointKey, MessageId},
 };
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::bounds::{PROBE_DOUBLINGS_AFTER_PROXY_ERROR, PROBE_DOUBLINGS_MAX, PROB
 pub(crate) struct InboxProbes {
     /// When the next probe may be sent.
     pub next_probe_at: Instant,
-    pub last: Option<DueItem>,
+    pub last: Option<DueIndexEntry>,
     /// The backoff of each event whose probe failed. Each probe adds at most one entry and old ones expire, so there
     /// are only a few hundred.
     backoffs: HashMap<MessageId, ProbeBackoff>,
@@ -56,11 +56,11 @@ impl InboxProbes {
         endpoint: EndpointKey,
         now: ShardTime,
     ) -> Result<Option<DueDelivery>, RowsError> {
-        let first = Some(DueItem::before(now.plus_us(PROBE_EVERY.as_micros() as u64)));
+        let first = Some(DueIndexEntry::lower_bound_at(now.plus_us(PROBE_EVERY.as_micros() as u64)));
         let is_rested =
             |due: &DueDelivery| self.backoffs.get(&due.item.message).is_none_or(|it| it.until <= Instant::now());
         let behind = |after| {
-            let found = webhooks::due(rows, endpoint, ShardTime(u64::MAX), after, self.backoffs.len() + 1);
+            let found = webhooks::due_deliveries(rows, endpoint, ShardTime(u64::MAX), after, self.backoffs.len() + 1);
             found.map(|(due, _)| due.into_iter().find(is_rested))
         };
         let chosen = match behind(self.last.max(first))? {

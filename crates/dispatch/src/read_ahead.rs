@@ -22,7 +22,7 @@ impl ReadAheadBuffer {
         self.clear();
         let mut is_cut = false;
         for due in found {
-            let kind = if due.item.is_new() { &mut self.new } else { &mut self.old };
+            let kind = if due.item.is_initial_delivery() { &mut self.new } else { &mut self.old };
             if kind.len() < READ_AHEAD { kind.push_back(due) } else { is_cut = true }
         }
         is_cut
@@ -51,7 +51,7 @@ impl ReadAheadBuffer {
     }
 
     pub(crate) fn take(&mut self) -> Option<DueDelivery> {
-        if self.next()?.item.is_new() {
+        if self.next()?.item.is_initial_delivery() {
             self.new_in_a_row += 1;
             self.new.pop_front()
         } else {

@@ -6,18 +6,18 @@ use std::{fmt::Debug, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::Response;
-use onceward_core::webhooks::{Inbox, MessageId, ReceivedRequest};
+use onceward_core::webhooks::{MessageId, QualifiedInboxName, ReceivedRequest};
 
 /// Forwards the webhooks that gates have received to their upstreams.
 pub trait InboxForwarder: Debug + Send + Sync + 'static {
     /// Returns the rate and concurrency limits of an inbox, or `None` if its gate has no route that receives webhooks.
-    fn limits(&self, inbox: &Inbox) -> Option<InboxLimits>;
+    fn limits(&self, inbox: &QualifiedInboxName) -> Option<InboxLimits>;
 
     /// Signs an event and sends it to the upstream. Returns the response with the start of its body, or the reason why
     /// there is none.
     fn forward<'a>(
         &'a self,
-        inbox: &'a Inbox,
+        inbox: &'a QualifiedInboxName,
         event: InboxEvent,
     ) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>>;
 }

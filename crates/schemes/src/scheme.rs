@@ -345,7 +345,7 @@ fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HeaderName>, 
 
 fn templates<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyTemplate>, D::Error> {
     one_or_more(deserializer, |text| {
-        let template = KeyTemplate::parse(text).ok().filter(KeyTemplate::reads_event_parts);
+        let template = KeyTemplate::parse(text).ok().filter(KeyTemplate::reads_only_body_headers_or_query);
         template.ok_or_else(|| format!("{text:?} must be a template like {{body.id}}, {{header.x-id}} or {{query.id}}"))
     })
 }

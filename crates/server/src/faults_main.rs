@@ -26,7 +26,7 @@ fn main() -> ExitCode {
 fn configure_faults() -> anyhow::Result<()> {
     if let Some(name) = env::var_os("ONCEWARD_FAULT") {
         let fault: Fault = name.to_string_lossy().parse().map_err(|error| anyhow!("ONCEWARD_FAULT: {error}"))?;
-        faults::choose(fault);
+        faults::enable(fault);
         eprintln!("onceward-faults: this node makes a mistake on purpose: {}", fault.name());
     }
     if let Some(file) = env::var_os("ONCEWARD_FAILPOINTS") {

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::{join, join_all, join5};
-use onceward_core::backup::backups;
+use onceward_core::backup::read_backup_state;
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, ReplicaRole};
@@ -146,7 +146,7 @@ fn member_readiness(router: &Router) -> Readiness {
             .awaited
             .keys()
             .map(|id| format!(". Node {id} is awaited: start it, or end the wait with `onceward drain {id}`"));
-        let (present, wanted) = layout.copies();
+        let (present, wanted) = layout.current_and_target_voter_counts();
         Readiness::not_ready(format!(
             "the restored shards have yet to reach the other nodes: {present} of {wanted} replicas are there{}",
             awaited.collect::<String>()
@@ -341,7 +341,7 @@ pub(crate) fn own_notices(router: &Router) -> Vec<String> {
 
 /// Returns when the last good backup began, as far as this node knows.
 pub(crate) fn last_backup_ms(router: &Router) -> Option<u64> {
-    Some(router.local(ShardId::SYSTEM)?.group.read(|rows| backups(rows)).ok()?.last?.began_ms)
+    Some(router.local(ShardId::SYSTEM)?.group.read(|rows| read_backup_state(rows)).ok()?.last?.began_ms)
 }
 
 async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
@@ -372,7 +372,7 @@ fn critical_zone_notices(layout: &Layout) -> Vec<String> {
     layout
         .critical_zones()
         .into_iter()
-        .filter(|(zone, _)| !zone.is_empty() && layout.is_settled())
+        .filter(|(zone, _)| !zone.is_empty() && layout.is_stable())
         .map(describe)
         .collect()
 }

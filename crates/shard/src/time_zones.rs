@@ -93,10 +93,10 @@ mod tests {
             let mut now_ms = 1_767_225_600_000;
             while now_ms < 1_840_000_000_000 {
                 let zone = offsets(name, now_ms).unwrap();
-                let period = unit.period(&zone, anchor(text, name), now_ms);
+                let period = unit.period_containing(&zone, anchor(text, name), now_ms);
                 assert_eq!((period.start_ms, period.end_ms), (start_ms(period.number), start_ms(period.number + 1)));
                 assert!((period.start_ms..period.end_ms).contains(&now_ms), "{name} {text} {unit} {now_ms}");
-                assert_eq!(unit.period(&zone, anchor(text, name), period.end_ms - 1), period);
+                assert_eq!(unit.period_containing(&zone, anchor(text, name), period.end_ms - 1), period);
                 now_ms = period.end_ms;
             }
         }

@@ -127,7 +127,7 @@ impl KeySample {
             let checks = recent.iter().map(|second| u64::from(second.checks)).sum::<u64>();
             estimate.keys += u64::from(checks > 0);
             estimate.checks += checks;
-            estimate.refused += match policy.resolve(&requests.key, None) {
+            estimate.refused += match policy.resolve_rule(&requests.key, None) {
                 EffectiveRule::Exempt => 0,
                 EffectiveRule::Deny => checks,
                 EffectiveRule::Limit(effective_limit) => refused(&effective_limit, &recent),
@@ -144,7 +144,7 @@ fn refused(effective_limit: &EffectiveLimit, seconds: &[SecondTotals]) -> u64 {
     let Some(first) = seconds.first() else { return 0 };
     let mut bucket = LocalBucket::new(effective_limit, 0);
     // A new bucket starts empty, so begin the simulation after it has had time to fill.
-    let full_at_us = effective_limit.fill_us().saturating_mul(2);
+    let full_at_us = effective_limit.time_to_fill_us().saturating_mul(2);
     let mut refused = 0;
     for second in seconds {
         let (checks, cost) = (u64::from(second.checks), (second.cost / u64::from(second.checks)).max(1));
@@ -172,7 +172,7 @@ mod tests {
 
     fn policy(rate: &str, burst: u64) -> PolicySpec {
         let draft = PolicyDraft { rate: Some(rate.to_owned()), burst: Some(burst), ..PolicyDraft::default() };
-        draft.check().expect("a policy")
+        draft.validate().expect("a policy")
     }
 
     #[test]

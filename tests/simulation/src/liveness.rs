@@ -95,7 +95,7 @@ fn inject_fault(controls: &ClusterHandle, node: NodeId, fault: &mut LastingFault
 pub async fn settled_voters(controls: &ClusterHandle) -> Vec<Vec<u16>> {
     loop {
         if let Some(layout) = controls.status(controls.nodes[0]).await.and_then(|status| status.layout)
-            && layout.is_settled()
+            && layout.is_stable()
             && layout.replicas == controls.replicas
         {
             return layout.shard_ids().map(|shard| layout.voters(shard).iter().map(|node| node.0).collect()).collect();

@@ -176,9 +176,9 @@ const REFUSED_EVERY: u64 = 50;
 
 #[cfg(feature = "faults")]
 fn choose_fault(name: Option<&str>) -> Result<()> {
-    onceward_core::faults::refuse_entries(REFUSED_EVERY);
+    onceward_core::faults::reject_every_nth_entry(REFUSED_EVERY);
     if let Some(name) = name {
-        onceward_core::faults::choose(name.parse().map_err(anyhow::Error::msg)?);
+        onceward_core::faults::enable(name.parse().map_err(anyhow::Error::msg)?);
     }
     Ok(())
 }

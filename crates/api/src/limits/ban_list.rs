@@ -91,7 +91,7 @@ pub async fn handle_list_request(
         Some(parameters.remove(at).1).filter(|value| !value.is_empty())
     });
     let mut validator = Validator::default();
-    let in_index = |row: Vec<u8>| (Kind::of(&row) == Some(Kind::Ban)).then(|| Bytes::from(row));
+    let in_index = |row: Vec<u8>| (Kind::from_key(&row) == Some(Kind::Ban)).then(|| Bytes::from(row));
     let PaginationParams { limit, after } =
         PaginationParams::parse(&mut validator, parameters, in_index, Some("q, policy"));
     if text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {

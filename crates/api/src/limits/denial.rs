@@ -17,7 +17,8 @@ pub fn denial_problem(items: &[CheckItem], answer: &CheckDecision, unavailable: 
     let retry_after_ms = result.retry_after_us.map(ceil_ms);
     let advice = retry_after_ms
         .map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", format_duration(ms)));
-    let detail = format!("{}; {advice}", describe_cause(&item.policy, item.cost_among(items), result, reason));
+    let detail =
+        format!("{}; {advice}", describe_cause(&item.policy, item.total_cost_on_counter(items), result, reason));
     let limit = Some(Box::new((item.policy.trim_start_matches('=').to_owned(), result.limit)));
     Problem { retry_after_ms, reason: Some(reason.as_str()), limit, ..Problem::new(Code::RateLimited, detail) }
 }

@@ -98,7 +98,7 @@ pub fn write_rate_limit_headers(
     for (name, result) in &per_policy {
         text.begin_item(name).push_number(";r=", clamp_integer(result.remaining));
         if !is_denied_by_override(result) {
-            text.push_number(";t=", clamp_seconds(result.until_more_us()));
+            text.push_number(";t=", clamp_seconds(result.until_next_token_us()));
         }
     }
     headers.insert(RATE_LIMIT, text.take_value());

@@ -49,7 +49,7 @@ fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
 /// Returns whether the caller is a tenant, that is, has an API token bound to one account. Returns `None` if the
 /// cluster's format can't distinguish tenants from services yet.
 fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
-    app.service.format().has(Capability::GuardedCosts).then(|| caller.bound_to().is_some())
+    app.service.format().supports(Capability::GuardedCosts).then(|| caller.bound_to().is_some())
 }
 
 /// Validates the list `checks`, and returns its elements.
@@ -90,7 +90,7 @@ fn parse_inline_rate(validator: &mut Validator, field: Field<String>, path: impl
         validator.reject(path(), format!("must allow at most {BURST_MAX} tokens in its window"));
         return None;
     }
-    Some(Policy::name_of_rate(rate))
+    Some(Policy::implicit_name_for_rate(rate))
 }
 
 /// Returns the name of the policy that an object specifies with exactly one of its fields `policy` and `rate`. `path`

@@ -12,8 +12,8 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCount, PeriodSelector, PeriodsPage,
-        PeriodsQuery, Policy, PolicyName, ResetCommand,
+        CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCharges, PeriodSelector,
+        PeriodsPage, PeriodsQuery, Policy, PolicyName, ResetCommand,
     },
     query,
 };
@@ -104,7 +104,7 @@ impl From<&Policy> for PolicyGeneration {
 
 impl From<ListedPeriod> for KeyPeriodBody {
     fn from(ListedPeriod { key, count, is_final }: ListedPeriod) -> KeyPeriodBody {
-        let PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, .. } = count;
+        let PeriodCharges { start_ms, end_ms, plan, limit, charged, prepaid, overage, .. } = count;
         let [start, end] = [start_ms, end_ms].map(instant::Instant::from_wall_ms);
         let [charged, prepaid, overage] = [charged, prepaid, overage].map(|units| units.min(INTEGER_MAX));
         KeyPeriodBody {
@@ -163,7 +163,7 @@ async fn query_other_generations(
     span: CalendarSpan,
     deadline: Instant,
 ) -> Result<OtherGenerations, ServiceError> {
-    if !app.service.format().has(Capability::Namesakes) {
+    if !app.service.format().supports(Capability::Namesakes) {
         return Ok(OtherGenerations::default());
     }
     let ask = async |shard| {
@@ -186,7 +186,7 @@ async fn query_periods(
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
     let (revision, limit) = (policy.revision, limit as u32);
-    let created_revision = app.service.format().has(Capability::Namesakes).then_some(policy.id);
+    let created_revision = app.service.format().supports(Capability::Namesakes).then_some(policy.id);
     let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit, created_revision };
     let answer = app.service.query(shard, query::Query::Periods(query), deadline).await?;
     let page: Option<PeriodsPage> = answer.try_into().map_err(|_| ServiceError::Unknown)?;

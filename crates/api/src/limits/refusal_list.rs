@@ -182,12 +182,12 @@ async fn query_nodes(
     search: &RefusalSearch,
     incomplete: &mut Vec<String>,
 ) -> BTreeMap<NodeId, NodeRefusals> {
-    if !app.service.format().has(Capability::Support) {
+    if !app.service.format().supports(Capability::Support) {
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
         return [(NodeId(app.frontend.node), local_refusals(app, search))].into();
     }
     let mut search = search.clone();
-    if !app.service.format().has(Capability::SelectedRefusals) {
+    if !app.service.format().supports(Capability::SelectedRefusals) {
         search.selection = RefusalFilter::default();
     }
     let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());

@@ -17,12 +17,12 @@ use crate::{App, capabilities::require_plans_capability, policies};
 
 /// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
 fn is_implicit_monthly_policy(name: &str) -> bool {
-    Policy::from_rate_name(name).is_some_and(|policy| !policy.spec.is_plain_rate())
+    Policy::from_implicit_name(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
 /// Parses the name of a policy, or a rate like `=100/min`.
 fn parse_policy_or_rate(validator: &mut Validator, policy: String) -> Option<String> {
-    match Policy::rate_in_name(&policy) {
+    match Policy::rate_from_implicit_name(&policy) {
         Some(_) if is_implicit_monthly_policy(&policy) => Some(policy),
         Some(rate) => super::parse_inline_rate(validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
         None => super::parse_policy_name(validator, Field::Given(policy), || "policy".to_owned()),
@@ -101,7 +101,7 @@ pub async fn reset_bucket(
 
 /// Returns the stored policy with this name, or the implicit policy if the name is a rate.
 pub async fn resolve_policy(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
-    match Policy::from_rate_name(policy) {
+    match Policy::from_implicit_name(policy) {
         Some(policy) => Ok(policy),
         None => policies::stored_policy(app, policy, deadline).await,
     }

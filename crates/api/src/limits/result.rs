@@ -1,6 +1,6 @@
 //! The JSON result for one policy and key, as checks, extensions and settlements return it.
 
-use onceward_core::limits::{DenialReason, EnforcementMark, ItemResult, Period, QuotaBreakdown, UsageKind};
+use onceward_core::limits::{BanOrShadowStatus, DenialReason, ItemResult, Period, QuotaBreakdown, UsageKind};
 use onceward_shard::Degraded;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -120,7 +120,11 @@ impl<'a> CheckResultBody<'a> {
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: denial_reason(result, degraded).map(DenialReason::as_str),
             shadow: result.is_shadow_result(),
-            would_refuse: if let EnforcementMark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
+            would_refuse: if let BanOrShadowStatus::Shadow { would_refuse } = result.mark {
+                would_refuse
+            } else {
+                None
+            },
         }
     }
 }

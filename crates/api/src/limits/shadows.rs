@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use onceward_core::limits::{
-    CheckItem, CheckMode, Decision, DenialReason, EnforcementMark, ItemResult, LeaseCommand, LeaseOutcome, LimitRefusal,
+    BanOrShadowStatus, CheckItem, CheckMode, Decision, DenialReason, ItemResult, LeaseCommand, LeaseOutcome,
+    LimitRefusal,
 };
 use onceward_shard::{CheckDecision, CheckError, CheckRequest, CheckResult, ServiceError};
 use tokio::{
@@ -42,7 +43,7 @@ impl ShadowTask {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
             None => None,
         };
-        let mark = EnforcementMark::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
+        let mark = BanOrShadowStatus::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
         let result = shadow_result.unwrap_or_else(|| {
             let limit = app.service.cached_policy(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
@@ -181,7 +182,7 @@ impl App {
         let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {
             let result = shadow.result_until(self, &policy, by).await;
-            let result = ItemResult { mark: EnforcementMark::Shadow { would_refuse: None }, ..result };
+            let result = ItemResult { mark: BanOrShadowStatus::Shadow { would_refuse: None }, ..result };
             outcomes.insert(index, LeaseOutcome::Done(result));
         }
         Ok(outcomes)

@@ -4,7 +4,9 @@
 //! These checks read the endpoint before it is changed, and work with every format. From format 3 on, the shard checks
 //! again, which also catches concurrent calls.
 
-use onceward_core::webhooks::{AppRef, EndpointRef, WebhookAnswer, WebhookQuery, has_authorization, has_credentials};
+use onceward_core::webhooks::{
+    AppRef, EndpointRef, WebhookAnswer, WebhookQuery, has_authorization_header, has_credentials,
+};
 use onceward_http::problem::{Problem, RequestPart};
 use tokio::time::Instant;
 
@@ -31,7 +33,7 @@ pub async fn check_url_against_headers(
     }
     let query = WebhookQuery::Headers { app: owner.clone(), endpoint: endpoint.clone() };
     let WebhookAnswer::Headers(headers) = app.service.webhook_query(query, deadline).await? else { return Ok(()) };
-    if has_authorization(headers.keys())
+    if has_authorization_header(headers.keys())
         && stored_url(app, (owner, endpoint), deadline).await?.is_some_and(|stored| stored != url)
     {
         return Err(conflict_problem("url"));
@@ -46,7 +48,8 @@ pub async fn check_headers_against_url(
     names: impl IntoIterator<Item = &String>,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    if has_authorization(names) && stored_url(app, of, deadline).await?.is_some_and(|url| has_credentials(&url)) {
+    if has_authorization_header(names) && stored_url(app, of, deadline).await?.is_some_and(|url| has_credentials(&url))
+    {
         return Err(conflict_problem("headers"));
     }
     Ok(())

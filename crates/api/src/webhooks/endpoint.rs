@@ -13,10 +13,10 @@ use axum::{
 };
 use onceward_core::webhooks::{
     AppRef, CreateEndpoint, DeleteEndpoint, DeliveryOrder, EndpointId, EndpointPatch, EndpointRef, EndpointSpec,
-    EndpointView, ListPage, Name, OPERATIONAL_TYPES, PatchEndpoint, PutEndpoint, RequestKey, WebhookAction,
+    EndpointView, ListPage, Name, OPERATIONAL_TYPES, PatchEndpoint, PutEndpoint, RequestIdempotencyKey, WebhookAction,
     WebhookAnswer, WebhookQuery,
     bounds::{DESCRIPTION_BYTES_MAX, ENDPOINT_CHANNELS_MAX, FILTER_MAX, RETRIES_MAX, URL_BYTES_MAX},
-    check_channel, has_authorization, has_credentials,
+    check_channel, has_authorization_header, has_credentials,
 };
 use onceward_dispatch::SigningKey;
 use onceward_http::{
@@ -327,7 +327,7 @@ fn check_credentials_conflict<'n>(
     url: Option<&str>,
     headers: impl Iterator<Item = &'n String>,
 ) {
-    if url.is_some_and(has_credentials) && has_authorization(headers) {
+    if url.is_some_and(has_credentials) && has_authorization_header(headers) {
         validator.reject("url", credentials::CONFLICT);
     }
 }
@@ -538,7 +538,7 @@ pub async fn create(
     app: &App,
     owner: ResourceOwner,
     ParsedEndpoint { uid, mut spec, headers, secret }: ParsedEndpoint,
-    request: Option<RequestKey>,
+    request: Option<RequestIdempotencyKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
     check_and_encrypt(app, &owner, &mut spec, deadline).await?;

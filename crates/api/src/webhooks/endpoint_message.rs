@@ -6,7 +6,7 @@ use axum::{Json, extract::State};
 use bytes::Bytes;
 use onceward_core::webhooks::{
     AppRef, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, EventTypeView, ListPage, MessageId,
-    MessageView, Name, NewMessage, PING, Publish, RequestKey, Tally, WebhookAction, WebhookQuery,
+    MessageView, Name, NewMessage, PING, Publish, RequestIdempotencyKey, Tally, WebhookAction, WebhookQuery,
 };
 use onceward_http::{
     auth::Caller,
@@ -274,7 +274,7 @@ pub async fn publish_example(
     owner: AppRef,
     endpoint: EndpointRef,
     event_type: Name,
-    request: Option<RequestKey>,
+    request: Option<RequestIdempotencyKey>,
     deadline: Until,
 ) -> Result<MessageView, Problem> {
     let message = example_message(app, event_type, 0, deadline).await?;
@@ -297,7 +297,7 @@ async fn publish_to_endpoint(
     owner: AppRef,
     endpoint: EndpointRef,
     message: NewMessage,
-    request: Option<RequestKey>,
+    request: Option<RequestIdempotencyKey>,
     deadline: Until,
 ) -> Result<MessageView, Problem> {
     token_renewal::allow_renewal(app, &owner, &endpoint, deadline).await?;

@@ -18,8 +18,8 @@ use axum::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use onceward_core::webhooks::{
-    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Name, RequestKey, WebhookAction, WebhookRefusal,
-    WebhookReply, bounds::EVENT_TYPES_MAX,
+    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Name, RequestIdempotencyKey, WebhookAction,
+    WebhookRefusal, WebhookReply, bounds::EVENT_TYPES_MAX,
 };
 use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
@@ -341,7 +341,7 @@ impl EventTypeWrite {
     async fn create_or_patch(
         self,
         app: &App,
-        request: Option<RequestKey>,
+        request: Option<RequestIdempotencyKey>,
         deadline: impl Fn() -> Instant,
     ) -> Result<(), Problem> {
         let mut exists = self.before.is_some();

@@ -4,7 +4,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::{
     format::{Capability, Format},
     webhooks::{
-        ChangeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
+        CancelOrResumeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
         StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag,
     },
 };
@@ -142,7 +142,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
         (Some(true), None) => JobSelection::Succeeded,
         // Fall back to a job kind that older formats have. It sends the same messages, but is shown as
         // `endpoint.recover`.
-        (Some(false), None) if !format.has(Capability::ChosenMessages) => JobSelection::Failed,
+        (Some(false), None) if !format.supports(Capability::ChosenMessages) => JobSelection::Failed,
         _ => JobSelection::Chosen { succeeded, status_code_class },
     };
     let event_types = event_types.map(|types| types.into_iter().collect());
@@ -438,7 +438,7 @@ pub async fn cancel_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: true });
+    let action = WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel: true });
     Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }
 
@@ -459,6 +459,6 @@ pub async fn resume_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: false });
+    let action = WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel: false });
     Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }

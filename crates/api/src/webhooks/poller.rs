@@ -10,8 +10,8 @@ use onceward_core::{
     faults::{self, Fault},
     idempotency::bounds::WAIT_MS_MAX,
     webhooks::{
-        AppRef, ConsumerPosition, EndpointRef, MessageFilter, MoveConsumer, Name, PollStart, PolledMessage,
-        PolledMessages, WebhookAction, WebhookAnswer, WebhookQuery, check_channel,
+        AppRef, ConsumerPosition, EndpointRef, MessageFilter, Name, PollStart, PolledMessage, PolledMessages,
+        SetConsumerPosition, WebhookAction, WebhookAnswer, WebhookQuery, check_channel,
     },
 };
 use onceward_dispatch::{SigningKey, sign};
@@ -238,8 +238,13 @@ async fn set_consumer_offset(
     to: ConsumerPosition,
     deadline: Until,
 ) -> Result<u64, Problem> {
-    submit_action(app, WebhookAction::MoveConsumer(MoveConsumer { app: owner, endpoint, consumer, to }), None, deadline)
-        .await
+    submit_action(
+        app,
+        WebhookAction::MoveConsumer(SetConsumerPosition { app: owner, endpoint, consumer, to }),
+        None,
+        deadline,
+    )
+    .await
 }
 
 #[derive(ToSchema)]
@@ -357,7 +362,7 @@ pub async fn seek(
 ) -> Result<Json<SeekOut>, Problem> {
     let to = parse_seek(&call.body)?;
     let request = call.request_key(owner.idempotency_scope());
-    let seek = WebhookAction::MoveConsumer(MoveConsumer { app: owner.0, endpoint, consumer, to });
+    let seek = WebhookAction::MoveConsumer(SetConsumerPosition { app: owner.0, endpoint, consumer, to });
     let number: u64 = submit_action(&app, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))
 }

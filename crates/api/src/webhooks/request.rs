@@ -13,7 +13,7 @@ use onceward_core::{
     sha256::Sha256,
     webhooks::{
         AppId, AppRef, DeliveryAttemptId, EndpointRef, ListPage, MessageRef, MissingObject, Name, PageRequest,
-        RequestKey, WebhookAction, WebhookAnswer, WebhookQuery, WebhookReply,
+        RequestIdempotencyKey, WebhookAction, WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_http::{
@@ -184,9 +184,9 @@ impl WriteRequest {
     }
 
     /// Returns the key that identifies retries of this request, if it is a POST with an `idempotency-key`.
-    pub fn request_key(&self, scope: impl Into<String>) -> Option<RequestKey> {
+    pub fn request_key(&self, scope: impl Into<String>) -> Option<RequestIdempotencyKey> {
         let key = self.key.clone()?;
-        Some(RequestKey { scope: scope.into(), key, fingerprint: self.fingerprint })
+        Some(RequestIdempotencyKey { scope: scope.into(), key, fingerprint: self.fingerprint })
     }
 }
 
@@ -235,7 +235,7 @@ fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
 pub async fn submit_action<R>(
     app: &App,
     action: WebhookAction,
-    request: Option<RequestKey>,
+    request: Option<RequestIdempotencyKey>,
     deadline: Instant,
 ) -> Result<R, Problem>
 where
@@ -243,10 +243,10 @@ where
 {
     let what = match action {
         WebhookAction::StartJob(_) => "this filter",
-        _ if action.has_options() && action.required_format() == Capability::SecondSignatures.format() => {
+        _ if action.changes_endpoint_options() && action.required_format() == Capability::SecondSignatures.format() => {
             "an endpoint's secondSignature or oauth.resource"
         }
-        _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
+        _ if action.changes_endpoint_options() => "an endpoint's filter, template, preset or oauth",
         _ => EXTENDED_UID_DESCRIPTION,
     };
     require_cluster_format(app, what, action.required_format())?;

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use onceward_core::{
     seams::Entropy,
     webhooks::{
-        AppRef, EndpointRef, RequestKey, RotateSecret, SealedSecret, Secret, SecretKind, WebhookAction, WebhookQuery,
+        AppRef, EndpointRef, RequestIdempotencyKey, RotateSecret, SealedSecret, Secret, SecretKind, WebhookAction,
+        WebhookQuery,
         bounds::{ED25519_BYTES, GRACE_SECONDS_DEFAULT, GRACE_SECONDS_MAX, SECRET_BYTES_DEFAULT},
     },
 };
@@ -195,7 +196,7 @@ pub async fn rotate(
     owner: AppRef,
     endpoint: EndpointRef,
     (secret, grace_s): (SigningKey, u64),
-    request: Option<RequestKey>,
+    request: Option<RequestIdempotencyKey>,
     deadline: Instant,
 ) -> Result<String, Problem> {
     let (of, secret) = (owner.clone(), encrypt_signing_key(app, &secret));

@@ -537,7 +537,7 @@ impl Group {
 
     /// Returns the storage format that this replica's rows have.
     pub fn format(&self) -> Result<Format, RowsError> {
-        self.read(|rows| Format::of(rows))
+        self.read(|rows| Format::load(rows))
     }
 
     /// Finishes the migration from storage format 1, in which each replica [converts](crate::format1) its own rows. The

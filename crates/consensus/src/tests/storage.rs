@@ -9,7 +9,7 @@ use std::{
 use onceward_core::{
     cluster::ShardId,
     command::{Command, EntryBatch},
-    machine::Machine,
+    machine::ShardStateMachine,
     time::ShardTime,
 };
 use onceward_storage::{Family, LogWriter, MemoryStore, RocksStore, Store, StoreOptions, WriteSet, keys};
@@ -113,7 +113,7 @@ fn slow_read_neither_blocks_nor_sees_later_entries() {
     state.read(|rows| {
         state.apply(stamped_entry(2, Vec::new())).unwrap();
         state.flush().unwrap();
-        assert_eq!(Machine::new(SHARD).clock(rows).unwrap(), ShardTime(1));
+        assert_eq!(ShardStateMachine::new(SHARD).clock(rows).unwrap(), ShardTime(1));
     });
     assert_eq!(state.last_applied_stamp().unwrap(), ShardTime(2));
 }

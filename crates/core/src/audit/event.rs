@@ -64,7 +64,7 @@ impl AuditEvent {
 
 impl Actor {
     /// Returns the name of the API token, if the actor used one from the configuration.
-    pub fn token(&self) -> Option<&str> {
+    pub fn token_name(&self) -> Option<&str> {
         match self {
             Actor::Token { name, .. } => Some(name),
             Actor::Anybody | Actor::Customer { .. } => None,

@@ -14,7 +14,7 @@ use crate::{
     codec::{self, keys},
     format::Format,
     restore_record::RestoreRecord,
-    rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, Row, Rows, RowsError, Table, corruption_error, decode, read},
 };
 
 /// A section keeps at most this many events.
@@ -108,7 +108,7 @@ pub struct AuditReply(pub Option<u64>);
 
 impl AuditCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows) -> Result<AuditReply, RowsError> {
-        if Format::of(rows)?.lacks_audit_log() {
+        if Format::load(rows)?.lacks_audit_log() {
             return Ok(AuditReply(None));
         }
         let (section, value) = (self.section, codec::encode(&self.event));
@@ -143,7 +143,7 @@ impl AuditCommand {
 /// misses no new events.
 pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &RestoreRecord) -> Result<(), RowsError> {
     let head: AuditHead = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
-    let head = AuditHead { last_number: head.last_number.max(restored.floor()), ..head };
+    let head = AuditHead { last_number: head.last_number.max(restored.token_and_sequence_floor()), ..head };
     rows.put(Table::State, keys::AUDIT_HEAD.clone(), codec::encode(&head));
     let event = Box::new(AuditEvent {
         wall_ms: restored.restored_wall_ms,
@@ -161,7 +161,7 @@ pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &RestoreRecor
 
 fn event_number_from_key(key: &[u8]) -> Result<u64, RowsError> {
     let number = key.get(2..).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
-    number.ok_or_else(|| corrupt(Table::State, key, "this is not the key of an audit event"))
+    number.ok_or_else(|| corruption_error(Table::State, key, "this is not the key of an audit event"))
 }
 
 /// A query for one page of the audit log.

@@ -32,11 +32,11 @@ impl<'de> Decoder<'de> {
     }
 
     /// Returns whether all bytes were read.
-    pub(super) fn finish(self) -> bool {
-        parser::finish(self.parser)
+    pub(super) fn is_at_end(self) -> bool {
+        parser::is_at_end(self.parser)
     }
 
-    fn open(&mut self, unread: usize) -> Result<CollectionReader<'_, 'de>, Error> {
+    fn enter_collection(&mut self, unread: usize) -> Result<CollectionReader<'_, 'de>, Error> {
         self.depth += 1;
         if self.depth >= DEPTH_MAX {
             return Err(decode::Error::DepthLimitExceeded.into());
@@ -45,25 +45,25 @@ impl<'de> Decoder<'de> {
     }
 
     #[inline(never)]
-    fn array(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
-        let ValueHeader::Array(length) = parser::head(&mut self.parser)? else {
+    fn read_array(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
+        let ValueHeader::Array(length) = parser::read_header(&mut self.parser)? else {
             return Err(Error::custom("expected an array"));
         };
-        self.open(length)
+        self.enter_collection(length)
     }
 
     #[inline(never)]
-    fn map(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
-        let ValueHeader::Map(length) = parser::head(&mut self.parser)? else {
+    fn read_map(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
+        let ValueHeader::Map(length) = parser::read_header(&mut self.parser)? else {
             return Err(Error::custom("expected a map"));
         };
-        self.open(length)
+        self.enter_collection(length)
     }
 
     /// Reads the start of an enum variant, which is encoded as its name, or as a map from its name to its content.
     #[inline(never)]
-    fn variant(&mut self) -> Result<Variant<'_, 'de>, Error> {
-        let (name, has_content) = match parser::head(&mut self.parser)? {
+    fn read_variant(&mut self) -> Result<Variant<'_, 'de>, Error> {
+        let (name, has_content) = match parser::read_header(&mut self.parser)? {
             ValueHeader::Name(name) => (name, false),
             ValueHeader::Map(1) => (<&str>::deserialize(&mut self.parser)?, true),
             ValueHeader::Map(_) | ValueHeader::Array(_) => return Err(Error::custom("expected a variant")),
@@ -100,7 +100,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        if parser::skip_nil(&mut self.parser)? || self.array()?.close() {
+        if parser::skip_nil(&mut self.parser)? || self.read_array()?.close() {
             visitor.visit_unit()
         } else {
             Err(too_many_items_error())
@@ -113,13 +113,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     #[inline(never)]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let mut items = self.array()?;
+        let mut items = self.read_array()?;
         let value = visitor.visit_seq(&mut items);
         if items.close() || value.is_err() { value } else { Err(too_many_items_error()) }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let mut entries = self.map()?;
+        let mut entries = self.read_map()?;
         let value = visitor.visit_map(&mut entries);
         if entries.close() || value.is_err() { value } else { Err(too_many_items_error()) }
     }
@@ -138,7 +138,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     #[inline(never)]
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_enum(self.variant()?)
+        visitor.visit_enum(self.read_variant()?)
     }
 }
 
@@ -202,7 +202,7 @@ struct Variant<'a, 'de> {
 
 impl<'a, 'de> Variant<'a, 'de> {
     #[inline]
-    fn content(self) -> Result<&'a mut Decoder<'de>, Error> {
+    fn content_decoder(self) -> Result<&'a mut Decoder<'de>, Error> {
         if self.has_content { Ok(self.decoder) } else { Err(Error::custom("a variant lacks its content")) }
     }
 }
@@ -224,14 +224,14 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Error> {
-        seed.deserialize(self.content()?)
+        seed.deserialize(self.content_decoder()?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
-        self.content()?.deserialize_seq(visitor)
+        self.content_decoder()?.deserialize_seq(visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value, Error> {
-        self.content()?.deserialize_seq(visitor)
+        self.content_decoder()?.deserialize_seq(visitor)
     }
 }

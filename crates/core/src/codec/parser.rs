@@ -38,7 +38,7 @@ pub(super) enum ValueHeader<'de> {
 }
 
 #[inline]
-pub(super) fn head<'de>(parser: &mut Parser<'de>) -> Result<ValueHeader<'de>, Error> {
+pub(super) fn read_header<'de>(parser: &mut Parser<'de>) -> Result<ValueHeader<'de>, Error> {
     let mut head = ValueHeader::Array(0);
     match parser.deserialize_any(&mut head) {
         // The parser reports the items of an array or map as unread, and continues with the first of them.
@@ -73,19 +73,19 @@ impl<'de> Visitor<'de> for &mut ValueHeader<'de> {
 /// Reads the next value if it is nil, and returns whether it was.
 #[inline(never)]
 pub(super) fn skip_nil(parser: &mut Parser<'_>) -> Result<bool, Error> {
-    Ok(Option::<Unread>::deserialize(parser)?.is_none())
+    Ok(Option::<NoopValue>::deserialize(parser)?.is_none())
 }
 
-struct Unread;
+struct NoopValue;
 
-impl<'de> serde::Deserialize<'de> for Unread {
-    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Unread, D::Error> {
-        Ok(Unread)
+impl<'de> serde::Deserialize<'de> for NoopValue {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<NoopValue, D::Error> {
+        Ok(NoopValue)
     }
 }
 
 /// Returns whether all bytes were read.
-pub(super) fn finish(mut parser: Parser<'_>) -> bool {
+pub(super) fn is_at_end(mut parser: Parser<'_>) -> bool {
     // A parser that borrows its input doesn't expose its position. It is at the end if it fails to read another value's
     // marker byte.
     matches!(bool::deserialize(&mut parser), Err(decode::Error::InvalidMarkerRead(_)))

@@ -5,14 +5,14 @@
 //!
 //! A node that was killed has entries that it acknowledged, but whose rows are not on its disk. They are converted and
 //! applied again, and must then generate the same ids as before. So the few rules that affect how many ids an entry
-//! generates check [`is_replaying`].
+//! generates check [`is_applying_converted_entry`].
 
 mod entries;
 mod rows;
 mod values;
 
 pub use entries::convert_entry;
-pub use rows::{ConversionStats, convert_batch, measure};
+pub use rows::{ConversionStats, convert_batch, dry_run_conversion};
 
 use crate::{
     format::Format,
@@ -26,14 +26,14 @@ pub(crate) const OPERATIONAL_EVENT_TYPES: [&str; 2] = ["endpoint.disabled", "mes
 
 /// Returns whether the entry being applied was converted from format 1. Converted entries have term 0, while all others
 /// carry their leader's term.
-pub(crate) fn is_replaying(rows: &dyn Rows) -> Result<bool, RowsError> {
-    Ok(Format::of(rows)? == Format::ONE && limits::read_succession(rows)?.term == 0)
+pub(crate) fn is_applying_converted_entry(rows: &dyn Rows) -> Result<bool, RowsError> {
+    Ok(Format::load(rows)? == Format::ONE && limits::read_leader_history(rows)?.term == 0)
 }
 
 /// Returns how an attempt's result counts for the health of its endpoint. In format 1, every failed attempt counted
 /// towards disabling the endpoint.
-pub(crate) fn verdict_on_endpoint(rows: &dyn Rows, verdict: DeliveryVerdict) -> Result<DeliveryVerdict, RowsError> {
-    Ok(if matches!(verdict, DeliveryVerdict::Retry { .. }) && is_replaying(rows)? {
+pub(crate) fn endpoint_health_verdict(rows: &dyn Rows, verdict: DeliveryVerdict) -> Result<DeliveryVerdict, RowsError> {
+    Ok(if matches!(verdict, DeliveryVerdict::Retry { .. }) && is_applying_converted_entry(rows)? {
         DeliveryVerdict::Exhausted
     } else {
         verdict

@@ -8,8 +8,8 @@ use rmpv::Value;
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::values::{
-    ConversionResult, append, convert_endpoint, convert_endpoint_spec, convert_event_type_spec, fields, list,
-    malformed, parse, variant, write,
+    ConversionResult, append_fields, array_mut, convert_endpoint, convert_endpoint_spec, convert_event_type_spec,
+    enum_variant_mut, malformed_error, parse, struct_fields_mut, to_bytes,
 };
 use crate::{
     codec::{
@@ -20,7 +20,7 @@ use crate::{
     id::{AppId, MessageId},
     limits::{EffectiveRule, Policy, PolicyChain, PolicyName, PolicySpec},
     placement::Placement,
-    rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, read},
+    rows::{ReadRows, Row, Rows, RowsError, Table, corruption_error, read},
     time::ShardTime,
 };
 
@@ -56,9 +56,9 @@ impl ConversionStats {
 }
 
 /// Converts all remaining rows as a dry run, and returns their number and size.
-pub fn measure(rows: &dyn ReadRows) -> Result<ConversionStats, RowsError> {
+pub fn dry_run_conversion(rows: &dyn ReadRows) -> Result<ConversionStats, RowsError> {
     let mut all = ConversionStats::default();
-    if Format::of(rows)? == Format::ONE {
+    if Format::load(rows)? == Format::ONE {
         return Ok(all);
     }
     let mut after = read::<Bytes>(rows, &keys::CONVERSION)?;
@@ -73,7 +73,7 @@ pub fn measure(rows: &dyn ReadRows) -> Result<ConversionStats, RowsError> {
 /// Converts and stores the next batch of rows. When none are left, it sets the shard to [`Format::ONE`] and returns
 /// `None`.
 pub fn convert_batch(rows: &mut dyn Rows) -> Result<Option<ConversionStats>, RowsError> {
-    if Format::of(rows)? == Format::ONE {
+    if Format::load(rows)? == Format::ONE {
         return Ok(None);
     }
     let after = read::<Bytes>(rows, &keys::CONVERSION)?;
@@ -92,15 +92,15 @@ pub fn convert_batch(rows: &mut dyn Rows) -> Result<Option<ConversionStats>, Row
 
 /// Returns the next batch of converted rows after the key `after`. The batch is empty when no rows are left.
 fn next_batch(rows: &dyn ReadRows, after: Option<&[u8]>) -> Result<Vec<Row>, RowsError> {
-    let first = after.and_then(|key| KINDS.iter().position(|kind| Kind::of(key) == Some(*kind))).unwrap_or(0);
+    let first = after.and_then(|key| KINDS.iter().position(|kind| Kind::from_key(key) == Some(*kind))).unwrap_or(0);
     let mut converter = Converter { rows, chains: BTreeMap::new() };
     for &kind in &KINDS[first..] {
-        let after = after.filter(|key| Kind::of(key) == Some(kind));
+        let after = after.filter(|key| Kind::from_key(key) == Some(kind));
         let found = rows.scan(Table::State, &kind.prefix(), after, BATCH_ROWS)?;
         if !found.is_empty() {
             return found
                 .into_iter()
-                .map(|(key, value)| Ok((key.clone(), converter.row(kind, &key, &value)?)))
+                .map(|(key, value)| Ok((key.clone(), converter.convert_row(kind, &key, &value)?)))
                 .collect();
         }
     }
@@ -113,26 +113,27 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
-    fn row(&mut self, kind: Kind, key: &[u8], old: &[u8]) -> Result<Bytes, RowsError> {
+    fn convert_row(&mut self, kind: Kind, key: &[u8], old: &[u8]) -> Result<Bytes, RowsError> {
         let converted = match kind {
             Kind::PolicyChain => codec::decode::<Format1PolicyChain>(old).and_then(|chain| chain.convert(key)),
             Kind::Due => Ok(codec::encode(&self.payload_bytes(key)?.unwrap_or(0))),
             Kind::Bucket => {
-                let (policy, name) = keys::parse_bucket(key).ok_or_else(|| corrupt(Table::State, key, "no bucket"))?;
-                let chain = self.chain(policy)?;
-                edit(old, |row| convert_bucket(row, chain, name))
+                let (policy, name) =
+                    keys::parse_bucket(key).ok_or_else(|| corruption_error(Table::State, key, "no bucket"))?;
+                let chain = self.load_policy_chain(policy)?;
+                edit_encoded_value(old, |row| convert_bucket(row, chain, name))
             }
             Kind::Message => {
                 // Append two fields to the message: its ordering key and the size of its payload.
                 let payload_bytes = self.payload_bytes(key)?.map_or(Value::Nil, Value::from);
-                edit(old, |row| append(row, 7, [Value::Nil, payload_bytes]))
+                edit_encoded_value(old, |row| append_fields(row, 7, [Value::Nil, payload_bytes]))
             }
-            _ => edit(old, |row| convert_other_row(kind, row)),
+            _ => edit_encoded_value(old, |row| convert_other_row(kind, row)),
         };
-        converted.map_err(|error| corrupt(Table::State, key, &error.to_string()))
+        converted.map_err(|error| corruption_error(Table::State, key, &error.to_string()))
     }
 
-    fn chain(&mut self, policy: &str) -> Result<Option<&Format1PolicyChain>, RowsError> {
+    fn load_policy_chain(&mut self, policy: &str) -> Result<Option<&Format1PolicyChain>, RowsError> {
         let chain = match self.chains.entry(policy.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => place.insert(read(self.rows, &keys::policy_chain(policy))?),
@@ -143,58 +144,62 @@ impl Converter<'_> {
     /// Returns the payload size of the message that `key` refers to. The keys of messages and of due deliveries begin
     /// with the application's id, and end with the message's id.
     fn payload_bytes(&self, key: &[u8]) -> Result<Option<u32>, RowsError> {
-        let message = keys::last_id(key);
-        let Some((app, message)) = keys::ids(key).next().zip(message) else {
-            return Err(corrupt(Table::State, key, "it names no message"));
+        let message = keys::parse_trailing_id(key);
+        let Some((app, message)) = keys::parse_ids(key).next().zip(message) else {
+            return Err(corruption_error(Table::State, key, "it names no message"));
         };
         let payload = self.rows.get(Table::State, &keys::payload(AppId(app), MessageId(message)))?;
         Ok(payload.map(|payload| u32::try_from(payload.len()).unwrap_or(u32::MAX)))
     }
 }
 
-fn edit(old: &[u8], change: impl FnOnce(&mut Value) -> ConversionResult) -> ConversionResult<Bytes> {
+fn edit_encoded_value(old: &[u8], change: impl FnOnce(&mut Value) -> ConversionResult) -> ConversionResult<Bytes> {
     let mut row = parse(old)?;
     change(&mut row)?;
-    Ok(write(&row))
+    Ok(to_bytes(&row))
 }
 
 fn convert_other_row(kind: Kind, row: &mut Value) -> ConversionResult {
     match kind {
-        Kind::Endpoint => convert_endpoint(&mut fields(row, 7)?[1..]),
+        Kind::Endpoint => convert_endpoint(&mut struct_fields_mut(row, 7)?[1..]),
         // Append the endpoint's jobs, its number of queued messages, and the position that a consumer has committed.
-        Kind::EndpointState => append(row, 2, [Value::Array(Vec::new()), 0.into(), 0.into()]),
+        Kind::EndpointState => append_fields(row, 2, [Value::Array(Vec::new()), 0.into(), 0.into()]),
         // Append `asked_from`, `asked` and the delivery's position in an ordering queue.
-        Kind::Delivery => append(row, 4, [Value::Nil, 0.into(), Value::Nil]),
+        Kind::Delivery => append_fields(row, 4, [Value::Nil, 0.into(), Value::Nil]),
         // Insert the field `is_asked`.
-        Kind::Attempt => fields(row, 3).map(|attempt| attempt.insert(2, false.into())),
-        Kind::Request => match variant(&mut fields(row, 3)?[2]) {
-            Some(("Endpoint", reply)) => convert_endpoint_spec(&mut fields(&mut fields(reply, 2)?[0], 5)?[2]),
-            Some(("EventType", reply)) => convert_event_type_spec(&mut fields(&mut fields(reply, 2)?[0], 4)?[1]),
+        Kind::Attempt => struct_fields_mut(row, 3).map(|attempt| attempt.insert(2, false.into())),
+        Kind::Request => match enum_variant_mut(&mut struct_fields_mut(row, 3)?[2]) {
+            Some(("Endpoint", reply)) => {
+                convert_endpoint_spec(&mut struct_fields_mut(&mut struct_fields_mut(reply, 2)?[0], 5)?[2])
+            }
+            Some(("EventType", reply)) => {
+                convert_event_type_spec(&mut struct_fields_mut(&mut struct_fields_mut(reply, 2)?[0], 4)?[1])
+            }
             // Append the message's ordering key field.
-            Some(("Published", reply)) => append(&mut fields(reply, 2)?[0], 7, [Value::Nil]),
+            Some(("Published", reply)) => append_fields(&mut struct_fields_mut(reply, 2)?[0], 7, [Value::Nil]),
             _ => Ok(()),
         },
-        Kind::EventType => convert_event_type_spec(&mut fields(row, 3)?[0]),
+        Kind::EventType => convert_event_type_spec(&mut struct_fields_mut(row, 3)?[0]),
         // The plain count of event types becomes a pair of the count and a revision.
         Kind::EventTypes if row.is_u64() => {
             *row = Value::Array(vec![row.clone(), 0.into()]);
             Ok(())
         }
-        _ => Err(malformed("a row of another kind")),
+        _ => Err(malformed_error("a row of another kind")),
     }
 }
 
 /// Converts a bucket: adds its advance, adds the capacity to its token state, and removes the epoch from its grants.
 fn convert_bucket(row: &mut Value, chain: Option<&Format1PolicyChain>, key: &str) -> ConversionResult {
-    let old = fields(row, 6)?;
-    let burst = chain.map_or(1, |chain| chain.burst(old[1].as_u64().unwrap_or(0), key));
-    if let Some(("t", tokens)) = variant(&mut old[4]) {
-        append(tokens, 2, [burst.into()])?;
+    let old = struct_fields_mut(row, 6)?;
+    let burst = chain.map_or(1, |chain| chain.burst_at_revision(old[1].as_u64().unwrap_or(0), key));
+    if let Some(("t", tokens)) = enum_variant_mut(&mut old[4]) {
+        append_fields(tokens, 2, [burst.into()])?;
     }
-    for grant in list(&mut old[5])? {
-        fields(grant, 6)?.remove(2);
+    for grant in array_mut(&mut old[5])? {
+        struct_fields_mut(grant, 6)?.remove(2);
     }
-    append(row, 6, [Value::Nil])
+    append_fields(row, 6, [Value::Nil])
 }
 
 /// A policy with its latest revisions, as format 1 stored it.
@@ -222,7 +227,7 @@ impl Format1PolicyChain {
 
     /// Returns the capacity that a key had at a revision. If the key had no limit then, returns its last capacity
     /// before that.
-    fn burst(&self, revision: u64, key: &str) -> u64 {
+    fn burst_at_revision(&self, revision: u64, key: &str) -> u64 {
         let known = self.revisions().rev().filter(|link| link.revision <= revision);
         let burst = known.chain(self.revisions()).find_map(|link| match link.spec.counter_rule(key, None) {
             EffectiveRule::Limit(terms) => Some(terms.burst()),
@@ -232,7 +237,7 @@ impl Format1PolicyChain {
     }
 
     fn convert(&self, key: &[u8]) -> ConversionResult<Bytes> {
-        let name = PolicyName::parse(str::from_utf8(&key[1..]).map_err(malformed)?).map_err(malformed)?;
+        let name = PolicyName::parse(str::from_utf8(&key[1..]).map_err(malformed_error)?).map_err(malformed_error)?;
         let mut chain: Option<PolicyChain> = None;
         for &Format1Revision { revision, stamp, ref spec } in self.revisions() {
             let policy = Policy {

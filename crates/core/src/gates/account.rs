@@ -15,7 +15,7 @@ impl GateSpec {
 
     /// Returns whether the account differs from the raw credential: it is the credential's hash, a JWT claim, or the
     /// result of `identify`.
-    pub fn hides_credential(&self) -> bool {
+    pub fn account_differs_from_credential(&self) -> bool {
         let slot = self.account.as_ref().and_then(KeyTemplate::only_placeholder);
         self.options.identify.is_some() || slot.is_some_and(|it| it.is_hashed() || matches!(it.part, KeyPart::Claim(_)))
     }
@@ -31,7 +31,7 @@ impl GateSpec {
         let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_placeholder()?))) else {
             return Ok(None);
         };
-        let credential = find_part(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
+        let credential = find_part(parts, &slot.part)?.and_then(|value| slot.apply_filters(value, secret));
         Ok(credential.map(|credential| (identify, credential.into_owned())))
     }
 
@@ -40,18 +40,18 @@ impl GateSpec {
         if let Some(identity) = parts.identity() {
             return Ok(identity.account.clone());
         }
-        let slot = self.account_slot().ok_or(PlanError::NoAccount)?;
+        let slot = self.account_placeholder().ok_or(PlanError::NoAccount)?;
         // Any client can forge a header that isn't a secret, so it counts only if a trusted proxy sent the request.
         if slot.needs_trusted_proxy() && !parts.is_from_trusted_proxy() {
             return Err(PlanError::NoAccount);
         }
-        match find_part(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {
+        match find_part(parts, &slot.part)?.and_then(|value| slot.apply_filters(value, secret)) {
             Some(value) => Account::parse(&value).map_err(PlanError::Account),
             None => Err(PlanError::NoAccount),
         }
     }
 
-    pub(super) fn account_slot(&self) -> Option<&KeyPlaceholder> {
+    pub(super) fn account_placeholder(&self) -> Option<&KeyPlaceholder> {
         self.account.as_ref().and_then(KeyTemplate::only_placeholder)
     }
 }

@@ -177,7 +177,7 @@ pub struct IdempotencySpec {
 impl IdempotencySpec {
     /// Returns whether a response with this status releases the idempotency key. 307 and 308 always do: they ask for
     /// the same request at another URL, which would not match the key's fingerprint.
-    pub fn is_freed_by(&self, status: u16) -> bool {
+    pub fn status_releases_key(&self, status: u16) -> bool {
         matches!(status, 307 | 308) || self.frees.contains(&status)
     }
 }
@@ -191,11 +191,11 @@ impl GateSpec {
                 |other: &RouteSpec| other.path == route.path && other.lists_method("HEAD") && path_matches(other);
             method == "HEAD" && route.lists_method("GET") && !self.routes.iter().any(is_for_head)
         };
-        self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && path_matches(route))
+        self.routes.iter().find(|route| (route.accepts_method(method) || is_head_as_get(route)) && path_matches(route))
     }
 
     /// Returns the URLs of the upstream's servers.
-    pub fn servers(&self) -> impl Iterator<Item = &str> {
+    pub fn upstream_urls(&self) -> impl Iterator<Item = &str> {
         iter::once(&self.upstream).chain(&self.options.further_upstreams).map(String::as_str)
     }
 
@@ -240,7 +240,7 @@ impl GateSpec {
             ("the filter nfkc", has_filter(Filter::Nfkc), Capability::Logins),
             (
                 "a third secret, or this provider or scheme",
-                self.receiving_routes().any(|(_, spec)| spec.exceeds_format4()),
+                self.receiving_routes().any(|(_, spec)| spec.requires_format_above_4()),
                 Capability::Subscribers,
             ),
             ("receive", self.receiving_routes().next().is_some(), Capability::Inboxes),
@@ -281,7 +281,7 @@ impl GateSpec {
 }
 
 impl RouteSpec {
-    pub fn has_method(&self, method: &str) -> bool {
+    pub fn accepts_method(&self, method: &str) -> bool {
         self.methods.is_empty() || self.lists_method(method)
     }
 
@@ -290,7 +290,7 @@ impl RouteSpec {
     }
 
     pub(super) fn needs_account(&self) -> bool {
-        self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&KeyPart::Account))
+        self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.uses_part(&KeyPart::Account))
     }
 
     /// Returns how long the upstream may be silent after a request without an idempotency key.
@@ -315,7 +315,7 @@ impl KeyPlaceholder {
 
     /// Returns whether the placeholder can identify an account: its value is stable for one account, and no other
     /// caller can send it.
-    pub(super) fn is_identity(&self) -> bool {
+    pub(super) fn can_identify_account(&self) -> bool {
         match self.part {
             KeyPart::Header(_) | KeyPart::Claim(_) => true,
             KeyPart::Query(_) => self.filters.contains(&Filter::Hash),
@@ -412,8 +412,8 @@ mod tests {
     }
 
     fn plan<'g>(gate: &'g GateSpec, path: &str, request: &Request) -> Result<RequestPlan<'g>, PlanError> {
-        let found = gate.find("POST", path).expect("a path").expect("a route");
-        found.plan(request, &HashSecret::new([7; 32]), |_| false)
+        let found = gate.match_route("POST", path).expect("a path").expect("a route");
+        found.plan_checks(request, &HashSecret::new([7; 32]), |_| false)
     }
 
     #[test]
@@ -421,15 +421,18 @@ mod tests {
         let gate = gate();
         assert_eq!(gate.check(), []);
         let pattern = |method: &str, path: &str| {
-            gate.find(method, path).expect(path).map(|found| found.route.path.as_str().to_owned()).expect("a route")
+            gate.match_route(method, path)
+                .expect(path)
+                .map(|found| found.route.path.as_str().to_owned())
+                .expect("a route")
         };
         assert_eq!(pattern("GET", "/healthz"), "/healthz");
         assert_eq!(pattern("GET", "/Healthz"), "/**", "another spelling must not be exempt");
         assert_eq!(pattern("POST", "/LOGIN/"), "/login");
         assert_eq!(pattern("GET", "/login"), "/**");
-        assert!(gate.find("GET", "/a/../login").is_err());
+        assert!(gate.match_route("GET", "/a/../login").is_err());
         let exact = GateSpec { paths: PathMatching::Exact, ..gate.clone() };
-        assert_eq!(exact.find("POST", "/LOGIN").expect("a path").expect("a route").route.path.as_str(), "/**");
+        assert_eq!(exact.match_route("POST", "/LOGIN").expect("a path").expect("a route").route.path.as_str(), "/**");
     }
 
     #[test]
@@ -449,8 +452,8 @@ mod tests {
         for (path, count) in [("/login.css", 0), ("/login", 2), ("/healthz.json", 1), ("/a.b", 1), ("/a.b/login", 1)] {
             assert_eq!(checks(&gate, path), (count, count), "{path}");
         }
-        let found = gate.find("POST", "/users/1/payments.json").expect("a path").expect("a route");
-        assert!(found.idempotency().is_some() && !found.requires_key());
+        let found = gate.match_route("POST", "/users/1/payments.json").expect("a path").expect("a route");
+        assert!(found.idempotency().is_some() && !found.requires_idempotency_key());
     }
 
     #[test]
@@ -464,7 +467,11 @@ mod tests {
         ];
         let gate = GateSpec { routes, ..gate() };
         for (path, at) in [("/search", 0), ("/files", 2), ("/other", 3)] {
-            assert_eq!(gate.find("HEAD", path).expect("a path").expect("a route").route, &gate.routes[at], "{path}");
+            assert_eq!(
+                gate.match_route("HEAD", path).expect("a path").expect("a route").route,
+                &gate.routes[at],
+                "{path}"
+            );
         }
     }
 
@@ -491,7 +498,7 @@ mod tests {
         assert_eq!(keys, [format!("{}:ann%3A1", account.as_str()).as_str(), "192.0.2.1"]);
         assert_eq!(planned.account, Some(account));
 
-        let found = gate.find("POST", "/login").expect("a path").expect("a route");
+        let found = gate.match_route("POST", "/login").expect("a path").expect("a route");
         assert!(found.reads_body());
         let login = plan(&gate, "/login", &Request(None, false)).expect("no account is needed");
         assert!(login.account.is_none() && login.checks.iter().all(|check| check.key == "192.0.2.1"), "{login:?}");

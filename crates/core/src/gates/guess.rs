@@ -26,7 +26,7 @@ impl GateSpec {
     /// written; a segment that is a literal in `own` is not reinterpreted.
     pub(super) fn guess_paths(&self, own: &PathPattern, path: &[&str]) -> Vec<GuessedPath> {
         let mut paths = Vec::from_iter(php_script_paths(own, path).into_iter().map(|path| (path, false)));
-        let is_named = own.literal(path.len().saturating_sub(1)).is_some();
+        let is_named = own.literal_at(path.len().saturating_sub(1)).is_some();
         if !is_named {
             let formats = if own.has_parameter_at(path.len().saturating_sub(1)) {
                 PARAMETER_FORMAT_SUFFIXES
@@ -34,12 +34,12 @@ impl GateSpec {
                 FORMAT_SUFFIXES
             };
             let is_weak = |suffix| self.paths != PathMatching::Rails && !formats.contains(&suffix);
-            let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(without_suffix);
+            let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(split_off_suffixes);
             let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, is_weak(suffix))));
             paths.extend(stems);
         }
         let names = |pattern: &PathPattern, path: &[&str]| {
-            pattern.literal(path.len().saturating_sub(1)).is_some() && pattern.matches_normalized(path)
+            pattern.literal_at(path.len().saturating_sub(1)).is_some() && pattern.matches_normalized(path)
         };
         let patterns = || self.routes.iter().map(|route| &route.path);
         if !is_named && !paths.iter().any(|(path, _)| patterns().any(|pattern| names(pattern, path))) {
@@ -62,7 +62,8 @@ impl GateSpec {
 /// finds `index.php` anywhere.
 fn php_script_paths<'p>(own: &PathPattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
     let mut paths = Vec::new();
-    let find = |is_script: fn(&&str) -> bool| path.iter().position(is_script).filter(|at| own.literal(*at).is_none());
+    let find =
+        |is_script: fn(&&str) -> bool| path.iter().position(is_script).filter(|at| own.literal_at(*at).is_none());
     if let Some(at) = find(|it| it.ends_with(".php")).filter(|at| at + 1 < path.len() || path[*at] == INDEX_PHP) {
         paths.extend([path[..=at].to_vec(), [&path[..at], &path[at + 1..]].concat()]);
     }
@@ -76,7 +77,7 @@ fn php_script_paths<'p>(own: &PathPattern, path: &[&'p str]) -> Vec<Vec<&'p str>
 
 /// Returns the path without its suffix, paired with that suffix, in both variants: Rails cuts at the last dot, and
 /// other frameworks at the first.
-fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &'p str)> {
+fn split_off_suffixes<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &'p str)> {
     let (last, before) = path.split_last().unwrap_or((&"", &[]));
     let stems = [last.split_once('.'), last.rsplit_once('.')].into_iter().flatten();
     stems.filter(|(stem, _)| !stem.is_empty()).map(move |(stem, suffix)| ([before, &[stem]].concat(), suffix))
@@ -84,11 +85,11 @@ fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &
 
 /// Returns the path extended by the `index.php` or the suffix that `pattern` has, if the pattern then matches it.
 fn extend_to_match<'p>(pattern: &'p PathPattern, path: &[&'p str]) -> Option<Vec<&'p str>> {
-    let longer = match (0..=path.len()).find(|at| pattern.literal(*at) == Some(INDEX_PHP)) {
+    let longer = match (0..=path.len()).find(|at| pattern.literal_at(*at) == Some(INDEX_PHP)) {
         Some(at) => [&path[..at], &[INDEX_PHP], &path[at..]].concat(),
         None => {
             let (last, before) = path.split_last()?;
-            let named = pattern.literal(before.len())?;
+            let named = pattern.literal_at(before.len())?;
             let suffix = named.strip_prefix(last)?.strip_prefix('.')?;
             suffix.starts_with(char::is_alphabetic).then(|| [before, &[named]].concat())?
         }

@@ -18,7 +18,7 @@ use crate::limits::bounds::KEY_BYTES_MAX;
 #[serde(try_from = "String", into = "String")]
 pub struct KeyTemplate {
     text: String,
-    pieces: Vec<TemplateSegment>,
+    segments: Vec<TemplateSegment>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,22 +140,22 @@ impl KeyTemplate {
         if text.is_empty() || text.len() > TEMPLATE_BYTES_MAX || text.chars().any(char::is_control) {
             return Err(TemplateError::Length);
         }
-        let mut pieces = Vec::new();
+        let mut segments = Vec::new();
         let mut rest = text;
         while !rest.is_empty() {
             let (before, from_brace) = rest.split_at(rest.find(['{', '}']).unwrap_or(rest.len()));
             if !before.is_empty() {
-                pieces.push(TemplateSegment::Text(before.to_owned()));
+                segments.push(TemplateSegment::Text(before.to_owned()));
             }
             if from_brace.is_empty() {
                 break;
             }
             let inner = from_brace.strip_prefix('{').and_then(|inner| inner.split_once('}'));
             let (slot, behind) = inner.ok_or(TemplateError::Brace)?;
-            pieces.push(TemplateSegment::KeyPlaceholder(KeyPlaceholder::parse(slot)?));
+            segments.push(TemplateSegment::KeyPlaceholder(KeyPlaceholder::parse(slot)?));
             rest = behind;
         }
-        Ok(KeyTemplate { text: text.to_owned(), pieces })
+        Ok(KeyTemplate { text: text.to_owned(), segments })
     }
 
     pub fn as_str(&self) -> &str {
@@ -163,7 +163,7 @@ impl KeyTemplate {
     }
 
     pub(super) fn placeholders(&self) -> impl Iterator<Item = &KeyPlaceholder> {
-        self.pieces.iter().filter_map(|piece| match piece {
+        self.segments.iter().filter_map(|piece| match piece {
             TemplateSegment::Text(_) => None,
             TemplateSegment::KeyPlaceholder(slot) => Some(slot),
         })
@@ -171,7 +171,7 @@ impl KeyTemplate {
 
     /// Returns the literal text between the placeholders.
     pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
-        self.pieces.iter().filter_map(|piece| match piece {
+        self.segments.iter().filter_map(|piece| match piece {
             TemplateSegment::Text(text) => Some(text.as_str()),
             TemplateSegment::KeyPlaceholder(_) => None,
         })
@@ -179,13 +179,13 @@ impl KeyTemplate {
 
     /// Returns whether the template has a placeholder, and reads only the body, the headers and the query, which a
     /// provider's webhook has on any route.
-    pub fn reads_event_parts(&self) -> bool {
+    pub fn reads_only_body_headers_or_query(&self) -> bool {
         let is_of_event =
             |slot: &KeyPlaceholder| matches!(slot.part, KeyPart::Body(_) | KeyPart::Header(_) | KeyPart::Query(_));
         self.placeholders().next().is_some() && self.placeholders().all(is_of_event)
     }
 
-    pub fn has(&self, part: &KeyPart) -> bool {
+    pub fn uses_part(&self, part: &KeyPart) -> bool {
         self.placeholders().any(|slot| slot.part == *part)
     }
 
@@ -199,7 +199,7 @@ impl KeyTemplate {
 
     /// Returns the placeholder, if the template consists of exactly one.
     pub(super) fn only_placeholder(&self) -> Option<&KeyPlaceholder> {
-        match &self.pieces[..] {
+        match &self.segments[..] {
             [TemplateSegment::KeyPlaceholder(slot)] => Some(slot),
             _ => None,
         }
@@ -214,7 +214,7 @@ impl KeyTemplate {
     ///
     /// Unless a value is the whole key, its `%` and `:` are escaped as `%25` and `%3A`. So if placeholders are
     /// separated by `:`, different values never give the same key. A key that is too long is replaced by its hash.
-    pub(super) fn fill<'v, E>(
+    pub(super) fn render_key<'v, E>(
         &self,
         secret: &HashSecret,
         mut value: impl FnMut(&KeyPlaceholder) -> Result<Cow<'v, str>, E>,
@@ -223,7 +223,7 @@ impl KeyTemplate {
             Some(slot) => value(slot)?.into_owned(),
             None => {
                 let mut key = String::new();
-                for piece in &self.pieces {
+                for piece in &self.segments {
                     match piece {
                         TemplateSegment::Text(text) => key.push_str(text),
                         TemplateSegment::KeyPlaceholder(slot) => {
@@ -292,14 +292,14 @@ impl KeyPlaceholder {
             }
         };
         step(matches!(self.part, KeyPart::Cookie(_)), |it| percent_decode_str(it).decode_utf8_lossy().into_owned());
-        step(self.filters.contains(&Filter::Trim), |it| it.trim_matches(is_invisible).to_owned());
+        step(self.filters.contains(&Filter::Trim), |it| it.trim_matches(is_trimmed_by_frameworks).to_owned());
         // In upper case, `ſ` becomes `S` and `ı` becomes `I`.
         step(self.filters.contains(&Filter::Lower) && !value.is_ascii(), str::to_uppercase);
         steps
     }
 
     /// Applies the filters to a value. Returns `None` if the result is empty.
-    pub(super) fn filter<'v>(&self, mut value: Cow<'v, str>, secret: &HashSecret) -> Option<Cow<'v, str>> {
+    pub(super) fn apply_filters<'v>(&self, mut value: Cow<'v, str>, secret: &HashSecret) -> Option<Cow<'v, str>> {
         for filter in &self.filters {
             value = match filter {
                 // The hash of an empty value would look like a real value.
@@ -323,7 +323,7 @@ impl KeyPlaceholder {
 
 /// Returns whether some framework trims this character. Python, PHP and Java trim control characters, JavaScript
 /// U+FEFF, and Laravel the others.
-fn is_invisible(char: char) -> bool {
+fn is_trimmed_by_frameworks(char: char) -> bool {
     char.is_whitespace()
         || char.is_control()
         || matches!(
@@ -427,44 +427,48 @@ mod tests {
 
     use super::*;
 
-    fn fill(template: &str, value: &str) -> String {
+    fn render_key(template: &str, value: &str) -> String {
         let template = KeyTemplate::parse(template).expect(template);
         let secret = HashSecret::new([7; 32]);
-        let value =
-            |slot: &KeyPlaceholder| Ok::<_, Infallible>(slot.filter(Cow::Borrowed(value), &secret).unwrap_or_default());
-        template.fill(&secret, value).expect("infallible")
+        let value = |slot: &KeyPlaceholder| {
+            Ok::<_, Infallible>(slot.apply_filters(Cow::Borrowed(value), &secret).unwrap_or_default())
+        };
+        template.render_key(&secret, value).expect("infallible")
     }
 
     #[test]
     fn template_renders_keys_with_filters_and_escaping() {
-        assert_eq!(fill("everybody", ""), "everybody");
-        assert_eq!(fill("{account}", "a:b%"), "a:b%");
-        assert_eq!(fill("{ body.email | trim | lower }", " Ann@Example.com "), "ann@example.com");
-        assert_eq!(fill("{account}:{header.X-Y}", "a:b"), "a%3Ab:a%3Ab");
-        assert_eq!(fill("login {query.a.b}", "x"), "login x");
-        assert_eq!(["ann", "ann.tar.gz", ".ann"].map(|id| fill("{path.id|stem}", id)), ["ann", "ann", ".ann"]);
+        assert_eq!(render_key("everybody", ""), "everybody");
+        assert_eq!(render_key("{account}", "a:b%"), "a:b%");
+        assert_eq!(render_key("{ body.email | trim | lower }", " Ann@Example.com "), "ann@example.com");
+        assert_eq!(render_key("{account}:{header.X-Y}", "a:b"), "a%3Ab:a%3Ab");
+        assert_eq!(render_key("login {query.a.b}", "x"), "login x");
+        assert_eq!(["ann", "ann.tar.gz", ".ann"].map(|id| render_key("{path.id|stem}", id)), ["ann", "ann", ".ann"]);
     }
 
     #[test]
     fn hash_depends_on_secret_and_value_and_replaces_overlong_keys() {
-        let hash = fill("{header.x|hash}", "a");
+        let hash = render_key("{header.x|hash}", "a");
         assert!(hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()), "{hash}");
-        assert_ne!(hash, fill("{header.x|hash}", "b"));
+        assert_ne!(hash, render_key("{header.x|hash}", "b"));
         assert_ne!(hash, HashSecret::new([8; 32]).hash("a"));
         let long = "a".repeat(KEY_BYTES_MAX);
-        assert_eq!(fill("{header.x}", &long), long);
-        assert_eq!(fill("{header.x}", &format!("{long}a")).len(), 32);
+        assert_eq!(render_key("{header.x}", &long), long);
+        assert_eq!(render_key("{header.x}", &format!("{long}a")).len(), 32);
     }
 
     #[test]
     fn credential_filter_gives_the_same_value_and_hash_for_any_spelling() {
-        let before = fill("{header.authorization|hash}", "Bearer sk-ann");
+        let before = render_key("{header.authorization|hash}", "Bearer sk-ann");
         for value in ["Bearer sk-ann", "bearer sk-ann", " Bearer \t sk-ann ", "Token sk-ann x", "sk-ann"] {
-            assert_eq!(fill("{header.authorization|credential}", value), "sk-ann");
-            assert_eq!(fill("{header.authorization|credential|hash}", value), before, "{value}");
+            assert_eq!(render_key("{header.authorization|credential}", value), "sk-ann");
+            assert_eq!(render_key("{header.authorization|credential|hash}", value), before, "{value}");
         }
-        assert_ne!(fill("{header.authorization|credential|hash}", "Bearer sk-Ann"), before);
-        assert_eq!(fill("{header.x-key|credential|hash}", "Key sk-ann"), fill("{header.x-key|hash}", "sk-ann"));
+        assert_ne!(render_key("{header.authorization|credential|hash}", "Bearer sk-Ann"), before);
+        assert_eq!(
+            render_key("{header.x-key|credential|hash}", "Key sk-ann"),
+            render_key("{header.x-key|hash}", "sk-ann")
+        );
         assert!(KeyTemplate::parse("{header.authorization|hash|credential}").is_err());
     }
 

@@ -121,13 +121,14 @@ impl LimitOptions {
     }
 
     /// Returns whether the cost is in the body of the response.
-    pub fn reads_usage(&self) -> bool {
+    pub fn reads_usage_from_body(&self) -> bool {
         self.settle.is_some_and(|source| source != CostSource::Header)
     }
 
     /// Returns whether an upgrade to a WebSocket would evade the cost that the response should report.
     pub fn websocket_evades_cost(&self) -> bool {
-        self.reads_usage() || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
+        self.reads_usage_from_body()
+            || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
     }
 
     /// Returns the plan if it is the same for all requests.
@@ -177,13 +178,14 @@ impl LimitSpec {
     /// Returns the plan for a request. It comes only from sources that a client can't choose.
     pub(super) fn plan(&self, parts: &impl RequestPartLookup, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
         let Some(template) = &self.options.plan else {
-            let reported = parts.identity().filter(|_| self.key.has(&KeyPart::Account)).and_then(|it| it.plan.as_ref());
+            let reported =
+                parts.identity().filter(|_| self.key.uses_part(&KeyPart::Account)).and_then(|it| it.plan.as_ref());
             return Ok(reported.map_or(PlanChoice::Assigned, |plan| PlanChoice::IfKnown(plan.to_string())));
         };
         let name = match template.only_placeholder() {
             None => Some(template.as_str().into()),
             Some(slot) if matches!(slot.part, KeyPart::Claim(_)) || parts.is_from_trusted_proxy() => {
-                find_part(parts, &slot.part)?.and_then(|value| slot.filter(value, secret))
+                find_part(parts, &slot.part)?.and_then(|value| slot.apply_filters(value, secret))
             }
             Some(_) => None,
         };

@@ -42,6 +42,6 @@ pub use policies::PolicyMismatches;
 pub use receive::{ReceiveSpec, SecretSuccession, SignedBy, SuccessorCandidates};
 pub use refusal::{RefusalTemplate, RefusalValues};
 pub use request_plan::{PlanError, RequestPlan};
-pub use request_values::{cookie_value, form_value, is_field, json_value, json_values};
+pub use request_values::{cookie_value, field_name_matches, form_value, json_value, json_values};
 pub use route_match::{RouteMatch, ShadowLookup};
 pub use unmatched_keys::{EnteredKey, unmatched_key_warning};

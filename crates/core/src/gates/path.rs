@@ -43,7 +43,7 @@ pub(super) struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    pub fn read(raw: &'a str, spelling: PathMatching) -> Result<RequestPath<'a>, PathError> {
+    pub fn parse(raw: &'a str, spelling: PathMatching) -> Result<RequestPath<'a>, PathError> {
         let rest = raw.strip_prefix('/').ok_or(PathError::Start)?;
         let segments = rest.split('/').filter(|segment| !segment.is_empty());
         let segments = match spelling {
@@ -59,7 +59,7 @@ impl<'a> RequestPath<'a> {
 fn normalize_segment(segment: &str) -> Result<Cow<'_, str>, PathError> {
     let mut decoded = percent_decode_str(segment).decode_utf8().map_err(|_| PathError::Encoding)?;
     for _ in 0..DECODINGS_MAX {
-        if let Some(what) = ambiguity(&decoded) {
+        if let Some(what) = find_ambiguity(&decoded) {
             return Err(PathError::Ambiguous(what));
         }
         decoded = match Cow::<[u8]>::from(percent_decode_str(&decoded)) {
@@ -77,7 +77,7 @@ fn normalize_segment(segment: &str) -> Result<Cow<'_, str>, PathError> {
 
 /// Describes anything in a segment that some servers read specially: as a separator, as parameters, or as the parent
 /// directory.
-fn ambiguity(segment: &str) -> Option<&'static str> {
+fn find_ambiguity(segment: &str) -> Option<&'static str> {
     if matches!(segment, "." | "..") {
         return Some("a segment of dots");
     }
@@ -101,10 +101,10 @@ mod tests {
     #[test]
     fn all_spellings_of_a_path_normalize_to_the_same_segments() {
         for raw in ["/a/b", "/a/b/", "//a///b", "/A/%62", "/%61/%42/", "/%2561/b"] {
-            assert_eq!(RequestPath::read(raw, PathMatching::Any).expect(raw).segments, ["a", "b"], "{raw}");
+            assert_eq!(RequestPath::parse(raw, PathMatching::Any).expect(raw).segments, ["a", "b"], "{raw}");
         }
-        assert_eq!(RequestPath::read("/%C3%84", PathMatching::Any).expect("UTF-8").segments, ["ä"]);
-        assert!(RequestPath::read("/", PathMatching::Any).expect("a path").segments.is_empty());
+        assert_eq!(RequestPath::parse("/%C3%84", PathMatching::Any).expect("UTF-8").segments, ["ä"]);
+        assert!(RequestPath::parse("/", PathMatching::Any).expect("a path").segments.is_empty());
     }
 
     #[test]
@@ -133,17 +133,17 @@ mod tests {
             "/a%0a",
             "/a%7f",
         ] {
-            assert!(RequestPath::read(raw, PathMatching::Any).is_err(), "{raw}");
+            assert!(RequestPath::parse(raw, PathMatching::Any).is_err(), "{raw}");
         }
         for raw in
             ["/...", "/a.b", "/.well-known", "/a%20b", "/a+b", "/~a", "/50%25%20off", "/100%25Baumwolle", "/%", "/%zz"]
         {
-            assert!(RequestPath::read(raw, PathMatching::Any).is_ok(), "{raw}");
+            assert!(RequestPath::parse(raw, PathMatching::Any).is_ok(), "{raw}");
         }
     }
 
     #[test]
     fn exact_matching_does_not_normalize_the_path() {
-        assert_eq!(RequestPath::read("/A;b/..%2f", PathMatching::Exact).expect("a path").segments, ["A;b", "..%2f"]);
+        assert_eq!(RequestPath::parse("/A;b/..%2f", PathMatching::Exact).expect("a path").segments, ["A;b", "..%2f"]);
     }
 }

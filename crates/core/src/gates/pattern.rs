@@ -88,7 +88,7 @@ impl PathPattern {
 
     /// Returns the literal segment at this index in lower case, or `None` if the pattern has a wildcard or no segment
     /// there.
-    pub(super) fn literal(&self, at: usize) -> Option<&str> {
+    pub(super) fn literal_at(&self, at: usize) -> Option<&str> {
         match self.segments.get(at)? {
             Segment::Literal { normalized, .. } => Some(normalized),
             Segment::Any { .. } => None,
@@ -144,15 +144,15 @@ impl PathPattern {
     /// Returns `None` if that leaves a wildcard without a value, or if the path belongs to another handler. That is so
     /// if this pattern is a strict subset of the previous one, or if it has different wildcards and would move or drop
     /// a segment that a wildcard matched.
-    pub fn respell(&self, path: &str, previous: Option<&PathPattern>) -> Option<String> {
-        let fits = RequestPath::read(path, PathMatching::Any).is_ok_and(|path| self.matches(&path));
+    pub fn rewrite_path(&self, path: &str, previous: Option<&PathPattern>) -> Option<String> {
+        let fits = RequestPath::parse(path, PathMatching::Any).is_ok_and(|path| self.matches(&path));
         if !fits && previous.is_some_and(|previous| self.is_strict_subset_of(previous)) {
             return None;
         }
         let read_by = if fits { Some(self) } else { previous };
         let values = read_by.into_iter().flat_map(|pattern| pattern.wildcard_segments(path));
         let (named, others): (Vec<_>, Vec<_>) =
-            values.partition(|(name, _)| name.is_some_and(|name| self.position(name).is_some()));
+            values.partition(|(name, _)| name.is_some_and(|name| self.parameter_index(name).is_some()));
         let mut others = others.into_iter().map(|(_, value)| value);
         let segments = self.segments.iter().map(|segment| match segment {
             Segment::Literal { exact, .. } => Some(exact.as_str()),
@@ -179,7 +179,7 @@ impl PathPattern {
 
     /// Returns whether each handler that this pattern matches has a counterpart under `other`: this pattern has no
     /// wildcards, or the same ones.
-    pub fn may_move_to(&self, other: &PathPattern) -> bool {
+    pub fn can_map_paths_to(&self, other: &PathPattern) -> bool {
         let is_literal = !self.is_open && self.segments.iter().all(|it| matches!(it, Segment::Literal { .. }));
         is_literal || self.has_same_wildcards(other)
     }
@@ -193,7 +193,7 @@ impl PathPattern {
     }
 
     /// Returns whether two patterns differ at most in case, in a trailing slash and in the names of wildcards.
-    pub fn is_spelling_of(&self, other: &PathPattern) -> bool {
+    pub fn eq_ignoring_spelling(&self, other: &PathPattern) -> bool {
         self.covers_ignoring_spelling(other) && other.covers_ignoring_spelling(self)
     }
 
@@ -201,7 +201,7 @@ impl PathPattern {
     pub fn covers_ignoring_spelling(&self, other: &PathPattern) -> bool {
         let (own, others) = (self.segments.len(), other.segments.len());
         (if self.is_open { own <= others } else { own == others && !other.is_open })
-            && (0..own).all(|at| self.literal(at).is_none_or(|literal| other.literal(at) == Some(literal)))
+            && (0..own).all(|at| self.literal_at(at).is_none_or(|literal| other.literal_at(at) == Some(literal)))
     }
 
     /// Returns whether this pattern matches a strict subset of the paths that `other` matches.
@@ -225,7 +225,7 @@ impl PathPattern {
 
     /// Finds a segment that other routers read as a parameter: `:id`, `<int:id>`, `[id]` or a regular expression.
     /// Returns it with a name for the parameter.
-    pub(super) fn foreign_parameter(&self) -> Option<(&str, &str)> {
+    pub(super) fn find_other_router_parameter(&self) -> Option<(&str, &str)> {
         let is_name = |name: &&str| {
             name.starts_with(|char: char| char.is_ascii_alphabetic() || char == '_')
                 && name.chars().all(|char| char.is_ascii_alphanumeric() || char == '_')
@@ -238,7 +238,7 @@ impl PathPattern {
     }
 
     /// Returns the index of the segment that is the parameter `{name}`.
-    pub(super) fn position(&self, name: &str) -> Option<usize> {
+    pub(super) fn parameter_index(&self, name: &str) -> Option<usize> {
         self.segments.iter().position(|segment| matches!(segment, Segment::Any { name: Some(other) } if other == name))
     }
 }
@@ -294,7 +294,7 @@ mod tests {
 
     fn matches(pattern: &str, path: &str) -> (bool, bool) {
         let pattern = PathPattern::parse(pattern).expect(pattern);
-        let path = RequestPath::read(path, PathMatching::Any).expect(path);
+        let path = RequestPath::parse(path, PathMatching::Any).expect(path);
         (pattern.matches(&path), pattern.matches_exactly(&path))
     }
 
@@ -318,7 +318,7 @@ mod tests {
             ("/hooks/{name}", "/hooks/test", "/v2/**", Some("/v2/test")),
         ] {
             let [previous, edited] = [previous, edited].map(|text| PathPattern::parse(text).unwrap());
-            assert_eq!(edited.respell(path, Some(&previous)).as_deref(), expected, "{previous} to {edited}");
+            assert_eq!(edited.rewrite_path(path, Some(&previous)).as_deref(), expected, "{previous} to {edited}");
         }
     }
 
@@ -365,11 +365,14 @@ mod tests {
         }
         assert!(PathPattern::parse(&format!("/{}", "a".repeat(PATTERN_BYTES_MAX))).is_err());
         let pattern = PathPattern::parse("/a/{b}/*/{c}/**").expect("valid");
-        assert_eq!((pattern.position("b"), pattern.position("c"), pattern.position("d")), (Some(1), Some(3), None));
+        assert_eq!(
+            (pattern.parameter_index("b"), pattern.parameter_index("c"), pattern.parameter_index("d")),
+            (Some(1), Some(3), None)
+        );
     }
 
     /// Writes a path in another way that servers may read as the same.
-    fn respell(path: &str, ways: &[u8]) -> String {
+    fn rewrite_path(path: &str, ways: &[u8]) -> String {
         let mut ways = ways.iter().cycle();
         let respelled = path.chars().map(|char| match (char, ways.next()) {
             ('/', Some(1)) => "//".to_owned(),
@@ -389,14 +392,14 @@ mod tests {
         ) {
             let Ok(pattern) = PathPattern::parse(&pattern) else { return Ok(()) };
             let path = format!("/{}", path.trim_start_matches('/'));
-            let other = respell(&path, &ways);
-            let fits = |path: &str| pattern.matches(&RequestPath::read(path, PathMatching::Any).expect("a path"));
+            let other = rewrite_path(&path, &ways);
+            let fits = |path: &str| pattern.matches(&RequestPath::parse(path, PathMatching::Any).expect("a path"));
             prop_assert_eq!(fits(&path), fits(&other), "{} {}", path, other);
         }
 
         #[test]
         fn parsing_never_panics_and_an_exact_match_implies_a_normalized_match(pattern in "/\\PC{0,12}", path in "/[a-c%/.;*0-9F]{0,12}") {
-            let (Ok(pattern), Ok(path)) = (PathPattern::parse(&pattern), RequestPath::read(&path, PathMatching::Any)) else {
+            let (Ok(pattern), Ok(path)) = (PathPattern::parse(&pattern), RequestPath::parse(&path, PathMatching::Any)) else {
                 return Ok(());
             };
             prop_assert!(pattern.matches(&path) || !pattern.matches_exactly(&path));

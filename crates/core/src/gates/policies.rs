@@ -16,7 +16,7 @@ pub struct PolicyMismatches {
 impl GateSpec {
     /// Returns the conflicts of the limits whose policy name satisfies `is_chosen`. `policies` must list all existing
     /// policies.
-    pub fn mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> PolicyMismatches {
+    pub fn policy_mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> PolicyMismatches {
         let mut found = PolicyMismatches::default();
         let policy_of = |limit: &LimitSpec| policies.iter().find(|it| it.name == limit.policy).map(|it| &it.spec);
         for (number, route) in self.routes.iter().enumerate() {
@@ -48,7 +48,7 @@ impl GateSpec {
         found
     }
 
-    pub fn uses(&self, policy: &str) -> bool {
+    pub fn uses_policy(&self, policy: &str) -> bool {
         self.limits().any(|limit| limit.policy.as_str() == policy)
     }
 }
@@ -105,8 +105,8 @@ impl RouteSpec {
         all: &[(&LimitSpec, &PolicySpec)],
     ) -> Option<String> {
         let is_locked = self.idempotency.is_some()
-            || all.iter().any(|(it, policy)| it.key.has(&KeyPart::Account) && !policy.is_shadow);
-        (policy.is_shadow && limit.key.has(&KeyPart::Account) && !is_locked).then(|| {
+            || all.iter().any(|(it, policy)| it.key.uses_part(&KeyPart::Account) && !policy.is_shadow);
+        (policy.is_shadow && limit.key.uses_part(&KeyPart::Account) && !is_locked).then(|| {
             format!(
                 "key has {{account}}, so requests without credentials get 401, although {:?} is a shadow; if the route \
                  is for anonymous callers, write {{client}}",

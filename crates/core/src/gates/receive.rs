@@ -124,7 +124,7 @@ impl ReceiveSpec {
 
     /// Returns whether the route has more secrets than format 4 allows, or a provider or a scheme field that format 4
     /// doesn't know.
-    pub(super) fn exceeds_format4(&self) -> bool {
+    pub(super) fn requires_format_above_4(&self) -> bool {
         let lacks = |list: &str, name: &str| !list.split(' ').any(|known| known == name);
         self.secrets.len() > FORMAT_4_SECRETS
             || match &self.signed_by {

@@ -51,7 +51,7 @@ pub enum PlanError {
 impl<'g> RequestPlan<'g> {
     /// Adds a guessed check. If the plan already has its counter, that is charged once, by the stricter limit. The
     /// first `fixed` checks are never replaced.
-    fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
+    fn add_guessed_check(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
         let rank = |limit: &LimitSpec, cost| (limit.options.settle.is_some(), cost, limit.options.counts.is_empty());
         match self.checks.iter().position(|known| known.shares_counter_with(&check)) {
             Some(at) if at >= fixed && rank(limit, check.cost) > rank(&self.limits[at], self.checks[at].cost) => {
@@ -73,7 +73,7 @@ impl<'g> RequestPlan<'g> {
 impl<'g> RouteMatch<'g, '_> {
     /// Works out the request's checks. Each limit bills one key, the first that it reads. Its other possible keys, and
     /// the limits of weak guesses, never raise a cost or charge a quota.
-    pub fn plan(
+    pub fn plan_checks(
         &self,
         parts: &impl RequestPartLookup,
         secret: &HashSecret,
@@ -88,7 +88,7 @@ impl<'g> RouteMatch<'g, '_> {
         for (guess, limit) in own.chain(others) {
             if self.is_shadow(limit) {
                 if guess.is_none() {
-                    self.add_shadow(limit, account.as_ref(), &mut plan, parts, secret);
+                    self.add_shadow_check(limit, account.as_ref(), &mut plan, parts, secret);
                 }
                 continue;
             }
@@ -109,10 +109,10 @@ impl<'g> RouteMatch<'g, '_> {
                 }
             }
         }
-        of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, 0))?;
+        of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed_check(limit, check, 0))?;
         let fixed = plan.checks.len();
         plan.unbilled.retain(|check| !plan.checks.iter().any(|billed| billed.shares_counter_with(check)));
-        weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, fixed))?;
+        weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed_check(limit, check, fixed))?;
         if !self.has_other_method {
             let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());
             uncleared
@@ -124,7 +124,7 @@ impl<'g> RouteMatch<'g, '_> {
 
     /// Adds the check of a shadow limit. A shadow never refuses a request, so it counts only the gate's own reading of
     /// the key, and is skipped if that can't be read.
-    fn add_shadow(
+    fn add_shadow_check(
         &self,
         limit: &'g LimitSpec,
         account: Option<&Account>,
@@ -157,13 +157,14 @@ impl<'g> RouteMatch<'g, '_> {
         for slot in limit.key.placeholders() {
             let given = match &slot.part {
                 KeyPart::Account => account.map(|account| Cow::Borrowed(account.as_str())),
-                part => self.value(guess, part, parts)?,
+                part => self.part_value(guess, part, parts)?,
             };
             // If a part is missing or blank, use the client's address, so that the client gets a bucket of its own.
-            let mut values = vec![given.clone().and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
-                plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
-                slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
-            })];
+            let mut values =
+                vec![given.clone().and_then(|value| slot.apply_filters(value, secret)).unwrap_or_else(|| {
+                    plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
+                    slot.apply_filters(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
+                })];
             let readings = match &slot.part {
                 KeyPart::Method => self.overrides.clone(),
                 part if self.guesses_values => {
@@ -171,7 +172,10 @@ impl<'g> RouteMatch<'g, '_> {
                 }
                 _ => Vec::new(),
             };
-            extend_unique(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
+            extend_unique(
+                &mut values,
+                readings.iter().filter_map(|it| slot.apply_filters(Cow::Owned(it.clone()), secret)),
+            );
             // A successful login may be for one of the other values, so it must not reset any key.
             if values.len() > 1 {
                 plan.may_reset = 0;
@@ -179,7 +183,7 @@ impl<'g> RouteMatch<'g, '_> {
             if self.guesses_values {
                 let all = given.as_deref().into_iter().chain(readings.iter().map(String::as_str));
                 let cleaned = all.flat_map(|it| slot.normalized_variants(it));
-                extend_unique(&mut values, cleaned.filter_map(|it| slot.filter(it.into(), secret)));
+                extend_unique(&mut values, cleaned.filter_map(|it| slot.apply_filters(it.into(), secret)));
             }
             choices.push(values);
         }
@@ -189,7 +193,7 @@ impl<'g> RouteMatch<'g, '_> {
         }
         let check = |mut number: usize| {
             let mut slots = choices.iter();
-            let key = limit.key.fill(secret, |_| {
+            let key = limit.key.render_key(secret, |_| {
                 let values = slots.next().expect("one for each slot");
                 let value = values[number % values.len()].as_ref();
                 number /= values.len();
@@ -203,12 +207,17 @@ impl<'g> RouteMatch<'g, '_> {
     }
 
     /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.
-    pub fn fill(&self, template: &KeyTemplate, parts: &impl RequestPartLookup, secret: &HashSecret) -> Option<String> {
-        let value = |slot: &KeyPlaceholder| slot.filter(self.value(None, &slot.part, parts).ok()??, secret);
-        template.fill(secret, |slot| value(slot).ok_or(())).ok()
+    pub fn render_template(
+        &self,
+        template: &KeyTemplate,
+        parts: &impl RequestPartLookup,
+        secret: &HashSecret,
+    ) -> Option<String> {
+        let value = |slot: &KeyPlaceholder| slot.apply_filters(self.part_value(None, &slot.part, parts).ok()??, secret);
+        template.render_key(secret, |slot| value(slot).ok_or(())).ok()
     }
 
-    fn value<'v>(
+    fn part_value<'v>(
         &'v self,
         guess: Option<&'v GuessedRoute<'g>>,
         part: &KeyPart,
@@ -218,7 +227,7 @@ impl<'g> RouteMatch<'g, '_> {
             (KeyPart::Client, _) => Some(parts.client()),
             (KeyPart::Route, _) => Some(guess.map_or(self.route, |guess| guess.route).path.as_str()),
             (KeyPart::Method, Some(guess)) => Some(guess.method.as_str()),
-            (KeyPart::Path(name), _) => self.segment(guess, name),
+            (KeyPart::Path(name), _) => self.path_parameter(guess, name),
             _ => return find_part(parts, part),
         };
         Ok(text.map(Cow::Borrowed))

@@ -17,7 +17,7 @@ pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>,
     let mut found = None;
     for pair in form.split('&') {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if is_field(&decode_form_text(key), name) && found.replace(value).is_some() {
+        if field_name_matches(&decode_form_text(key), name) && found.replace(value).is_some() {
             return Err(DuplicatePart);
         }
     }
@@ -25,7 +25,7 @@ pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>,
 }
 
 /// Returns whether a form's field has this name. Forms write the nested value `user.email` as `user[email]`.
-pub fn is_field(field: &str, name: &str) -> bool {
+pub fn field_name_matches(field: &str, name: &str) -> bool {
     field.eq_ignore_ascii_case(name)
         || (field.ends_with(']') && field.replace('[', ".").replace(']', "").eq_ignore_ascii_case(name))
 }
@@ -52,7 +52,7 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
 /// case-insensitively, because some parsers do so. `user.email` is a member with that name, or `email` within `user`;
 /// `items.0` is the first element of a list.
 pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, DuplicatePart> {
-    match find(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
+    match search_json(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
         Some(JsonMatches { members: 2.., .. }) => Err(DuplicatePart),
         found => Ok(found.filter(|found| !found.has_list).and_then(|mut found| found.values.pop())),
     }
@@ -61,10 +61,10 @@ pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, DuplicatePa
 /// Works like [`json_value`], but returns the values of all matching members, and the elements of lists. It stops
 /// collecting once it has more than [`LIMITS_MAX`]. Returns `None` if the text isn't JSON.
 pub fn json_values(body: &[u8], name: &str) -> Option<Vec<String>> {
-    Some(find(body, name)?.values)
+    Some(search_json(body, name)?.values)
 }
 
-fn find(body: &[u8], name: &str) -> Option<JsonMatches> {
+fn search_json(body: &[u8], name: &str) -> Option<JsonMatches> {
     let mut json = serde_json::Deserializer::from_slice(body);
     json.deserialize_any(MemberSearch(name)).ok().filter(|_| json.end().is_ok())
 }
@@ -103,10 +103,10 @@ enum SearchStep<'n> {
 }
 
 impl<'n> MemberSearch<'n> {
-    fn step(&self, name: &str) -> SearchStep<'n> {
+    fn step_for_member(&self, name: &str) -> SearchStep<'n> {
         // Go's JSON parser matches these two letters to the ASCII `s` and `k`.
         if name.contains(['ſ', '\u{212A}']) {
-            return self.step(&name.replace('ſ', "s").replace('\u{212A}', "k"));
+            return self.step_for_member(&name.replace('ſ', "s").replace('\u{212A}', "k"));
         }
         match self.0.split_at_checked(name.len()).filter(|(start, _)| start.eq_ignore_ascii_case(name)) {
             Some((_, "")) => SearchStep::Take,
@@ -140,14 +140,14 @@ impl<'de> Visitor<'de> for MemberSearch<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<JsonMatches, A::Error> {
         let mut found = JsonMatches::default();
         while let Some(name) = object.next_key::<Cow<'_, str>>()? {
-            found = found.merge(object.next_value_seed(self.step(&name))?);
+            found = found.merge(object.next_value_seed(self.step_for_member(&name))?);
         }
         Ok(found)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<JsonMatches, A::Error> {
         let (mut found, mut index) = (JsonMatches::default(), 0_usize);
-        while let Some(within) = list.next_element_seed(self.step(&index.to_string()))? {
+        while let Some(within) = list.next_element_seed(self.step_for_member(&index.to_string()))? {
             (found, index) = (found.merge(within), index + 1);
         }
         Ok(found)

@@ -46,8 +46,8 @@ pub(super) struct GuessedRoute<'g> {
 
 impl GateSpec {
     /// Finds the first route that matches the method and the path.
-    pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<RouteMatch<'_, 'r>>, PathError> {
-        let path = RequestPath::read(path, self.paths)?;
+    pub fn match_route<'r>(&self, method: &str, path: &'r str) -> Result<Option<RouteMatch<'_, 'r>>, PathError> {
+        let path = RequestPath::parse(path, self.paths)?;
         // An exempt route must match exactly, because the upstream may treat another spelling as a different path.
         let fits = |route: &RouteSpec| match self.paths == PathMatching::Exact || route.exempt {
             true => route.path.matches_exactly(&path),
@@ -55,14 +55,15 @@ impl GateSpec {
         };
         let Some(route) = self.first_route(method, fits) else { return Ok(None) };
         let mut found =
-            RouteMatch { guesses_values: !self.options.never_guesses, ..RouteMatch::literal(self, route, path) };
+            RouteMatch { guesses_values: !self.options.never_guesses, ..RouteMatch::new_unguessed(self, route, path) };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
             found.guessed_paths = self.guess_paths(&route.path, &segments);
-            found.guesses = (0..found.guessed_paths.len()).filter_map(|at| found.guess(method, Some(at))).collect();
+            found.guesses =
+                (0..found.guessed_paths.len()).filter_map(|at| found.guess_route(method, Some(at))).collect();
             // Django treats `post` as `POST`.
             if method.contains(char::is_lowercase) {
-                found.add_method(&method.to_uppercase());
+                found.add_guessed_method(&method.to_uppercase());
             }
         }
         Ok(Some(found))
@@ -70,7 +71,7 @@ impl GateSpec {
 }
 
 impl<'g, 'r> RouteMatch<'g, 'r> {
-    fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> RouteMatch<'g, 'r> {
+    fn new_unguessed(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> RouteMatch<'g, 'r> {
         RouteMatch {
             gate,
             route,
@@ -88,14 +89,14 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     /// Returns the match with only the request's own route. If a request is refused and this match would not be, a
     /// guess is the cause.
     pub fn without_guesses(&self) -> RouteMatch<'g, 'r> {
-        RouteMatch { shadows: self.shadows, ..RouteMatch::literal(self.gate, self.route, self.path.clone()) }
+        RouteMatch { shadows: self.shadows, ..RouteMatch::new_unguessed(self.gate, self.route, self.path.clone()) }
     }
 
     fn may_guess(&self) -> bool {
         self.gate.paths != PathMatching::Exact && !self.gate.options.never_guesses && self.route.receive.is_none()
     }
 
-    fn paths(&self) -> impl Iterator<Item = Option<usize>> + use<> {
+    fn candidate_path_indexes(&self) -> impl Iterator<Item = Option<usize>> + use<> {
         iter::once(None).chain((0..self.guessed_paths.len()).map(Some))
     }
 
@@ -106,7 +107,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         )
     }
 
-    fn guess(&self, method: &str, path: Option<usize>) -> Option<GuessedRoute<'g>> {
+    fn guess_route(&self, method: &str, path: Option<usize>) -> Option<GuessedRoute<'g>> {
         let route = self.gate.first_route(method, |route| self.path_matches(route, path))?;
         let is_weak = path.is_some_and(|at| self.guessed_paths[at].is_weak);
         (!route.exempt && route.receive.is_none()).then(|| GuessedRoute {
@@ -121,7 +122,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     fn listed_methods(&self) -> impl Iterator<Item = &'g str> {
         let named = self.gate.routes.iter().filter(|route| !route.methods.is_empty());
         named
-            .filter(|it| self.paths().any(|path| self.path_matches(it, path)))
+            .filter(|it| self.candidate_path_indexes().any(|path| self.path_matches(it, path)))
             .flat_map(|it| &it.methods)
             .map(String::as_str)
     }
@@ -138,29 +139,30 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
             self.routes().all(|known| !ptr::eq(known, route))
                 && (route.limits.iter().any(is_new) || (route.idempotency.is_some() && self.idempotency().is_none()))
         };
-        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(is_stricter);
+        let adds_route =
+            |method| self.candidate_path_indexes().filter_map(|path| self.guess_route(method, path)).any(is_stricter);
         let resets = |limit: &LimitSpec| !limit.options.resets.is_empty();
         // The empty method stands for all methods that no route lists.
-        self.may_guess() && (self.limits().any(resets) || self.listed_methods().chain([""]).any(adds_route))
+        self.may_guess() && (self.enforced_limits().any(resets) || self.listed_methods().chain([""]).any(adds_route))
     }
 
     /// Returns whether a limit has the method in its key, so that a method override would count against another key.
-    pub fn counts_by_method(&self) -> bool {
-        self.may_guess() && self.limits().any(|limit| limit.key.has(&KeyPart::Method))
+    pub fn has_method_in_limit_key(&self) -> bool {
+        self.may_guess() && self.enforced_limits().any(|limit| limit.key.uses_part(&KeyPart::Method))
     }
 
     /// Records that the upstream may treat the request as having this method, and adds that method's routes as guesses.
-    pub fn add_method(&mut self, method: &str) {
+    pub fn add_guessed_method(&mut self, method: &str) {
         self.has_other_method = true;
-        for path in self.paths() {
-            self.guesses.extend(self.guess(method, path));
+        for path in self.candidate_path_indexes() {
+            self.guesses.extend(self.guess_route(method, path));
         }
     }
 
     /// Records a method from a method-override header. Returns false, and records nothing, unless that method leads to
     /// the same routes, guesses included.
-    pub fn add_override(&mut self, method: &str) -> bool {
-        let Ok(Some(other)) = self.gate.find(method, self.path.raw) else { return false };
+    pub fn try_add_method_override(&mut self, method: &str) -> bool {
+        let Ok(Some(other)) = self.gate.match_route(method, self.path.raw) else { return false };
         let is_same =
             self.route.receive.is_none() && self.routes().map(ptr::from_ref).eq(other.routes().map(ptr::from_ref));
         if is_same {
@@ -171,8 +173,8 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     }
 
     /// Returns the value of a path parameter, under the request's own route or under a guess.
-    pub(super) fn segment(&self, guess: Option<&GuessedRoute<'_>>, name: &str) -> Option<&str> {
-        let at = guess.map_or(self.route, |guess| guess.route).path.position(name)?;
+    pub(super) fn path_parameter(&self, guess: Option<&GuessedRoute<'_>>, name: &str) -> Option<&str> {
+        let at = guess.map_or(self.route, |guess| guess.route).path.parameter_index(name)?;
         let Some(path) = guess.and_then(|guess| guess.path) else { return Some(self.path.segments.get(at)?) };
         let segments = &self.guessed_paths[path].segments;
         let (stem, last) = (segments.get(at)?, self.path.segments.last()?);
@@ -192,7 +194,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
 
     /// Returns the enforced limits, without shadows. Only these decide how much of a request is read, and whether an
     /// unreadable request is refused.
-    pub fn limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
+    pub fn enforced_limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
         self.routes().flat_map(|route| &route.limits).filter(|limit| !self.is_shadow(limit))
     }
 
@@ -204,7 +206,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         self.routes().find_map(|route| route.idempotency.as_ref())
     }
 
-    pub fn requires_key(&self) -> bool {
+    pub fn requires_idempotency_key(&self) -> bool {
         self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required)
     }
 
@@ -218,36 +220,36 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }
 
-    fn slots(&self) -> impl Iterator<Item = &'g KeyPlaceholder> {
+    fn key_placeholders(&self) -> impl Iterator<Item = &'g KeyPlaceholder> {
         let account = self.gate.account.iter().filter(|_| self.needs_account());
         account.chain(self.templates()).flat_map(KeyTemplate::placeholders)
     }
 
     /// Returns whether the request's body is needed to plan its checks.
     pub fn reads_body(&self) -> bool {
-        self.refuses_background()
-            || self.limits().any(LimitSpec::reads_body)
+        self.refuses_background_requests()
+            || self.enforced_limits().any(LimitSpec::reads_body)
             || (self.needs_account() && self.gate.account.iter().any(KeyTemplate::reads_body))
     }
 
     /// Returns the names of the query parameters in the limits' keys. Many frameworks also look for them in the body.
-    pub fn parameters(&self) -> impl Iterator<Item = &'g str> {
-        let limits = self.limits().filter(|_| self.guesses_values);
+    pub fn query_parameter_names(&self) -> impl Iterator<Item = &'g str> {
+        let limits = self.enforced_limits().filter(|_| self.guesses_values);
         let parts = limits.flat_map(|limit| limit.key.placeholders()).map(|slot| &slot.part);
         parts.filter_map(|part| if let KeyPart::Query(name) = part { Some(name.as_str()) } else { None })
     }
 
     /// Returns whether the claims of the request's JWT are needed to plan its checks.
     pub fn reads_claims(&self) -> bool {
-        self.slots().any(|slot| matches!(slot.part, KeyPart::Claim(_)))
+        self.key_placeholders().any(|slot| matches!(slot.part, KeyPart::Claim(_)))
     }
 
-    pub fn refuses_background(&self) -> bool {
-        self.limits().any(|limit| limit.options.tokens.background == Some(false))
+    pub fn refuses_background_requests(&self) -> bool {
+        self.enforced_limits().any(|limit| limit.options.tokens.background == Some(false))
     }
 
     /// Returns the names of the headers that identify the caller, or that the route's limits read.
-    pub fn headers(&self) -> impl Iterator<Item = &str> {
+    pub fn header_names_read(&self) -> impl Iterator<Item = &str> {
         let credential = self.gate.options.identify.iter().map(|identify| &identify.credential);
         self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
     }
@@ -257,7 +259,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     pub fn requests_stream_usage(&self) -> bool {
         let name = self.path.segments.last().and_then(|last| last.split('.').next());
         let is_completion = name.is_some_and(|name| name.eq_ignore_ascii_case("completions"));
-        let mut limits = self.limits().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));
+        let mut limits = self.enforced_limits().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));
         limits.any(|limit| limit.options.tokens.include_usage.unwrap_or(is_completion))
     }
 

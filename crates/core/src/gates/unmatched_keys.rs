@@ -30,7 +30,8 @@ pub fn unmatched_key_warning(gates: &[&Gate], policy: &str, named: EnteredKey<'_
     let is_address = parse_range(text).is_some();
     // An operator who enters an address means every key with `{client}`, so one limit that combines it with other parts
     // is enough for a warning.
-    let hides_address = |key: &KeyTemplate| is_address && key.has(&KeyPart::Client) && key.only_placeholder().is_none();
+    let hides_address =
+        |key: &KeyTemplate| is_address && key.uses_part(&KeyPart::Client) && key.only_placeholder().is_none();
     let is_produced = limits.iter().any(|(gate, limit)| gate.spec.may_produce_key(limit, named));
     let (gate, limit) =
         limits.iter().find(|(_, it)| hides_address(&it.key)).or(limits.first().filter(|_| !is_produced))?;
@@ -40,14 +41,16 @@ pub fn unmatched_key_warning(gates: &[&Gate], policy: &str, named: EnteredKey<'_
         Some(keys) if is_by_client && is_address && matches!(named, EnteredKey::Exemption(_)) => {
             format!("write {}", keys.in_middleware)
         }
-        Some(keys) if key.has(&KeyPart::Client) && is_by_client == is_address && keys.at_gate != text => {
+        Some(keys) if key.uses_part(&KeyPart::Client) && is_by_client == is_address && keys.at_gate != text => {
             format!("its key for that client is {}", keys.at_gate)
         }
         None if is_address && is_by_client => "only exempt takes a range".to_owned(),
         keys if is_address || (keys.is_none() && split_trailing_range(text).is_some()) => {
             "an address holds only for a limit whose whole key is {client}".to_owned()
         }
-        _ if key.has(&KeyPart::Account) => format!("`onceward gate account {name}` names the account of a credential"),
+        _ if key.uses_part(&KeyPart::Account) => {
+            format!("`onceward gate account {name}` names the account of a credential")
+        }
         _ => "`onceward limit refused` shows keys as the gate writes them".to_owned(),
     };
     Some(format!("is never the key of the limit by {key} in the gate {name:?}; {remedy}"))
@@ -61,7 +64,7 @@ impl GateSpec {
         let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let has_client_as_written = AddressKeys::parse(text).is_some_and(|keys| keys.at_gate == text);
         let slot = limit.key.only_placeholder().and_then(|slot| match slot.part {
-            KeyPart::Account if !slot.is_hashed() => self.account_slot(),
+            KeyPart::Account if !slot.is_hashed() => self.account_placeholder(),
             _ => Some(slot),
         });
         match (slot, text.strip_suffix('*').filter(|_| is_pattern)) {
@@ -73,7 +76,10 @@ impl GateSpec {
                 parse_range(text).is_some() && ((is_pattern && text.contains('/')) || has_client_as_written)
             }
             _ if limit.key.only_placeholder().is_some() => true,
-            _ if limit.key.has(&KeyPart::Client) && split_trailing_range(text).is_some() && !has_client_as_written => {
+            _ if limit.key.uses_part(&KeyPart::Client)
+                && split_trailing_range(text).is_some()
+                && !has_client_as_written =>
+            {
                 false
             }
             _ => parse_range(text).is_none() && limit.key.literals().all(|literal| text.contains(literal)),

@@ -26,7 +26,7 @@ impl GateSpec {
         let mut errors = FieldErrors(Vec::new());
         self.check_hosts(&mut errors);
         if let Some(account) = &self.account
-            && !account.only_placeholder().is_some_and(KeyPlaceholder::is_identity)
+            && !account.only_placeholder().is_some_and(KeyPlaceholder::can_identify_account)
         {
             errors.add(
                 "account",
@@ -34,7 +34,7 @@ impl GateSpec {
                  like {header.x-user}, or a static API key, like {header.x-api-key|hash}",
             );
         }
-        self.account.iter().for_each(|account| errors.headers("account", account));
+        self.account.iter().for_each(|account| errors.check_header_names("account", account));
         if let Some(identify) = &self.options.identify {
             identify.check(&mut errors);
             if self.account.is_some() {
@@ -55,7 +55,7 @@ impl GateSpec {
         {
             errors.add("jwt", format!("is missing, and {{{}}} needs it", slot.part));
         }
-        errors.count("routes", self.routes.len(), 1, ROUTES_MAX);
+        errors.check_count("routes", self.routes.len(), 1, ROUTES_MAX);
         for (at, route) in self.routes.iter().enumerate().take(ROUTES_MAX) {
             self.check_route(&format!("routes[{at}]"), route, &mut errors);
         }
@@ -90,7 +90,7 @@ impl GateSpec {
     }
 
     fn check_hosts(&self, errors: &mut FieldErrors) {
-        errors.count("hosts", self.hosts.len(), 1, HOSTS_MAX);
+        errors.check_count("hosts", self.hosts.len(), 1, HOSTS_MAX);
         let is_host = |host: &str| {
             let name = host.strip_prefix("*.").unwrap_or(host);
             let is_name = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.'));
@@ -111,12 +111,12 @@ impl GateSpec {
     }
 
     fn check_route(&self, at: &str, route: &RouteSpec, errors: &mut FieldErrors) {
-        if let Some(problem) = route.foreign_parameter_error() {
+        if let Some(problem) = route.parameter_notation_error() {
             errors.add(format!("{at}.path"), problem);
         }
         route.timeouts.check(at, errors);
-        errors.count(format!("{at}.methods"), route.methods.len(), 0, METHODS_MAX);
-        errors.count(format!("{at}.limits"), route.limits.len(), 0, LIMITS_MAX);
+        errors.check_count(format!("{at}.methods"), route.methods.len(), 0, METHODS_MAX);
+        errors.check_count(format!("{at}.limits"), route.limits.len(), 0, LIMITS_MAX);
         let is_plain = route.limits.is_empty() && route.idempotency.is_none();
         if route.exempt != (is_plain && route.receive.is_none()) {
             errors.add(
@@ -140,10 +140,10 @@ impl GateSpec {
                 errors.add(format!("{at}.cost"), format!("must be 1 to {BURST_MAX}, not {}", limit.cost));
             }
             limit.options.check(&limit.key, &at, errors);
-            errors.headers(&format!("{at}.key"), &limit.key);
+            errors.check_header_names(&format!("{at}.key"), &limit.key);
             for slot in limit.key.placeholders() {
                 if let KeyPart::Path(name) = &slot.part
-                    && route.path.position(name).is_none()
+                    && route.path.parameter_index(name).is_none()
                 {
                     errors
                         .add(format!("{at}.key"), format!("has the part path.{name}, but the path has no {{{name}}}"));
@@ -151,7 +151,7 @@ impl GateSpec {
             }
         }
         let is_free = |limit: &LimitSpec| limit.key.placeholders().any(|slot| slot.part.is_client_controlled());
-        let is_by_client = |limit: &LimitSpec| limit.key.has(&KeyPart::Client) && !is_free(limit);
+        let is_by_client = |limit: &LimitSpec| limit.key.uses_part(&KeyPart::Client) && !is_free(limit);
         if let Some(number) = route.limits.iter().position(is_free)
             && !route.limits.iter().any(is_by_client)
         {
@@ -169,8 +169,8 @@ impl GateSpec {
 impl RouteSpec {
     /// Returns an error message, to follow "the path", if the path has a parameter in another router's notation, such
     /// as `:id`.
-    pub(super) fn foreign_parameter_error(&self) -> Option<String> {
-        let (segment, name) = self.path.foreign_parameter()?;
+    pub(super) fn parameter_notation_error(&self) -> Option<String> {
+        let (segment, name) = self.path.find_other_router_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
     }
 }
@@ -188,7 +188,7 @@ impl LimitOptions {
                      {claim.plan}, or a header that a trusted proxy writes, like {header.x-plan}",
                 );
             }
-            errors.headers(&format!("{at}.plan"), plan);
+            errors.check_header_names(&format!("{at}.plan"), plan);
         }
         if let Some(estimate) = &self.tokens.estimate {
             estimate.check(&format!("{at}.estimate"), errors);
@@ -202,7 +202,7 @@ impl LimitOptions {
             }
         }
         for (field, statuses) in [("counts", &self.counts), ("resets", &self.resets)] {
-            errors.count(format!("{at}.{field}"), statuses.len(), 0, COUNTS_MAX);
+            errors.check_count(format!("{at}.{field}"), statuses.len(), 0, COUNTS_MAX);
             if let Some(status) = statuses.iter().find(|status| !(100..=599).contains(*status)) {
                 errors.add(format!("{at}.{field}"), format!("must be statuses from 100 to 599, not {status}"));
             }
@@ -223,7 +223,7 @@ impl LimitOptions {
 
 impl CostEstimate {
     fn check(&self, at: &str, errors: &mut FieldErrors) {
-        errors.count(format!("{at}.from"), self.from.len(), 1, ESTIMATE_PARTS_MAX);
+        errors.check_count(format!("{at}.from"), self.from.len(), 1, ESTIMATE_PARTS_MAX);
         let is_number = |slot: &KeyPlaceholder| {
             matches!(slot.part, KeyPart::Body(_) | KeyPart::Header(_) | KeyPart::Query(_)) && slot.filters.is_empty()
         };
@@ -235,10 +235,10 @@ impl CostEstimate {
                     "must be one part of the body, the headers or the query without a filter, like {body.max_tokens}",
                 );
             }
-            errors.headers(&at, template);
+            errors.check_header_names(&at, template);
         }
-        errors.range(format!("{at}.min"), self.min, 1, BURST_MAX);
-        errors.range(format!("{at}.max"), self.max, self.min.clamp(1, BURST_MAX), BURST_MAX);
+        errors.check_range(format!("{at}.min"), self.min, 1, BURST_MAX);
+        errors.check_range(format!("{at}.max"), self.max, self.min.clamp(1, BURST_MAX), BURST_MAX);
     }
 }
 
@@ -254,9 +254,9 @@ impl IdentifySpec {
                 "must be one header, parameter or cookie without hash, like {header.x-api-key}",
             );
         }
-        errors.headers("identify.credential", &self.credential);
-        errors.range("identify.cache_ms", self.cache_ms, IDENTITY_MS_MIN, IDENTITY_MS_MAX);
-        errors.range("identify.outage_ms", self.outage_ms, 0, OUTAGE_MS_MAX);
+        errors.check_header_names("identify.credential", &self.credential);
+        errors.check_range("identify.cache_ms", self.cache_ms, IDENTITY_MS_MIN, IDENTITY_MS_MAX);
+        errors.check_range("identify.outage_ms", self.outage_ms, 0, OUTAGE_MS_MAX);
         if self.unknown_rate.amount > BURST_MAX {
             errors.add("identify.unknown_rate", format!("must allow at most {BURST_MAX} in its window"));
         }
@@ -265,7 +265,7 @@ impl IdentifySpec {
 
 impl ReceiveSpec {
     fn check(&self, at: &str, errors: &mut FieldErrors) {
-        errors.count(format!("{at}.secrets"), self.secrets.len(), 1, SECRETS_MAX);
+        errors.check_count(format!("{at}.secrets"), self.secrets.len(), 1, SECRETS_MAX);
         let succession = &self.succession;
         for (number, (secret, _)) in succession.named.iter().enumerate() {
             let at = format!("{at}.successors[{number}]");
@@ -279,10 +279,10 @@ impl ReceiveSpec {
         }
         if let Some(key) = &self.ordering_key {
             let at = format!("{at}.ordering_key");
-            if key.placeholders().next().is_some() && !key.reads_event_parts() {
+            if key.placeholders().next().is_some() && !key.reads_only_body_headers_or_query() {
                 errors.add(&at, "may only have parts of the body, the headers and the query, like {body.customer}");
             }
-            errors.headers(&at, key);
+            errors.check_header_names(&at, key);
         }
     }
 }
@@ -295,19 +295,19 @@ impl RouteTimeouts {
             ("idle_timeout_ms", self.idle_ms),
         ] {
             if let Some(value) = value {
-                errors.range(format!("{at}.{name}"), value, CALL_MS_MIN, ROUTE_TIMEOUT_MS_MAX);
+                errors.check_range(format!("{at}.{name}"), value, CALL_MS_MIN, ROUTE_TIMEOUT_MS_MAX);
             }
         }
-        errors.range(format!("{at}.read_on_ms"), self.read_on_ms.unwrap_or(0), 0, ROUTE_TIMEOUT_MS_MAX);
+        errors.check_range(format!("{at}.read_on_ms"), self.read_on_ms.unwrap_or(0), 0, ROUTE_TIMEOUT_MS_MAX);
     }
 }
 
 impl IdempotencySpec {
     fn check(&self, at: &str, errors: &mut FieldErrors) {
-        errors.count(format!("{at}.events"), self.events.len(), 0, EVENTS_MAX);
+        errors.check_count(format!("{at}.events"), self.events.len(), 0, EVENTS_MAX);
         let (timeout_ms, ttl_ms) = (format!("{at}.timeout_ms"), format!("{at}.ttl_ms"));
-        errors.range(timeout_ms, self.timeout_ms, CALL_MS_MIN, CALL_MS_MAX);
-        errors.range(ttl_ms, self.ttl_ms, TTL_MS_MIN, TTL_MS_MAX);
+        errors.check_range(timeout_ms, self.timeout_ms, CALL_MS_MIN, CALL_MS_MAX);
+        errors.check_range(ttl_ms, self.ttl_ms, TTL_MS_MIN, TTL_MS_MAX);
         // A 502 or 504 leaves it unknown whether the upstream did the work, so it must not free the key.
         let is_unclear = |status: &u16| matches!(status, 502 | 504) || !(STATUS_MIN..=STATUS_MAX).contains(status);
         if let Some(status) = self.frees.iter().find(|status| is_unclear(status)) {
@@ -327,20 +327,20 @@ impl FieldErrors {
     }
 
     /// Adds an error if the template reads a header whose name is not valid in HTTP (RFC 9110, 5.6.2).
-    fn headers(&mut self, field: &str, template: &KeyTemplate) {
+    fn check_header_names(&mut self, field: &str, template: &KeyTemplate) {
         let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if let Some(name) = template.headers().find(|name| !name.bytes().all(is_token)) {
             self.add(field, format!("has the part header.{name}, but no header can have that name"));
         }
     }
 
-    fn count(&mut self, field: impl Into<String>, count: usize, min: usize, max: usize) {
-        if !(min..=max).contains(&count) {
-            self.add(field, format!("must have {min} to {max} entries, not {count}"));
+    fn check_count(&mut self, field: impl Into<String>, check_count: usize, min: usize, max: usize) {
+        if !(min..=max).contains(&check_count) {
+            self.add(field, format!("must have {min} to {max} entries, not {check_count}"));
         }
     }
 
-    fn range(&mut self, field: impl Into<String>, value: u64, min: u64, max: u64) {
+    fn check_range(&mut self, field: impl Into<String>, value: u64, min: u64, max: u64) {
         if !(min..=max).contains(&value) {
             self.add(field, format!("must be {min} to {max}, not {value}"));
         }

@@ -9,7 +9,7 @@ impl GateSpec {
     /// Returns a sentence for each setting that is valid, but probably not intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(KeyPlaceholder { part, .. }) = self.account_slot().filter(|it| it.needs_trusted_proxy()) {
+        if let Some(KeyPlaceholder { part, .. }) = self.account_placeholder().filter(|it| it.needs_trusted_proxy()) {
             warnings.push(format!(
                 "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
                  API key, write {{{part}|hash}}"
@@ -39,7 +39,7 @@ impl GateSpec {
             if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.makes_unreachable(route)) {
                 warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
             }
-            warnings.extend(route.foreign_parameter_error().map(|problem| format!("routes[{at}].path {problem}")));
+            warnings.extend(route.parameter_notation_error().map(|problem| format!("routes[{at}].path {problem}")));
             for (number, limit) in route.limits.iter().enumerate() {
                 warnings.extend(limit.key.placeholders().find(|slot| slot.is_secret() && !slot.is_hashed()).map(|KeyPlaceholder { part, .. }| {
                     format!(
@@ -78,7 +78,7 @@ impl GateSpec {
         const REMEDY: &str = "give a route idempotency, or a limit with {account} in its key";
         let needs_account = self.routes.iter().any(RouteSpec::needs_account);
         let of_limits = self.limits().flat_map(|limit| limit.templates()).flat_map(KeyTemplate::placeholders);
-        let mut read = of_limits.chain(self.account_slot().filter(|_| needs_account));
+        let mut read = of_limits.chain(self.account_placeholder().filter(|_| needs_account));
         if self.jwt.is_some() && !read.any(|slot| matches!(slot.part, KeyPart::Claim(_))) {
             return Some(format!(
                 "jwt verifies no token, because no route needs a claim; let account be {{claim.sub}}, and {REMEDY}"

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Account, Key, RecordTx,
     bounds::{RETIRED_ATTEMPTS_MAX, RETIRED_FOR_US_MAX},
-    record::{Record, RecordPhase, StoredState},
+    record::{EffectiveRecordState, Record, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -34,7 +34,7 @@ impl AbandonCommand {
         match found.live_record() {
             Some((record, _)) if !record.is_owned_by(self.token) => Ok(AbandonReply::Fenced),
             None => Ok(AbandonReply::Fenced),
-            Some((_, RecordPhase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
+            Some((_, EffectiveRecordState::Completed)) => Ok(AbandonReply::AlreadyCompleted),
             Some((record, _)) => {
                 let mut retired = record.retired.clone();
                 retired.extend(record.attempt().filter(|_| self.retires).map(|attempt| attempt.id.clone()));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Attempt, AttemptId, Lease, OnLeaseExpiry, Record, RecordPhase, StoredState},
+    record::{Attempt, AttemptId, EffectiveRecordState, Lease, OnLeaseExpiry, Record, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -57,7 +57,7 @@ impl BeginCommand {
                 return Ok(BeginReply::FingerprintMismatch);
             }
             match (phase, record.attempt()) {
-                (RecordPhase::Leased, Some(attempt)) => {
+                (EffectiveRecordState::Leased, Some(attempt)) => {
                     let lease = attempt.lease(tx.now);
                     return Ok(if attempt.id == self.attempt {
                         BeginReply::Started { token: record.token, lease }
@@ -65,14 +65,14 @@ impl BeginCommand {
                         BeginReply::InProgress { token: record.token, lease_remaining_us: lease.remaining_us }
                     });
                 }
-                (RecordPhase::Indeterminate, Some(attempt)) => {
+                (EffectiveRecordState::Indeterminate, Some(attempt)) => {
                     if matches!(record.state, StoredState::InProgress(_)) {
                         let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                         tx.put(found, &record);
                     }
                     return Ok(BeginReply::Indeterminate);
                 }
-                (RecordPhase::Completed, _) => return Ok(BeginReply::Completed),
+                (EffectiveRecordState::Completed, _) => return Ok(BeginReply::Completed),
                 // The lease has ended, so start a new attempt with a new token, even if the caller repeats its old
                 // `attempt_id`.
                 _ => {}
@@ -80,7 +80,7 @@ impl BeginCommand {
         } else if tx.unknown_keys_are_indeterminate()? {
             return Ok(BeginReply::Indeterminate);
         }
-        if found.retired().contains(&self.attempt) {
+        if found.retired_attempts().contains(&self.attempt) {
             return Ok(BeginReply::Retired);
         }
         let created_wall_ms = found.live_record().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
@@ -98,7 +98,7 @@ impl BeginCommand {
             created_wall_ms,
             ttl_us: self.ttl_us,
             state: StoredState::InProgress(attempt),
-            retired: found.retired().to_vec(),
+            retired: found.retired_attempts().to_vec(),
         };
         tx.put(found, &record);
         Ok(BeginReply::Started { token, lease })

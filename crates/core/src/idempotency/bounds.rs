@@ -25,7 +25,7 @@ pub const WAIT_MS_MAX: u64 = 30_000;
 
 /// The greatest fencing token. Tokens are JSON numbers, and every client reads those exactly up to this value (RFC
 /// 8259, section 6). Counting from 1 is not expected to reach 2⁴⁰, which leaves enough numbers for a restored shard to
-/// continue above [`crate::restore::RestoreRecord::floor`].
+/// continue above [`crate::restore::RestoreRecord::token_and_sequence_floor`].
 pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 
 /// The largest body of a stored response, after base64 is decoded.

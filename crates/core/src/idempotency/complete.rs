@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Completion, PublishedMessage, RecordPhase},
+    record::{Completion, EffectiveRecordState, PublishedMessage},
     response::Digest,
     stored::StoredResponse,
     transaction::RecordLookup,
@@ -58,12 +58,12 @@ pub struct Outbox {
 
 impl Outbox {
     /// Returns all messages to publish, including the one made from a gate's `event`.
-    pub fn all(&self) -> impl Iterator<Item = &NewMessage> {
+    pub fn all_messages(&self) -> impl Iterator<Item = &NewMessage> {
         self.messages.iter().chain(self.event.as_ref().and_then(|event| event.message.as_ref().ok()))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.all().next().is_none()
+        self.all_messages().next().is_none()
     }
 
     /// Compresses the messages' payloads that are large enough to gain from it.
@@ -84,8 +84,8 @@ impl Outbox {
         if messages.is_empty() || faults::active(Fault::CompleteWithoutMessages) {
             return Ok(Vec::new());
         }
-        let app = tx.find_account(account.as_str())?.ok_or_else(|| refused(0, WebhookRefusal::NoApp))?;
-        let endpoints = endpoint_count(tx.reads(), &AppRef::Id(app))?;
+        let app = tx.find_app_id_by_account(account.as_str())?.ok_or_else(|| refused(0, WebhookRefusal::NoApp))?;
+        let endpoints = endpoint_count(tx.as_rows(), &AppRef::Id(app))?;
         if endpoints * messages.len() > COMPLETION_DELIVERIES_MAX {
             return Err(refused(0, WebhookRefusal::TooManyDeliveries { max: COMPLETION_DELIVERIES_MAX as u64 }));
         }
@@ -100,7 +100,7 @@ impl Outbox {
         for (index, message) in messages.iter().enumerate() {
             match message.publish(tx, app, stamp, self.retention_us, None) {
                 Ok((view, _)) => published.push(PublishedMessage { id: view.id, event_id: view.event_id }),
-                Err(stop) => return Err(refused(index, stop.refusal()?)),
+                Err(stop) => return Err(refused(index, stop.into_refusal()?)),
             }
         }
         Ok(published)
@@ -129,7 +129,7 @@ impl Outbox {
         }
         let mut hash = Sha256::default();
         hash.update(response);
-        self.all().for_each(|message| hash.update(message.digest()));
+        self.all_messages().for_each(|message| hash.update(message.digest()));
         hash.finalize()
     }
 }
@@ -163,7 +163,7 @@ impl CompleteCommand {
         let Some((record, phase)) = found.live_record().filter(|(record, _)| record.is_owned_by(self.token)) else {
             return Ok(CompleteReply::Fenced);
         };
-        if let (RecordPhase::Completed, Some(completion)) = (phase, record.completion()) {
+        if let (EffectiveRecordState::Completed, Some(completion)) = (phase, record.completion()) {
             return Ok(if self.publishing.is_retry_of(tx, (&found, completion), &self.response)? {
                 CompleteReply::Completed {
                     completed_wall_ms: completion.completed_wall_ms,
@@ -174,16 +174,19 @@ impl CompleteCommand {
                 CompleteReply::AlreadyCompleted
             });
         }
-        let messages =
-            match self.publishing.publish(&mut tx.webhooks(shard, endpoint_cache), &self.account, self.stamp()) {
-                Ok(messages) => messages,
-                Err(stop) => {
-                    return stop.refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
-                }
-            };
+        let messages = match self.publishing.publish(
+            &mut tx.webhook_tx(shard, endpoint_cache),
+            &self.account,
+            self.creation_context(),
+        ) {
+            Ok(messages) => messages,
+            Err(stop) => {
+                return stop.into_refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
+            }
+        };
         if let Some(event) = &self.publishing.event {
-            let mut tx = tx.webhooks(shard, endpoint_cache);
-            event.publish(&mut tx, self.account.as_str(), self.stamp(), self.publishing.retention_us)?;
+            let mut tx = tx.webhook_tx(shard, endpoint_cache);
+            event.publish(&mut tx, self.account.as_str(), self.creation_context(), self.publishing.retention_us)?;
         }
         let digest = self.publishing.digest(&self.response);
         let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, messages.clone());
@@ -192,12 +195,12 @@ impl CompleteCommand {
             expires_wall_ms: record.expires_wall_ms(&completion),
             messages,
         };
-        let record = record.completed(completion);
+        let record = record.with_completion(completion);
         tx.put_completed(found, &record, &self.response);
         Ok(reply)
     }
 
-    fn stamp(&self) -> CreationContext {
+    fn creation_context(&self) -> CreationContext {
         CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: self.trace }
     }
 }

@@ -10,7 +10,7 @@ use crate::{codec, time::ShardTime};
 ///
 /// If the round trip changes the record, or if a record that is neither expired nor indeterminate has no due time in
 /// the future.
-pub fn record(row: &[u8]) {
+pub fn fuzz_record(row: &[u8]) {
     let Ok(record) = codec::decode::<Record>(row) else { return };
     assert_eq!(codec::decode::<Record>(&codec::encode(&record)).as_ref(), Ok(&record));
     for now in [0, 1, 1 << 40, u64::MAX - 1, u64::MAX].map(ShardTime) {
@@ -31,7 +31,7 @@ mod tests {
             let (_, hex) = line.rsplit_once(' ').expect("a key and a value");
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
             let row: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-            record(&row);
+            fuzz_record(&row);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     codec::keys,
     paging::CountingReader,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read, read_clock},
     time::ShardTime,
 };
 
@@ -47,9 +47,9 @@ pub struct UnsettledRecord {
 }
 
 /// Returns up to `limit` of the shard's records whose outcome is unknown, ordered by account and key.
-pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<UnsettledRecord>, RowsError> {
+pub fn list_unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<UnsettledRecord>, RowsError> {
     let (now, limit) = (read_clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
-    let prefix = keys::indeterminate(b"");
+    let prefix = keys::indeterminate_index(b"");
     let mut found = Vec::new();
     for (indexed, _) in rows.scan(Table::State, &prefix, None, limit)? {
         let row = &indexed[prefix.len()..];
@@ -57,9 +57,11 @@ pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<UnsettledRecord>
             let account = Account::try_from(account.to_owned()).ok()?;
             Some((account, Key::from_stored(key)))
         });
-        let (account, key) = names.ok_or_else(|| corrupt(Table::State, &indexed, "not a record's key"))?;
+        let (account, key) = names.ok_or_else(|| corruption_error(Table::State, &indexed, "not a record's key"))?;
         let Some(record) = read::<Record>(rows, row)? else { continue };
-        if let Some(record) = summary(key, &record, now).filter(|found| found.state == RecordState::Indeterminate) {
+        if let Some(record) =
+            summarize_record(key, &record, now).filter(|found| found.state == RecordState::Indeterminate)
+        {
             found.push(UnsettledRecord { account, record });
         }
     }
@@ -67,7 +69,7 @@ pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<UnsettledRecord>
 }
 
 /// Returns the record as a list shows it, or `None` if it has expired.
-fn summary(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
+fn summarize_record(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
     let completion = record.completion();
     Some(RecordSummary {
         key,
@@ -109,7 +111,7 @@ struct PageBuilder {
 
 impl PageBuilder {
     fn add(&mut self, key: Key, record: &Record) {
-        let found = summary(key, record, self.now);
+        let found = summarize_record(key, record, self.now);
         self.records.extend(found.filter(|found| self.state.is_none_or(|wanted| wanted == found.state)));
     }
 
@@ -133,7 +135,7 @@ fn list_all(
         let chunk = rows.scan(Table::State, &prefix, last.as_deref(), CHUNK_ROWS)?;
         let is_end = chunk.len() < CHUNK_ROWS;
         for (row, value) in chunk {
-            let key = key_of(&row, prefix.len())?;
+            let key = parse_idempotency_key(&row, prefix.len())?;
             page.add(key.clone(), &decode::<Record>(&row, &value)?);
             if page.is_full() {
                 return Ok(Some(key));
@@ -144,7 +146,7 @@ fn list_all(
             return Ok(None);
         }
         if rows.is_budget_exhausted() {
-            return last.map(|row| key_of(&row, prefix.len())).transpose();
+            return last.map(|row| parse_idempotency_key(&row, prefix.len())).transpose();
         }
     }
 }
@@ -155,13 +157,13 @@ fn list_indeterminate(
     after: Option<&Key>,
     page: &mut PageBuilder,
 ) -> Result<Option<Key>, RowsError> {
-    let prefix = keys::indeterminate(&keys::records_prefix(account.as_str()));
-    let after = after.map(|key| keys::indeterminate(&keys::record(account.as_str(), key.as_str())));
+    let prefix = keys::indeterminate_index(&keys::records_prefix(account.as_str()));
+    let after = after.map(|key| keys::indeterminate_index(&keys::record(account.as_str(), key.as_str())));
     let indexed = rows.scan(Table::State, &prefix, after.as_deref(), page.limit)?;
     let is_end = indexed.len() < page.limit;
     let mut last = None;
     for (row, _) in indexed {
-        let key = key_of(&row, prefix.len())?;
+        let key = parse_idempotency_key(&row, prefix.len())?;
         if let Some(record) = read::<Record>(rows, &keys::record(account.as_str(), key.as_str()))? {
             page.add(key.clone(), &record);
         }
@@ -170,7 +172,7 @@ fn list_indeterminate(
     Ok(last.filter(|_| !is_end))
 }
 
-fn key_of(row: &[u8], prefix_len: usize) -> Result<Key, RowsError> {
+fn parse_idempotency_key(row: &[u8], prefix_len: usize) -> Result<Key, RowsError> {
     let key = row.get(prefix_len..).and_then(|key| str::from_utf8(key).ok());
-    key.map(Key::from_stored).ok_or_else(|| corrupt(Table::State, row, "not a record's key"))
+    key.map(Key::from_stored).ok_or_else(|| corruption_error(Table::State, row, "not a record's key"))
 }

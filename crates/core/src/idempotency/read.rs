@@ -5,52 +5,52 @@ use bytes::Bytes;
 
 use super::{
     Account, Key, Response, StoredResponse,
-    record::{Completion, Record, RecordPhase, RecordView, Replay},
+    record::{Completion, EffectiveRecordState, Record, RecordView, Replay},
 };
 use crate::{
     codec::keys,
-    rows::{ReadRows, RowsError, Table, corrupt, read, read_clock},
+    rows::{ReadRows, RowsError, Table, corruption_error, read, read_clock},
     time::ShardTime,
 };
 
 /// Returns the storage key and the record of an idempotency key, even if the record has expired.
-fn find(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<(Bytes, Record)>, RowsError> {
+fn find_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<(Bytes, Record)>, RowsError> {
     let row = keys::record(account.as_str(), key.as_str());
     Ok(read(rows, &row)?.map(|record| (row, record)))
 }
 
 /// Reads and decompresses the stored response of a completed record, whose storage key is `record`.
-fn response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
+fn read_response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
     let row = keys::response(record);
     let stored: StoredResponse =
-        read(rows, &row)?.ok_or_else(|| corrupt(Table::State, &row, "a completed record has no response"))?;
-    stored.into_plain().map_err(|error| corrupt(Table::State, &row, &error.to_string()))
+        read(rows, &row)?.ok_or_else(|| corruption_error(Table::State, &row, "a completed record has no response"))?;
+    stored.to_uncompressed().map_err(|error| corruption_error(Table::State, &row, &error.to_string()))
 }
 
 pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<RecordView>, RowsError> {
     let now = read_clock(rows)?;
-    let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
+    let Some((row, record)) = find_record(rows, account, key)? else { return Ok(None) };
     let Some(mut view) = record.view(now) else { return Ok(None) };
     if record.completion().is_some() {
-        view.response = Some(response(rows, &row)?);
+        view.response = Some(read_response(rows, &row)?);
     }
     Ok(Some(view))
 }
 
 /// Returns the stored response if the key is completed and has this fingerprint. On `None`, the caller must send its
 /// `begin` through the log.
-pub(crate) fn replay(
+pub(crate) fn find_replay(
     rows: &dyn ReadRows,
     account: &Account,
     key: &Key,
     fingerprint: &str,
 ) -> Result<Option<Replay>, RowsError> {
     let now = read_clock(rows)?;
-    let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
-    match completion(&record, now) {
+    let Some((row, record)) = find_record(rows, account, key)? else { return Ok(None) };
+    match unexpired_completion(&record, now) {
         Some(completion) if record.matches_fingerprint(fingerprint) => {
             let completed_wall_ms = completion.completed_wall_ms;
-            Ok(Some(Replay { response: response(rows, &row)?, completed_wall_ms }))
+            Ok(Some(Replay { response: read_response(rows, &row)?, completed_wall_ms }))
         }
         _ => Ok(None),
     }
@@ -59,8 +59,8 @@ pub(crate) fn replay(
 /// Returns the size of the stored response if this replica has the key as completed. The replica may lag, so this is
 /// only a hint that a replay will succeed without a log entry, and how large it will be.
 pub fn completed_response_size(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<u32>, RowsError> {
-    let Some((_, record)) = find(rows, account, key)? else { return Ok(None) };
-    Ok(completion(&record, read_clock(rows)?).map(|completion| completion.response_bytes))
+    let Some((_, record)) = find_record(rows, account, key)? else { return Ok(None) };
+    Ok(unexpired_completion(&record, read_clock(rows)?).map(|completion| completion.response_bytes))
 }
 
 /// Returns whether this replica knows that the attempt with `token` has ended or lost its lease. A lagging replica that
@@ -70,12 +70,13 @@ pub fn has_attempt_ended(rows: &dyn ReadRows, account: &Account, key: &Key, toke
         return Ok(false);
     }
     let now = read_clock(rows)?;
-    let held = find(rows, account, key)?
-        .is_some_and(|(_, record)| record.token == token && record.phase(now) == RecordPhase::Leased);
+    let held = find_record(rows, account, key)?.is_some_and(|(_, record)| {
+        record.token == token && record.effective_state(now) == EffectiveRecordState::Leased
+    });
     Ok(!held)
 }
 
 /// Returns the record's completion, or `None` if it isn't completed or has expired.
-fn completion(record: &Record, now: ShardTime) -> Option<&Completion> {
-    record.completion().filter(|_| record.phase(now) == RecordPhase::Completed)
+fn unexpired_completion(record: &Record, now: ShardTime) -> Option<&Completion> {
+    record.completion().filter(|_| record.effective_state(now) == EffectiveRecordState::Completed)
 }

@@ -104,7 +104,7 @@ pub struct Lease {
 /// The effective state of a record at a given time. Unlike the stored state, it reflects the end of the lease and the
 /// record's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RecordPhase {
+pub(super) enum EffectiveRecordState {
     /// An attempt is running, and its lease is valid.
     Leased,
     /// The attempt's lease has ended, and the next `begin` may take the key over.
@@ -123,7 +123,7 @@ impl Completion {
         response: &StoredResponse,
         messages: Vec<PublishedMessage>,
     ) -> Completion {
-        let response_bytes = u32::try_from(response.plain_bytes()).unwrap_or(u32::MAX);
+        let response_bytes = u32::try_from(response.uncompressed_size()).unwrap_or(u32::MAX);
         Completion { completed_at, completed_wall_ms, digest, response_bytes, messages }
     }
 }
@@ -152,7 +152,7 @@ impl Record {
         self.fingerprint == fingerprint || self.token == NEVER_BEGUN
     }
 
-    pub(super) fn completed(&self, completion: Completion) -> Record {
+    pub(super) fn with_completion(&self, completion: Completion) -> Record {
         Record {
             token: self.token,
             fingerprint: self.fingerprint.clone(),
@@ -169,20 +169,20 @@ impl Record {
         self.token == token || faults::active(Fault::ForgetToken)
     }
 
-    pub(super) fn phase(&self, now: ShardTime) -> RecordPhase {
+    pub(super) fn effective_state(&self, now: ShardTime) -> EffectiveRecordState {
         match &self.state {
             StoredState::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => {
-                RecordPhase::Completed
+                EffectiveRecordState::Completed
             }
-            StoredState::Completed(_) | StoredState::Freed(_) => RecordPhase::Gone,
-            StoredState::Indeterminate(_) => RecordPhase::Indeterminate,
-            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => RecordPhase::Leased,
+            StoredState::Completed(_) | StoredState::Freed(_) => EffectiveRecordState::Gone,
+            StoredState::Indeterminate(_) => EffectiveRecordState::Indeterminate,
+            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => EffectiveRecordState::Leased,
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
-                OnLeaseExpiry::Hold => RecordPhase::Indeterminate,
+                OnLeaseExpiry::Hold => EffectiveRecordState::Indeterminate,
                 OnLeaseExpiry::Takeover if now < attempt.lease_ends_at.plus_us(self.ttl_us) => {
-                    RecordPhase::LeaseExpired
+                    EffectiveRecordState::LeaseExpired
                 }
-                OnLeaseExpiry::Takeover => RecordPhase::Gone,
+                OnLeaseExpiry::Takeover => EffectiveRecordState::Gone,
             },
         }
     }
@@ -265,11 +265,11 @@ impl Record {
 
     /// Returns the state that the HTTP API reports, or `None` if the record has expired.
     pub(super) fn public_state(&self, now: ShardTime) -> Option<RecordState> {
-        match self.phase(now) {
-            RecordPhase::Leased | RecordPhase::LeaseExpired => Some(RecordState::InProgress),
-            RecordPhase::Indeterminate => Some(RecordState::Indeterminate),
-            RecordPhase::Completed => Some(RecordState::Completed),
-            RecordPhase::Gone => None,
+        match self.effective_state(now) {
+            EffectiveRecordState::Leased | EffectiveRecordState::LeaseExpired => Some(RecordState::InProgress),
+            EffectiveRecordState::Indeterminate => Some(RecordState::Indeterminate),
+            EffectiveRecordState::Completed => Some(RecordState::Completed),
+            EffectiveRecordState::Gone => None,
         }
     }
 }

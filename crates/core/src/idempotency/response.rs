@@ -65,7 +65,7 @@ impl ResponseError {
 }
 
 impl HeaderValues {
-    pub fn all(&self) -> &[String] {
+    pub fn as_slice(&self) -> &[String] {
         match self {
             HeaderValues::One(value) => std::slice::from_ref(value),
             HeaderValues::Many(values) => values,
@@ -112,7 +112,7 @@ impl Response {
             if headers[..at].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
                 return Err(ResponseError::HeaderTwice(name.clone()));
             }
-            if !values.all().iter().all(|value| is_header_value(value)) {
+            if !values.as_slice().iter().all(|value| is_header_value(value)) {
                 return Err(ResponseError::HeaderValue(name.clone()));
             }
         }
@@ -159,14 +159,14 @@ impl Response {
 
     /// Returns the number of encoded parts of the headers: two for each header, and one for each value. Each part has a
     /// tag and a length, so callers use this to estimate the overhead of encoding.
-    pub(crate) fn parts(&self) -> usize {
-        self.headers.iter().map(|(_, values)| 2 + values.all().len()).sum()
+    pub(crate) fn header_part_count(&self) -> usize {
+        self.headers.iter().map(|(_, values)| 2 + values.as_slice().len()).sum()
     }
 }
 
 /// Returns the total bytes of the header names and values, where an empty value counts as one byte.
 fn header_bytes(headers: &[(String, HeaderValues)]) -> usize {
-    let value_bytes = |values: &HeaderValues| values.all().iter().map(|value| value.len().max(1)).sum::<usize>();
+    let value_bytes = |values: &HeaderValues| values.as_slice().iter().map(|value| value.len().max(1)).sum::<usize>();
     headers.iter().map(|(name, values)| name.len() + value_bytes(values)).sum()
 }
 

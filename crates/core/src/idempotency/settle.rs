@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, Outbox, RecordTx, StoredResponse,
-    record::{Completion, PublishedMessage, Record, RecordPhase},
+    record::{Completion, EffectiveRecordState, PublishedMessage, Record},
     response::Response,
 };
 use crate::{
@@ -65,9 +65,13 @@ impl SettleRecordCommand {
         if let Some((record, phase)) = found.live_record() {
             if let Some(completion) = record.completion() {
                 let is_same = self.publishing.is_retry_of(tx, (&found, completion), &response)?;
-                return Ok(if is_same { completed(record, completion) } else { SettleRecordReply::AlreadyCompleted });
+                return Ok(if is_same {
+                    completed_reply(record, completion)
+                } else {
+                    SettleRecordReply::AlreadyCompleted
+                });
             }
-            if phase != RecordPhase::Indeterminate {
+            if phase != EffectiveRecordState::Indeterminate {
                 let ends_at = record.attempt().map_or(tx.now, |attempt| attempt.lease_ends_at);
                 return Ok(SettleRecordReply::InProgress { lease_remaining_us: ends_at.since_us(tx.now) });
             }
@@ -75,23 +79,25 @@ impl SettleRecordCommand {
             return Ok(SettleRecordReply::NotFound);
         }
         let stamp = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
-        let messages = match self.publishing.publish(&mut tx.webhooks(shard, endpoint_cache), &self.account, stamp) {
+        let messages = match self.publishing.publish(&mut tx.webhook_tx(shard, endpoint_cache), &self.account, stamp) {
             Ok(messages) => messages,
             Err(stop) => {
-                return stop.refusal().map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
+                return stop
+                    .into_refusal()
+                    .map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }
         };
         let completion = Completion::new(tx.now, self.wall_ms, self.publishing.digest(&response), &response, messages);
         let record = match found.live_record() {
-            Some((record, _)) => record.completed(completion.clone()),
+            Some((record, _)) => record.with_completion(completion.clone()),
             None => Record::completed_without_begin(completion.clone()),
         };
         tx.put_completed(found, &record, &response);
-        Ok(completed(&record, &completion))
+        Ok(completed_reply(&record, &completion))
     }
 }
 
-fn completed(record: &Record, completion: &Completion) -> SettleRecordReply {
+fn completed_reply(record: &Record, completion: &Completion) -> SettleRecordReply {
     SettleRecordReply::Completed {
         completed_wall_ms: completion.completed_wall_ms,
         expires_wall_ms: record.expires_wall_ms(completion),

@@ -72,7 +72,7 @@ impl StoredResponse {
         }
     }
 
-    pub fn into_plain(self) -> Result<Response, DecodeError> {
+    pub fn to_uncompressed(self) -> Result<Response, DecodeError> {
         let (Compressed::Lz4 { bytes, block, .. } | Compressed::Unhashed { bytes, block }) = match self {
             StoredResponse::Plain(response) => return Ok(response),
             StoredResponse::Compressed(compressed) => compressed,
@@ -96,7 +96,7 @@ impl StoredResponse {
 
     /// Returns whether both hold the same response, whether or not either is compressed.
     pub(super) fn has_same_content(&self, other: &StoredResponse) -> bool {
-        let plain = |stored: &StoredResponse| stored.clone().into_plain().ok();
+        let plain = |stored: &StoredResponse| stored.clone().to_uncompressed().ok();
         self == other
             || plain(self)
                 .zip(plain(other))
@@ -104,7 +104,7 @@ impl StoredResponse {
     }
 
     /// Returns the approximate size of the uncompressed response.
-    pub(super) fn plain_bytes(&self) -> usize {
+    pub(super) fn uncompressed_size(&self) -> usize {
         match self {
             StoredResponse::Plain(response) => response.bytes(),
             StoredResponse::Compressed(Compressed::Lz4 { bytes, .. } | Compressed::Unhashed { bytes, .. }) => {

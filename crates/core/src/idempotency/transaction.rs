@@ -8,14 +8,14 @@ use bytes::Bytes;
 use super::{
     Account, Key, StoredResponse,
     bounds::TOKEN_MAX,
-    record::{Attempt, AttemptId, Completion, OnLeaseExpiry, Record, RecordPhase, StoredState},
+    record::{Attempt, AttemptId, Completion, EffectiveRecordState, OnLeaseExpiry, Record, StoredState},
 };
 use crate::{
     cluster::ShardId,
     codec::{self, keys},
     expire::ExpiryAction,
     restore_record::RestoreRecord,
-    rows::{ReadRows, Rows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, Rows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{EndpointCache, WebhookTx},
 };
@@ -37,16 +37,16 @@ pub(super) struct RecordLookup {
 
 impl RecordLookup {
     /// Returns the record and its current state, or `None` if there is none or it has expired.
-    pub(super) fn live_record(&self) -> Option<(&Record, RecordPhase)> {
+    pub(super) fn live_record(&self) -> Option<(&Record, EffectiveRecordState)> {
         let record = self.stored.as_ref()?;
-        match record.phase(self.now) {
-            RecordPhase::Gone => None,
+        match record.effective_state(self.now) {
+            EffectiveRecordState::Gone => None,
             phase => Some((record, phase)),
         }
     }
 
     /// Returns the ids of the attempts that may not acquire this key again.
-    pub(super) fn retired(&self) -> &[AttemptId] {
+    pub(super) fn retired_attempts(&self) -> &[AttemptId] {
         self.stored.as_ref().map_or(&[], |record| &record.retired)
     }
 }
@@ -57,7 +57,7 @@ impl<'a> RecordTx<'a> {
     }
 
     /// Returns a transaction on the shard's webhooks, whose writes are atomic with those of this one.
-    pub(super) fn webhooks<'b>(&'b mut self, shard: ShardId, endpoint_cache: &'b mut EndpointCache) -> WebhookTx<'b> {
+    pub(super) fn webhook_tx<'b>(&'b mut self, shard: ShardId, endpoint_cache: &'b mut EndpointCache) -> WebhookTx<'b> {
         WebhookTx::new(self.rows, self.now, shard, self.changed_keys, endpoint_cache)
     }
 
@@ -70,7 +70,7 @@ impl<'a> RecordTx<'a> {
     pub(super) fn next_token(&mut self) -> Result<u64, RowsError> {
         let newest = read::<u64>(self.rows, &keys::TOKENS)?.unwrap_or_default();
         let next = newest.checked_add(1).filter(|&token| token <= TOKEN_MAX);
-        let token = next.ok_or_else(|| corrupt(Table::State, &keys::TOKENS, "no greater token is left"))?;
+        let token = next.ok_or_else(|| corruption_error(Table::State, &keys::TOKENS, "no greater token is left"))?;
         self.rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&token));
         Ok(token)
     }
@@ -85,7 +85,12 @@ impl<'a> RecordTx<'a> {
     /// Makes a record from a backup indeterminate unless it is completed or has expired, and returns whether it did.
     /// The record gets `token`, which no attempt has, because its owner may have lost the key to a retry after the
     /// backup was taken.
-    pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
+    pub(crate) fn mark_indeterminate_after_restore(
+        &mut self,
+        row: &Bytes,
+        value: &[u8],
+        token: u64,
+    ) -> Result<bool, RowsError> {
         let found = RecordLookup { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
         let Some((record, attempt)) = found.live_record().and_then(|(record, _)| Some((record, record.attempt()?)))
         else {
@@ -97,16 +102,16 @@ impl<'a> RecordTx<'a> {
     }
 
     /// Returns whether a record is stored under the key `row`, and has not expired at `now`.
-    pub(crate) fn is_alive(rows: &dyn ReadRows, row: &[u8], now: ShardTime) -> Result<bool, RowsError> {
-        Ok(read::<Record>(rows, row)?.is_some_and(|record| record.phase(now) != RecordPhase::Gone))
+    pub(crate) fn has_unexpired_record(rows: &dyn ReadRows, row: &[u8], now: ShardTime) -> Result<bool, RowsError> {
+        Ok(read::<Record>(rows, row)?.is_some_and(|record| record.effective_state(now) != EffectiveRecordState::Gone))
     }
 
     /// Repairs a key that has lost one of its two rows to disk damage, so that its work can't run again. A response
     /// without a record gets a completed record. A completed record without a response becomes indeterminate.
-    pub(crate) fn repair(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
+    pub(crate) fn repair_damaged_record(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
-            (Some(record), _) if record.phase(self.now) == RecordPhase::Gone => return Ok(()),
+            (Some(record), _) if record.effective_state(self.now) == EffectiveRecordState::Gone => return Ok(()),
             (Some(record), None) if record.completion().is_some() => {
                 let attempt = Attempt {
                     id: AttemptId::Drawn(0),
@@ -173,7 +178,7 @@ impl<'a> RecordTx<'a> {
     /// Deletes a record and its response. Its entry in the expiry table stays, and is dropped when it comes due.
     pub(super) fn remove(&mut self, found: RecordLookup) {
         if matches!(found.stored, Some(Record { state: StoredState::Indeterminate(_), .. })) {
-            self.rows.delete(Table::State, keys::indeterminate(&found.row));
+            self.rows.delete(Table::State, keys::indeterminate_index(&found.row));
         }
         self.remove_response(&found);
         if found.stored.is_some_and(|stored| stored.attempt().is_some()) {
@@ -192,8 +197,8 @@ impl<'a> RecordTx<'a> {
     fn update_indeterminate_index(&mut self, found: &RecordLookup, record: &Record) {
         let is = |record: &Record| matches!(record.state, StoredState::Indeterminate(_));
         match (found.stored.as_ref().is_some_and(is), is(record)) {
-            (false, true) => self.rows.put(Table::State, keys::indeterminate(&found.row), Bytes::new()),
-            (true, false) => self.rows.delete(Table::State, keys::indeterminate(&found.row)),
+            (false, true) => self.rows.put(Table::State, keys::indeterminate_index(&found.row), Bytes::new()),
+            (true, false) => self.rows.delete(Table::State, keys::indeterminate_index(&found.row)),
             _ => {}
         }
     }
@@ -201,7 +206,7 @@ impl<'a> RecordTx<'a> {
     /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
     /// command would find the same record again and again.
     fn schedule_expiry(&mut self, row: &Bytes, due: ShardTime) {
-        self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
+        self.rows.put(Table::Expiry, keys::expiry_entry(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 
     /// Handles a record whose entry in the expiry table has come due. It deletes the record if it has expired, marks it
@@ -212,18 +217,18 @@ impl<'a> RecordTx<'a> {
         let stored: Record = decode(row, &bytes)?;
         let found = RecordLookup { row: row.clone(), stored: Some(stored), now: self.now };
         let record = found.stored.as_ref().expect("just put there");
-        let action = match (record.phase(self.now), &record.state) {
+        let action = match (record.effective_state(self.now), &record.state) {
             (_, StoredState::Freed(until)) if self.now < *until => ExpiryAction::RecheckAt(*until),
-            (RecordPhase::Gone, _) => {
+            (EffectiveRecordState::Gone, _) => {
                 self.remove(found);
                 ExpiryAction::Leave
             }
-            (RecordPhase::Indeterminate, StoredState::InProgress(attempt)) => {
+            (EffectiveRecordState::Indeterminate, StoredState::InProgress(attempt)) => {
                 let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                 self.put(found, &record);
                 ExpiryAction::Leave
             }
-            (RecordPhase::LeaseExpired, _) => {
+            (EffectiveRecordState::LeaseExpired, _) => {
                 self.changed_keys.push(row.clone());
                 record.next_deadline(self.now).map_or(ExpiryAction::Leave, ExpiryAction::RecheckAt)
             }

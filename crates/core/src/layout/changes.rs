@@ -35,11 +35,11 @@ pub enum LayoutChangeError {
     TooFewLeft { needed: usize, left: usize },
     #[error("{replicas} replicas need as many nodes, and the cluster has {nodes}: let more nodes join first")]
     TooFewNodes { replicas: u8, nodes: usize },
-    #[error("the shards need {needed} healthy nodes that stay, and these are down or have a full disk: {}", list(.down))]
+    #[error("the shards need {needed} healthy nodes that stay, and these are down or have a full disk: {}", format_node_list(.down))]
     TooFewHealthy { needed: usize, down: Vec<NodeId> },
 }
 
-fn list(nodes: &[NodeId]) -> String {
+fn format_node_list(nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(", ")
 }
 

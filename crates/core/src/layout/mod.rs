@@ -10,7 +10,7 @@ mod plan;
 use std::collections::BTreeMap;
 
 pub use changes::{LayoutChange, LayoutChangeError};
-pub use plan::{ClusterSurvey, ReplicaMove};
+pub use plan::{ClusterHealthSnapshot, ReplicaMove};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -87,7 +87,7 @@ pub enum ReplicaRole {
 
 impl ReplicaRole {
     /// Returns whether the replica votes after the move that is under way.
-    pub fn will_vote(self) -> bool {
+    pub fn is_voter_after_move(self) -> bool {
         matches!(self, ReplicaRole::Voter | ReplicaRole::Joining)
     }
 }
@@ -98,7 +98,7 @@ impl ShardLayout {
     }
 
     /// Returns the nodes whose replicas have this role.
-    pub fn with_role(&self, role: ReplicaRole) -> impl Iterator<Item = NodeId> {
+    pub fn nodes_with_role(&self, role: ReplicaRole) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().filter(move |replica| replica.role == role).map(|replica| replica.node)
     }
 
@@ -107,7 +107,7 @@ impl ShardLayout {
     }
 
     /// Adds a replica with a new serial and the first free election priority.
-    fn add(&mut self, node: NodeId, role: ReplicaRole) {
+    fn add_replica(&mut self, node: NodeId, role: ReplicaRole) {
         if !faults::active(Fault::ReuseReplicaName) {
             self.last_serial += 1;
         }
@@ -181,7 +181,7 @@ impl Layout {
     }
 
     /// Returns a copy of the layout in which each node has its newest generation from the node registry.
-    pub fn with_registry(&self, records: &[NodeRecord]) -> Layout {
+    pub fn with_latest_generations(&self, records: &[NodeRecord]) -> Layout {
         let mut layout = self.clone();
         for NodeRecord { entry, .. } in records {
             if let Some(node) = layout.nodes.get_mut(&entry.id).filter(|node| node.entry.generation < entry.generation)
@@ -195,7 +195,7 @@ impl Layout {
 
     /// Returns the Raft members that a shard should have after the move that is under way: its voters, and its
     /// learners.
-    pub fn members(&self, shard: ShardId) -> (Vec<MemberId>, Vec<MemberId>) {
+    pub fn target_members(&self, shard: ShardId) -> (Vec<MemberId>, Vec<MemberId>) {
         let named = |wanted: &dyn Fn(ReplicaRole) -> bool| {
             let replicas = self.shard(shard).replicas.iter().filter(|replica| wanted(replica.role));
             let name = |replica: &Replica| {
@@ -206,13 +206,13 @@ impl Layout {
             };
             replicas.filter_map(name).collect()
         };
-        (named(&ReplicaRole::will_vote), named(&|role| shard.is_system() && !role.will_vote()))
+        (named(&ReplicaRole::is_voter_after_move), named(&|role| shard.is_system() && !role.is_voter_after_move()))
     }
 
     /// Makes a node that was expected to join a member, and gives it a replica of the system shard.
-    pub fn admit(&mut self, entry: NodeEntry, zone: String) {
+    pub fn admit_node(&mut self, entry: NodeEntry, zone: String) {
         self.awaited.remove(&entry.id);
-        self.shards[0].add(entry.id, ReplicaRole::Learner);
+        self.shards[0].add_replica(entry.id, ReplicaRole::Learner);
         self.nodes.insert(entry.id, LayoutNode { entry, zone, is_draining: false, has_joined: true });
     }
 
@@ -238,7 +238,7 @@ impl Layout {
             }
         }
         if let Some(to) = to.filter(|to| shard.replica_on(*to).is_none()) {
-            shard.add(to, ReplicaRole::Joining);
+            shard.add_replica(to, ReplicaRole::Joining);
         }
     }
 
@@ -254,12 +254,12 @@ impl Layout {
         }
     }
 
-    /// Completes a move. Call it once the shard has committed the membership that [`Layout::members`] returns.
+    /// Completes a move. Call it once the shard has committed the membership that [`Layout::target_members`] returns.
     pub fn finish_move(&mut self, shard: ShardId) {
         let replicas = &mut self.shards[usize::from(shard.0)].replicas;
-        replicas.retain(|replica| shard.is_system() || replica.role.will_vote());
+        replicas.retain(|replica| shard.is_system() || replica.role.is_voter_after_move());
         for replica in replicas {
-            replica.role = if replica.role.will_vote() { ReplicaRole::Voter } else { ReplicaRole::Learner };
+            replica.role = if replica.role.is_voter_after_move() { ReplicaRole::Voter } else { ReplicaRole::Learner };
         }
     }
 

@@ -14,7 +14,7 @@ const PARALLEL_COPIES_MAX: usize = 8;
 
 /// The health, leaders and shard sizes that the nodes report at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterSurvey {
+pub struct ClusterHealthSnapshot {
     /// The nodes that respond and have free disk space.
     pub healthy: BTreeSet<NodeId>,
     /// The nodes whose disks are full. They respond and vote, but get no new replicas.
@@ -25,7 +25,7 @@ pub struct ClusterSurvey {
     pub bytes: BTreeMap<ShardId, u64>,
 }
 
-impl ClusterSurvey {
+impl ClusterHealthSnapshot {
     pub fn is_up(&self, node: NodeId) -> bool {
         self.healthy.contains(&node) || self.full.contains(&node)
     }
@@ -57,13 +57,14 @@ struct MoveRank {
 impl Layout {
     /// Returns the next move to begin, if any. Only one shard moves at a time, but a shard without a leader doesn't
     /// block the others.
-    pub fn next_move(&self, survey: &ClusterSurvey) -> Option<ReplicaMove> {
+    pub fn next_move(&self, survey: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
         let led = || self.shard_ids().filter(|shard| survey.leaders.contains_key(shard));
         if led().any(|shard| self.shard(shard).is_moving()) {
             return None;
         }
         let may_balance = self.nodes.keys().all(|node| survey.is_up(*node));
-        let ranked = led().flat_map(|shard| self.possible_moves(shard, survey)).map(|it| (self.rank(it, survey), it));
+        let ranked =
+            led().flat_map(|shard| self.possible_moves(shard, survey)).map(|it| (self.rank_move(it, survey), it));
         let useful =
             ranked.filter(|(rank, _)| !rank.only_balances || (may_balance && (rank.zones, rank.load) < (0, 0)));
         useful.min_by(|(a, _), (b, _)| a.cmp(b)).map(|(_, chosen)| chosen)
@@ -71,17 +72,17 @@ impl Layout {
 
     /// Returns a further replica to copy in parallel with the running moves. Only a restored cluster does this, while
     /// it is still forming and so isn't ready yet.
-    pub fn next_parallel_copy(&self, survey: &ClusterSurvey) -> Option<ReplicaMove> {
+    pub fn next_parallel_copy(&self, survey: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
         if !self.is_forming || self.shards.iter().filter(|shard| shard.is_moving()).count() >= PARALLEL_COPIES_MAX {
             return None;
         }
         let idle = self.shard_ids().filter(|id| survey.leaders.contains_key(id) && !self.shard(*id).is_moving());
         let copies = idle.flat_map(|shard| self.possible_moves(shard, survey)).filter(|it| it.from.is_none());
-        copies.min_by_key(|copy| self.rank(*copy, survey))
+        copies.min_by_key(|copy| self.rank_move(*copy, survey))
     }
 
     /// Returns the total number of voters in all shards, and the number needed once all expected nodes have joined.
-    pub fn copies(&self) -> (usize, usize) {
+    pub fn current_and_target_voter_counts(&self) -> (usize, usize) {
         let wanted = (self.non_draining_nodes().count() + self.awaited.len()).min(self.replicas.into());
         let present = self.shards.iter().map(|shard| {
             shard.replicas.iter().filter(|it| matches!(it.role, ReplicaRole::Voter | ReplicaRole::Leaving))
@@ -90,26 +91,28 @@ impl Layout {
     }
 
     /// Returns a data shard whose leader leads too many shards, and the voter that should take it over.
-    pub fn next_handover(&self, survey: &ClusterSurvey) -> Option<(ShardId, NodeId)> {
+    pub fn next_handover(&self, survey: &ClusterHealthSnapshot) -> Option<(ShardId, NodeId)> {
         let led = || survey.leaders.iter().filter(|(shard, _)| !shard.is_system());
         let leads = |node: NodeId| led().filter(|(_, leader)| **leader == node).count();
         if !self.nodes.keys().all(|node| survey.healthy.contains(node)) || led().count() + 1 < self.shards.len() {
             return None;
         }
         led().find_map(|(shard, leader)| {
-            let candidates =
-                self.shard(*shard).with_role(ReplicaRole::Voter).filter(|node| !survey.on_probation.contains(node));
+            let candidates = self
+                .shard(*shard)
+                .nodes_with_role(ReplicaRole::Voter)
+                .filter(|node| !survey.on_probation.contains(node));
             let least = candidates.min_by_key(|node| leads(*node))?;
             (leads(least) + 1 < leads(*leader)).then_some((*shard, least))
         })
     }
 
     /// Returns whether no node is joining or draining, and no replica has to move.
-    pub fn is_settled(&self) -> bool {
-        let all_healthy = ClusterSurvey {
+    pub fn is_stable(&self) -> bool {
+        let all_healthy = ClusterHealthSnapshot {
             healthy: self.nodes.keys().copied().collect(),
             leaders: self.shard_ids().map(|shard| (shard, NodeId(0))).collect(),
-            ..ClusterSurvey::default()
+            ..ClusterHealthSnapshot::default()
         };
         !self.is_stored()
             || (self.awaited.is_empty()
@@ -122,7 +125,9 @@ impl Layout {
     /// move, both the old and the new set of voters need a majority.
     pub fn shards_losing_quorum_without(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
         let needs = |shard: ShardId, moving: ReplicaRole| {
-            let voters = || self.shard(shard).with_role(ReplicaRole::Voter).chain(self.shard(shard).with_role(moving));
+            let voters = || {
+                self.shard(shard).nodes_with_role(ReplicaRole::Voter).chain(self.shard(shard).nodes_with_role(moving))
+            };
             let left = voters().filter(|voter| *voter != node && live.contains(voter)).count();
             voters().any(|voter| voter == node) && left <= voters().count() / 2
         };
@@ -161,13 +166,14 @@ impl Layout {
     /// replication factor of the data shards could.
     fn voters_wanted(&self, shard: ShardId) -> usize {
         let (nodes, replicas) = (self.non_draining_nodes().count(), usize::from(self.replicas));
-        let has_five =
-            shard.is_system() && nodes >= VOTERS_MAX && (self.can_spread(VOTERS_MAX) || !self.can_spread(replicas));
+        let has_five = shard.is_system()
+            && nodes >= VOTERS_MAX
+            && (self.can_spread_across_zones(VOTERS_MAX) || !self.can_spread_across_zones(replicas));
         nodes.min(if has_five { VOTERS_MAX } else { replicas })
     }
 
     /// Returns whether this odd number of voters can be placed so that no zone has a majority.
-    fn can_spread(&self, voters: usize) -> bool {
+    fn can_spread_across_zones(&self, voters: usize) -> bool {
         let mut sizes = BTreeMap::<&str, usize>::new();
         self.non_draining_nodes().for_each(|node| *sizes.entry(&self.nodes[&node].zone).or_default() += 1);
         sizes.values().map(|size| *size.min(&(voters / 2))).sum::<usize>() >= voters
@@ -175,9 +181,9 @@ impl Layout {
 
     /// Returns the moves that keep a shard's number of voters or bring it closer to the target, and that leave a
     /// majority of its voters up.
-    fn possible_moves(&self, id: ShardId, survey: &ClusterSurvey) -> Vec<ReplicaMove> {
+    fn possible_moves(&self, id: ShardId, survey: &ClusterHealthSnapshot) -> Vec<ReplicaMove> {
         let shard = self.shard(id);
-        let voters: Vec<NodeId> = shard.with_role(ReplicaRole::Voter).collect();
+        let voters: Vec<NodeId> = shard.nodes_with_role(ReplicaRole::Voter).collect();
         let wanted = self.voters_wanted(id);
         let free = self.non_draining_nodes().filter(|node| survey.healthy.contains(node) && !voters.contains(node));
         let free = free.filter(|_| shard.has_serials_left());
@@ -191,9 +197,9 @@ impl Layout {
         moves.filter(keeps_majority).collect()
     }
 
-    fn rank(&self, ReplicaMove { shard, from, to }: ReplicaMove, survey: &ClusterSurvey) -> MoveRank {
+    fn rank_move(&self, ReplicaMove { shard, from, to }: ReplicaMove, survey: &ClusterHealthSnapshot) -> MoveRank {
         let zone = |node: NodeId| &self.nodes[&node].zone;
-        let others = || self.shard(shard).with_role(ReplicaRole::Voter).filter(|node| Some(*node) != from);
+        let others = || self.shard(shard).nodes_with_role(ReplicaRole::Voter).filter(|node| Some(*node) != from);
         let in_zone = |node: NodeId| others().filter(|other| zone(*other) == zone(node)).count() as i64;
         let load = |node: NodeId| match shard.is_system() {
             true => 0,

@@ -4,28 +4,28 @@ use crate::format::{Capability, Format};
 
 impl Format {
     /// Returns whether this format charges a lease's estimate to a bucket at once, instead of reserving it.
-    pub(super) fn charges_leases_at_once(self) -> bool {
-        !self.has(Capability::Ledger)
+    pub(super) fn charges_lease_estimates_upfront(self) -> bool {
+        !self.supports(Capability::Ledger)
     }
 
     /// Returns whether a quota applies policy edits and plan assignments as of its next read, because their dates
     /// aren't recorded.
     pub(super) fn has_undated_edits(self) -> bool {
-        !self.has(Capability::DatedQuotas)
+        !self.supports(Capability::DatedQuotas)
     }
 
     /// Returns whether the debit for a crashed leader is charged under a bucket's current plan, and again at each
     /// change of plan.
     pub(super) fn has_inexact_debits(self) -> bool {
-        !self.has(Capability::ExactDebits)
+        !self.supports(Capability::ExactDebits)
     }
 
     /// Returns whether the shard's date follows the wall clocks over a jump of any size.
-    pub(super) fn has_unguarded_date(self) -> bool {
-        !self.has(Capability::GuardedDate)
+    pub(super) fn allows_any_date_jump(self) -> bool {
+        !self.supports(Capability::GuardedDate)
     }
 
     pub(super) fn lacks_credits(self) -> bool {
-        !self.has(Capability::Billing)
+        !self.supports(Capability::Billing)
     }
 }

@@ -67,14 +67,14 @@ impl CheckItem {
 
     /// Returns the total expiry cost of those `items` that use this item's counter, or `None` if it isn't below their
     /// total estimate.
-    pub(crate) fn expiry_cost_among(&self, items: &[CheckItem]) -> Option<u64> {
+    pub(crate) fn total_expiry_cost_on_counter(&self, items: &[CheckItem]) -> Option<u64> {
         let own = items.iter().filter(|other| other.shares_counter_with(self));
         let costs = own.map(|it| it.options.expiry_cost.unwrap_or(it.cost));
-        Some(costs.fold(0, u64::saturating_add)).filter(|sum| *sum < self.cost_among(items))
+        Some(costs.fold(0, u64::saturating_add)).filter(|sum| *sum < self.total_cost_on_counter(items))
     }
 
     /// Returns the total cost of those `items` that use this item's counter.
-    pub fn cost_among(&self, items: &[CheckItem]) -> u64 {
+    pub fn total_cost_on_counter(&self, items: &[CheckItem]) -> u64 {
         items
             .iter()
             .filter(|other| other.shares_counter_with(self))

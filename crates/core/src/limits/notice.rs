@@ -1,6 +1,6 @@
 //! The events of quotas, which become operational webhooks.
 
-use super::{Period, PeriodCount};
+use super::{Period, PeriodCharges};
 use crate::id::CreationContext;
 
 /// An event about one key of a quota, waiting to be published as an operational webhook.
@@ -24,7 +24,7 @@ pub(crate) enum LimitEvent {
         period: Period,
     },
     /// A period has become final. The second field is the revision that created the policy.
-    PeriodClosed(PeriodCount, Option<u64>),
+    PeriodClosed(PeriodCharges, Option<u64>),
     CreditsLow {
         credits: u64,
         threshold: u64,

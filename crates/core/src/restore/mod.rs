@@ -2,12 +2,12 @@
 //! saved is unknown.
 //!
 //! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`RestoreRecord`],
-//! which says which activities stay suspended until an operator sends [`Resume`].
+//! which says which activities stay suspended until an operator sends [`ResumeAfterRestore`].
 
 mod rewrite;
 pub mod salvage;
 
-pub use rewrite::{CopiedRevisions, DataRewrite, SystemConfig, rewrite_system};
+pub use rewrite::{CopiedRevisions, DataShardRewriter, SystemConfig, rewrite_system_shard};
 use serde::{Deserialize, Serialize};
 
 pub use crate::restore_record::RestoreRecord;
@@ -21,12 +21,12 @@ const _: () = assert!(RestoreRecord::WALL_MS_MAX == TOKEN_MAX / 2 / 1_000);
 
 /// A command that lifts one of the restrictions of a restored shard. Sending it again has no further effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Resume {
+pub enum ResumeAfterRestore {
     Deliveries,
     UnknownKeys,
 }
 
-impl Resume {
+impl ResumeAfterRestore {
     /// Returns the updated restore record. Resuming deliveries adds that record's key to `changed_keys`, which wakes
     /// the dispatcher.
     pub(crate) fn apply(
@@ -36,11 +36,11 @@ impl Resume {
     ) -> Result<Option<RestoreRecord>, RowsError> {
         let Some(mut restored) = RestoreRecord::load(rows)? else { return Ok(None) };
         match self {
-            Resume::Deliveries if std::mem::take(&mut restored.holds_deliveries) => {
+            ResumeAfterRestore::Deliveries if std::mem::take(&mut restored.holds_deliveries) => {
                 changed_keys.push(keys::RESTORED.clone())
             }
-            Resume::Deliveries => {}
-            Resume::UnknownKeys => restored.doubts_keys = false,
+            ResumeAfterRestore::Deliveries => {}
+            ResumeAfterRestore::UnknownKeys => restored.doubts_keys = false,
         }
         restored.store(rows);
         Ok(Some(restored))

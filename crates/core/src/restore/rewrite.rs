@@ -19,11 +19,11 @@ use crate::{
     idempotency::RecordTx,
     layout::Layout,
     limits::{self, LimitsState, LimitsTx, Policy},
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
     system::{self, SystemCommand},
     time::ShardTime,
-    webhooks::{self, CopyOperational, EndpointCache, WebhookTx},
+    webhooks::{self, CopyOperationalEndpoints, EndpointCache, WebhookTx},
 };
 
 /// The kinds of rows that are rewritten one by one.
@@ -41,7 +41,7 @@ pub struct CopiedRevisions {
 
 impl CopiedRevisions {
     /// Raises the revisions to at least those of this data shard.
-    pub fn include(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
+    pub fn raise_to_shard(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
         self.policies = self.policies.max(limits::synced_revision(rows)?);
         self.operational = self.operational.max(webhooks::operational_revision(rows)?);
         Ok(())
@@ -54,12 +54,12 @@ pub struct SystemConfig {
     revision: u64,
     policies: Vec<Policy>,
     restorable: BTreeMap<String, Vec<u64>>,
-    operational: CopyOperational,
+    operational: CopyOperationalEndpoints,
 }
 
 /// Replaces the system shard's data about the old cluster's nodes and backups. The shard's revisions continue above
 /// those that the data shards had `copied`.
-pub fn rewrite_system(
+pub fn rewrite_system_shard(
     rows: &mut dyn Rows,
     manifest: &Manifest,
     layout: &Layout,
@@ -89,15 +89,15 @@ pub fn rewrite_system(
     Ok(SystemConfig {
         revision,
         policies,
-        restorable: system::all_restorable(rows)?,
+        restorable: system::all_restorable_revisions(rows)?,
         operational: webhooks::all_operational(rows)?,
     })
 }
 
 /// The rewrite of one data shard. It runs in batches, so that the caller can flush the rows in between.
 #[derive(Debug)]
-pub struct DataRewrite {
-    position: ShardPosition,
+pub struct DataShardRewriter {
+    position: ShardIdAndCount,
     now: ShardTime,
     restored: RestoreRecord,
     /// The cursor: the current index in [`KINDS_TO_REWRITE`], and the last row of that kind that has been rewritten.
@@ -105,20 +105,24 @@ pub struct DataRewrite {
     after: Option<Bytes>,
 }
 
-impl DataRewrite {
+impl DataShardRewriter {
     /// Starts the rewrite: upgrades the shard's format, raises its fencing token counter, and stores the system shard's
     /// configuration.
     pub fn begin(
         rows: &mut dyn Rows,
-        position: ShardPosition,
+        position: ShardIdAndCount,
         restored: &RestoreRecord,
         config: &SystemConfig,
-    ) -> Result<DataRewrite, RowsError> {
+    ) -> Result<DataShardRewriter, RowsError> {
         let now = read_clock(rows)?;
         RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
         if !faults::active(Fault::TokensFromBackup) {
             let newest = read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default();
-            rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&newest.max(restored.floor())));
+            rows.put(
+                Table::State,
+                keys::TOKENS.clone(),
+                codec::encode(&newest.max(restored.token_and_sequence_floor())),
+            );
         }
         let mut state = LimitsState::default();
         state.seat = position;
@@ -133,7 +137,7 @@ impl DataRewrite {
         )?;
         let (mut touched, mut endpoint_cache) = (Vec::new(), EndpointCache::default());
         config.operational.apply(&mut WebhookTx::new(rows, now, position.shard, &mut touched, &mut endpoint_cache))?;
-        Ok(DataRewrite {
+        Ok(DataShardRewriter {
             position,
             now,
             restored: RestoreRecord { indeterminate: 0, ..restored.clone() },
@@ -150,14 +154,15 @@ impl DataRewrite {
         };
         let found = rows.scan(Table::State, &kind.prefix(), self.after.as_deref(), BATCH_ROWS)?;
         let (floor, mut changed_keys, mut endpoint_cache) =
-            (self.restored.floor(), Vec::new(), EndpointCache::default());
+            (self.restored.token_and_sequence_floor(), Vec::new(), EndpointCache::default());
         for (key, value) in &found {
             if kind == Kind::Record {
-                let is_indeterminate = RecordTx::new(rows, self.now, &mut changed_keys).restore(key, value, floor)?;
+                let is_indeterminate = RecordTx::new(rows, self.now, &mut changed_keys)
+                    .mark_indeterminate_after_restore(key, value, floor)?;
                 self.restored.indeterminate += u64::from(is_indeterminate);
             } else {
                 WebhookTx::new(rows, self.now, self.position.shard, &mut changed_keys, &mut endpoint_cache)
-                    .restore(key, value, floor)?;
+                    .rewrite_row_for_restore(key, value, floor)?;
             }
         }
         self.after = found.last().map(|(key, _)| key.clone());

@@ -20,7 +20,7 @@ const KINDS_TO_REPAIR: [Kind; 6] =
     [Kind::Record, Kind::Response, Kind::Leases, Kind::Hold, Kind::Outcome, Kind::Closer];
 
 /// Returns whether all other rows can be kept if the rows in `from..to` are lost.
-pub fn is_loss_contained(table: Table, from: &[u8], to: &[u8]) -> bool {
+pub fn can_keep_rest_after_losing_range(table: Table, from: &[u8], to: &[u8]) -> bool {
     table == Table::Expiry || is_idempotency_row(from) && is_idempotency_row(to)
 }
 
@@ -28,7 +28,7 @@ pub fn is_loss_contained(table: Table, from: &[u8], to: &[u8]) -> bool {
 /// in the expiry table.
 pub fn is_kept_with_idempotency_keys(table: Table, key: &Bytes) -> bool {
     table == Table::State
-        && (is_idempotency_row(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
+        && (is_idempotency_row(key) || matches!(Kind::from_key(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
 }
 
 /// Returns whether a row of `source`, an older or newer copy of the shard, may replace a row that is missing from
@@ -47,9 +47,10 @@ pub fn can_fill_from_other_copy(
     let agrees_on = |other: &[u8]| {
         rows.get(table, other).map(|own| own.map(|own| source.get(table, other).ok().flatten() == Some(own)))
     };
-    Ok(match Kind::of(key) {
+    Ok(match Kind::from_key(key) {
         Some(Kind::Record) => {
-            RecordTx::is_alive(source, key, read_clock(rows)?)? && agrees_on(&keys::response(key))?.unwrap_or(true)
+            RecordTx::has_unexpired_record(source, key, read_clock(rows)?)?
+                && agrees_on(&keys::response(key))?.unwrap_or(true)
         }
         Some(Kind::Response) => agrees_on(&key[1..])?.unwrap_or(false),
         _ => true,
@@ -57,20 +58,22 @@ pub fn can_fill_from_other_copy(
 }
 
 fn is_idempotency_row(row: &[u8]) -> bool {
-    matches!(Kind::of(row), Some(Kind::Record | Kind::Tokens | Kind::Indeterminate | Kind::Response))
+    matches!(Kind::from_key(row), Some(Kind::Record | Kind::Tokens | Kind::Indeterminate | Kind::Response))
 }
 
 /// Repairs the next batch of rows that may have lost their companion row or their expiry entry. Returns the key after
 /// which to continue, or `None` when done.
 pub fn repair_batch(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
-    let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(KINDS_TO_REPAIR[0]));
+    let (now, kind) = (read_clock(rows)?, after.and_then(Kind::from_key).unwrap_or(KINDS_TO_REPAIR[0]));
     for next in KINDS_TO_REPAIR.into_iter().skip_while(|next| *next != kind) {
         let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), BATCH_ROWS)?;
         for (key, _) in &found {
             match next {
-                Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).repair(key, wall_ms)?,
-                Kind::Response => RecordTx::new(rows, now, &mut Vec::new()).repair(&key.slice(1..), wall_ms)?,
-                _ => rows.put(Table::Expiry, keys::due(now.plus_us(1), key), Bytes::new()),
+                Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).repair_damaged_record(key, wall_ms)?,
+                Kind::Response => {
+                    RecordTx::new(rows, now, &mut Vec::new()).repair_damaged_record(&key.slice(1..), wall_ms)?
+                }
+                _ => rows.put(Table::Expiry, keys::expiry_entry(now.plus_us(1), key), Bytes::new()),
             }
         }
         if let Some((last, _)) = found.last() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{PolicyReply, SetOwner, format5, owners, policies};
+use super::{PolicyReply, SetOwner, format5, policies, read_owners};
 use crate::{
     codec::{
         self,
@@ -67,8 +67,8 @@ impl PolicyDeletionCommand {
         match (self, policies::policy(rows, name.as_str())?) {
             (PolicyDeletionCommand::Begin { .. }, None) => Ok(PolicyReply::NotFound),
             (&PolicyDeletionCommand::Begin { wall_ms, .. }, Some(policy)) => {
-                clear_last_flag(rows, name)?;
-                keep_restorable(rows, policy, (wall_ms, now), false)?;
+                clear_is_last_flags(rows, name)?;
+                store_as_restorable(rows, policy, (wall_ms, now), false)?;
                 policies::delete(rows, name)
             }
             (&PolicyDeletionCommand::Undo { created_revision, .. }, Some(policy))
@@ -81,10 +81,10 @@ impl PolicyDeletionCommand {
                 else {
                     return Ok(PolicyReply::NotFound);
                 };
-                let reply = policies::store(rows, row.policy.clone())?;
+                let reply = policies::store_with_next_revision(rows, row.policy.clone())?;
                 if matches!(reply, PolicyReply::Stored { .. }) {
                     row.remove(rows);
-                    live.into_iter().try_for_each(|policy| keep_restorable(rows, policy, (wall_ms, now), true))?;
+                    live.into_iter().try_for_each(|policy| store_as_restorable(rows, policy, (wall_ms, now), true))?;
                     if let Some(owner) = row.owner {
                         let owner = Some(owner).filter(|owner| !owner.is_empty());
                         SetOwner { section: SECTION.to_owned(), name: name.to_string(), owner }.apply(rows)?;
@@ -113,14 +113,14 @@ impl DeletedPolicyRow {
     }
 
     fn remove(&self, rows: &mut dyn Rows) {
-        rows.delete(Table::Expiry, keys::due(self.until, &self.key()));
+        rows.delete(Table::Expiry, keys::expiry_entry(self.until, &self.key()));
         rows.delete(Table::State, self.key());
     }
 }
 
 /// Stores a deleted policy so that it can be restored. If the name already has too many, the newest of them is dropped.
 /// So a script that repeatedly creates and deletes a policy never loses the original.
-fn keep_restorable(
+fn store_as_restorable(
     rows: &mut dyn Rows,
     policy: Policy,
     at: (u64, ShardTime),
@@ -128,26 +128,26 @@ fn keep_restorable(
 ) -> Result<(), RowsError> {
     rows_for_name(rows, policy.name.as_str())?.iter().skip(RESTORABLE_MAX - 1).for_each(|row| row.remove(rows));
     let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
-    let owner = owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
+    let owner = read_owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
     let (is_last, owner) =
         if format5::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
     let deleted = DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last };
     let row = DeletedPolicyRow { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
-    rows.put(Table::Expiry, keys::due(row.until, &row.key()), Bytes::new());
+    rows.put(Table::Expiry, keys::expiry_entry(row.until, &row.key()), Bytes::new());
     rows.put(Table::State, row.key(), codec::encode(&row));
     Ok(())
 }
 
 /// Permanently deletes the live policy of this name, without keeping it for a restore.
-pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyReply, RowsError> {
+pub(super) fn purge_live_policy(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyReply, RowsError> {
     if policies::policy(rows, name.as_str())?.is_some() {
-        clear_last_flag(rows, name)?;
+        clear_is_last_flags(rows, name)?;
     }
     policies::delete(rows, name)
 }
 
 /// Clears `is_last` on the deleted policies of this name, because the live policy of that name is about to be deleted.
-fn clear_last_flag(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
+fn clear_is_last_flags(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
     for mut row in rows_for_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
         row.deleted.is_last = false;
         rows.put(Table::State, row.key(), codec::encode(&row));
@@ -177,7 +177,7 @@ pub fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPo
 }
 
 /// Returns the `created_revision` of every restorable policy, grouped by name.
-pub(crate) fn all_restorable(rows: &dyn ReadRows) -> Result<BTreeMap<String, Vec<u64>>, RowsError> {
+pub(crate) fn all_restorable_revisions(rows: &dyn ReadRows) -> Result<BTreeMap<String, Vec<u64>>, RowsError> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for DeletedPolicyRow { policy, .. } in scan(rows, &Kind::DeletedPolicy.prefix())? {
         all.entry(policy.name.to_string()).or_default().push(policy.created_revision);

@@ -54,7 +54,7 @@ pub enum GateReply {
 
 /// The header row of the gate configuration, with the state that all gates and Envoy domains share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GatesHead {
+pub struct GateConfigHeader {
     /// The newest revision of gates and domains.
     pub revision: u64,
     /// The hashing secret, generated with the first gate or domain. It never changes, because the names of accounts and
@@ -77,7 +77,7 @@ pub(super) fn put(
     spec: &GateSpec,
     secret: &HashSecret,
 ) -> Result<GateReply, RowsError> {
-    let gates = all(rows)?;
+    let gates = read_all(rows)?;
     let before = gates.iter().find(|gate| gate.name == *name);
     if let Some(gate) = before.filter(|gate| gate.spec == *spec) {
         return Ok(GateReply::Stored { gate: Box::new(gate.clone()), created: false });
@@ -92,7 +92,7 @@ pub(super) fn put(
         return Ok(GateReply::TooMany { max: GATES_MAX });
     }
     let created = before.is_none();
-    let revision = next_revision(rows, secret)?;
+    let revision = bump_revision(rows, secret)?;
     let gate = Gate { name: name.clone(), revision, spec: spec.clone() };
     rows.put(Table::State, keys::gate(name.as_str()), codec::encode(&gate));
     Ok(GateReply::Stored { gate: Box::new(gate), created })
@@ -100,9 +100,11 @@ pub(super) fn put(
 
 pub(super) fn delete(rows: &mut dyn Rows, name: &GateName) -> Result<GateReply, RowsError> {
     let key = keys::gate(name.as_str());
-    let (Some(_), Some(head)) = (rows.get(Table::State, &key)?, head(rows)?) else { return Ok(GateReply::NotFound) };
+    let (Some(_), Some(head)) = (rows.get(Table::State, &key)?, read_header(rows)?) else {
+        return Ok(GateReply::NotFound);
+    };
     rows.delete(Table::State, key);
-    Ok(GateReply::Deleted { revision: next_revision(rows, &head.secret)? })
+    Ok(GateReply::Deleted { revision: bump_revision(rows, &head.secret)? })
 }
 
 /// Replaces secrets of a gate with their re-encrypted versions, and returns how many it replaced.
@@ -112,7 +114,7 @@ pub(crate) fn replace_secrets(
     replacements: &[SecretReplacement],
 ) -> Result<u32, RowsError> {
     let key = keys::gate(name.as_str());
-    let (Some(mut gate), Some(head)) = (read::<Gate>(rows, &key)?, head(rows)?) else { return Ok(0) };
+    let (Some(mut gate), Some(head)) = (read::<Gate>(rows, &key)?, read_header(rows)?) else { return Ok(0) };
     let mut replaced = 0;
     for secret in gate.spec.secrets_mut() {
         if let Some(replacement) = replacements.iter().find(|it| it.applies_to(SecretPurpose::Receiving, secret)) {
@@ -120,24 +122,24 @@ pub(crate) fn replace_secrets(
             replaced += 1;
         }
     }
-    gate.revision = next_revision(rows, &head.secret)?;
+    gate.revision = bump_revision(rows, &head.secret)?;
     rows.put(Table::State, key, codec::encode(&gate));
     Ok(replaced)
 }
 
-pub(super) fn next_revision(rows: &mut dyn Rows, secret: &HashSecret) -> Result<u64, RowsError> {
-    let before = head(rows)?.unwrap_or(GatesHead { revision: 0, secret: secret.clone() });
-    let head = GatesHead { revision: before.revision.saturating_add(1), ..before };
+pub(super) fn bump_revision(rows: &mut dyn Rows, secret: &HashSecret) -> Result<u64, RowsError> {
+    let before = read_header(rows)?.unwrap_or(GateConfigHeader { revision: 0, secret: secret.clone() });
+    let head = GateConfigHeader { revision: before.revision.saturating_add(1), ..before };
     rows.put(Table::State, keys::GATES.clone(), codec::encode(&head));
     Ok(head.revision)
 }
 
 /// Reads the header row of the gate configuration. Returns `None` if no gate was ever created.
-pub(crate) fn head(rows: &(impl ReadRows + ?Sized)) -> Result<Option<GatesHead>, RowsError> {
+pub(crate) fn read_header(rows: &(impl ReadRows + ?Sized)) -> Result<Option<GateConfigHeader>, RowsError> {
     read(rows, &keys::GATES)
 }
 
-pub(super) fn all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<Gate>, RowsError> {
+pub(super) fn read_all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<Gate>, RowsError> {
     let rows = rows.scan(Table::State, &Kind::Gate.prefix(), None, GATES_MAX as usize)?;
     rows.iter().map(|(key, value)| decode(key, value)).collect()
 }

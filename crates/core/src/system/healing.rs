@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NodeRecord, NodeReply, ReplaceState, layout, nodes};
+use super::{NodeRecord, NodeReply, ReplaceState, nodes, read_layout};
 use crate::{
     audit::{AuditCommand, AuditEvent, AuditSection},
     cluster::NodeId,
@@ -58,7 +58,12 @@ pub enum PermitRefusal {
 impl PermitRefusal {
     /// Returns why the node of `record` can't get a permit now, if it can't. `members` has the records of all nodes
     /// that have not been drained.
-    pub fn check(record: &NodeRecord, members: &[NodeRecord], every_us: u64, now: ShardTime) -> Option<PermitRefusal> {
+    pub fn find_reason(
+        record: &NodeRecord,
+        members: &[NodeRecord],
+        every_us: u64,
+        now: ShardTime,
+    ) -> Option<PermitRefusal> {
         let is_blocking = |other: &&NodeRecord| match other.entry.id == record.entry.id {
             true => other.replace == ReplaceState::Awaited && other.healing.permit.is_none(),
             false => other.replace != ReplaceState::No,
@@ -85,13 +90,13 @@ pub struct GrantPermit {
 
 impl GrantPermit {
     pub(super) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<NodeReply, RowsError> {
-        let (layout, mut members) = (layout(rows)?, nodes(rows)?);
+        let (layout, mut members) = (read_layout(rows)?, nodes(rows)?);
         members.retain(|member| layout.as_ref().is_none_or(|layout| layout.nodes.contains_key(&member.entry.id)));
         let Some(found) = members.iter().find(|member| member.entry.id == self.node).cloned() else {
             return Ok(NodeReply::NotFound);
         };
         if found.entry.incarnation != self.current_incarnation
-            || PermitRefusal::check(&found, &members, self.every_us, now).is_some()
+            || PermitRefusal::find_reason(&found, &members, self.every_us, now).is_some()
         {
             return Ok(NodeReply::NotAwaited(found));
         }
@@ -107,6 +112,6 @@ impl GrantPermit {
         }
         let permit = Some(HealingPermit { incarnation: self.incarnation, until: now.plus_us(PERMIT_US) });
         let healing = HealingState { permit, ..found.healing };
-        Ok(nodes::record(rows, NodeRecord { replace: ReplaceState::Awaited, healing, ..found }))
+        Ok(nodes::store_record(rows, NodeRecord { replace: ReplaceState::Awaited, healing, ..found }))
     }
 }

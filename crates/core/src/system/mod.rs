@@ -14,20 +14,20 @@ mod policies;
 
 pub use crate::limits::bounds::POLICIES_MAX;
 pub use deleted_policies::{DeletedPolicy, PolicyDeletionCommand, deleted_policies};
-pub(crate) use deleted_policies::{all_restorable, expire_deleted_policy};
+pub(crate) use deleted_policies::{all_restorable_revisions, expire_deleted_policy};
 pub use domains::EnvoyDomain;
 pub use gate_set::{GateSet, gate_set_if_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
-pub use gates::{Gate, GatePage, GateReply, GatesHead};
-pub(crate) use gates::{gates, head as gates_head};
+pub use gates::{Gate, GateConfigHeader, GatePage, GateReply};
+pub(crate) use gates::{gates, read_header as gates_head};
 pub use healing::{GrantPermit, HealingPermit, HealingState, PERMIT_US, PermitRefusal};
-pub(crate) use layout::layout;
+pub(crate) use layout::read_layout;
 pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
-pub(crate) use owners::owners;
+pub(crate) use owners::read_owners;
 pub use owners::{OWNED_MAX, SetOwner};
 pub use policies::{POLICIES_BYTES_MAX, PolicyReply, WriteCondition};
-pub(crate) use policies::{policies, policies_for_restore, policy, policy_changes};
+pub(crate) use policies::{list_policies, policies_for_restore, policy, policy_changes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -144,9 +144,11 @@ impl SystemCommand {
             SystemCommand::PutPolicyIf { name, spec, condition } => {
                 SystemReply::Policy(policies::put_if(rows, name, spec, condition)?)
             }
-            SystemCommand::DeletePolicy { name } => SystemReply::Policy(deleted_policies::purge_live(rows, name)?),
+            SystemCommand::DeletePolicy { name } => {
+                SystemReply::Policy(deleted_policies::purge_live_policy(rows, name)?)
+            }
             SystemCommand::ForgetDeletedPolicies { through } => {
-                policies::forget_deleted(rows, *through)?;
+                policies::drop_tombstones(rows, *through)?;
                 SystemReply::Done
             }
             SystemCommand::RecordManifest { manifest } => {
@@ -165,7 +167,7 @@ impl SystemCommand {
                 SystemReply::Gate(domains::put(rows, name, text, secret)?)
             }
             SystemCommand::DeleteDomain { name } => SystemReply::Gate(domains::delete(rows, name)?),
-            SystemCommand::PutLayout(next) => SystemReply::LayoutPut(layout::put(rows, next)?),
+            SystemCommand::PutLayout(next) => SystemReply::LayoutPut(layout::put_if_next_revision(rows, next)?),
             SystemCommand::Deletion(command) => SystemReply::Policy(command.apply(rows, now)?),
             SystemCommand::SetOwner(command) => command.apply(rows)?,
             SystemCommand::Audit(command) => SystemReply::Audit(command.apply(rows)?),

@@ -56,7 +56,7 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
     }
     rows.put(Table::State, keys::MANIFEST.clone(), codec::encode(manifest));
     for entry in &manifest.nodes {
-        record(rows, NodeRecord::new(entry.clone(), ReplaceState::No));
+        store_record(rows, NodeRecord::new(entry.clone(), ReplaceState::No));
     }
     Ok(())
 }
@@ -65,7 +65,7 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
 /// may lose its disk too.
 pub(super) fn begin_replace(rows: &mut dyn Rows, node: NodeId) -> Result<NodeReply, RowsError> {
     let Some(found) = read::<NodeRecord>(rows, &keys::node(node))? else { return Ok(NodeReply::NotFound) };
-    Ok(record(rows, found.with_state(ReplaceState::Awaited)))
+    Ok(store_record(rows, found.with_state(ReplaceState::Awaited)))
 }
 
 /// Admits a data directory as the replacement of a node. It assigns the next generation, and ignores the one in
@@ -82,7 +82,7 @@ pub(super) fn admit_replacement(
         (ReplaceState::No | ReplaceState::Filling, false) => NodeReply::NotAwaited(found),
         // The node came back with its existing directory, which keeps its generation. This is how a replacement is
         // cancelled.
-        (ReplaceState::Awaited, true) => record(rows, found.with_state(ReplaceState::Filling)),
+        (ReplaceState::Awaited, true) => store_record(rows, found.with_state(ReplaceState::Filling)),
         (ReplaceState::Awaited, false) if found.healing.permit.is_some_and(|it| !it.allows(entry.incarnation, now)) => {
             NodeReply::NotAwaited(found)
         }
@@ -90,7 +90,7 @@ pub(super) fn admit_replacement(
             let generation = Generation(found.entry.generation.0.saturating_add(1));
             let entry = NodeEntry { generation, ..entry.clone() };
             let used_at = found.healing.permit.map(|_| now).or(found.healing.used_at);
-            record(
+            store_record(
                 rows,
                 NodeRecord { entry, replace: ReplaceState::Filling, healing: HealingState { permit: None, used_at } },
             )
@@ -107,12 +107,12 @@ pub(super) fn finish_replace(
     if found.entry.generation != generation || found.replace == ReplaceState::Awaited {
         return Ok(NodeReply::NotAwaited(found));
     }
-    Ok(record(rows, found.with_state(ReplaceState::No)))
+    Ok(store_record(rows, found.with_state(ReplaceState::No)))
 }
 
-pub(super) fn record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {
-    rows.put(Table::State, keys::node(record.entry.id), codec::encode(&record));
-    NodeReply::Recorded(record)
+pub(super) fn store_record(rows: &mut dyn Rows, store_record: NodeRecord) -> NodeReply {
+    rows.put(Table::State, keys::node(store_record.entry.id), codec::encode(&store_record));
+    NodeReply::Recorded(store_record)
 }
 
 /// All nodes by ascending id.

@@ -23,17 +23,17 @@ pub struct SetOwner {
 
 impl SetOwner {
     pub(super) fn apply(&self, rows: &mut dyn Rows) -> Result<SystemReply, RowsError> {
-        let mut all = owners(rows, &self.section)?;
+        let mut all = read_owners(rows, &self.section)?;
         all.remove(&self.name);
         all.extend(self.owner.clone().map(|owner| (self.name.clone(), owner)));
         if all.len() > OWNED_MAX {
             return Ok(SystemReply::TooManyOwned);
         }
-        rows.put(Table::State, keys::owners(&self.section), codec::encode(&all));
+        rows.put(Table::State, keys::config_owners(&self.section), codec::encode(&all));
         Ok(SystemReply::Done)
     }
 }
 
-pub(crate) fn owners(rows: &dyn ReadRows, section: &str) -> Result<BTreeMap<String, String>, RowsError> {
-    Ok(read(rows, &keys::owners(section))?.unwrap_or_default())
+pub(crate) fn read_owners(rows: &dyn ReadRows, section: &str) -> Result<BTreeMap<String, String>, RowsError> {
+    Ok(read(rows, &keys::config_owners(section))?.unwrap_or_default())
 }

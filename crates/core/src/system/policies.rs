@@ -54,7 +54,7 @@ pub enum WriteCondition {
 }
 
 impl WriteCondition {
-    pub fn holds_for(&self, stored: Option<&Policy>) -> bool {
+    pub fn is_satisfied_by(&self, stored: Option<&Policy>) -> bool {
         match self {
             WriteCondition::Absent => stored.is_none(),
             WriteCondition::Present => stored.is_some(),
@@ -139,9 +139,12 @@ pub(super) fn put(rows: &mut dyn Rows, name: &PolicyName, spec: &PolicySpec) -> 
             return Ok(PolicyReply::KeepsPeriods);
         }
         Some(PolicyRow::Live(policy)) => (policy.created_revision, policy.placement),
-        _ => (revision, Placement::at(Format::of(rows)?)),
+        _ => (revision, Placement::for_format(Format::load(rows)?)),
     };
-    store(rows, Policy { name: name.clone(), revision, created_revision, spec: spec.clone(), placement })
+    store_with_next_revision(
+        rows,
+        Policy { name: name.clone(), revision, created_revision, spec: spec.clone(), placement },
+    )
 }
 
 /// Writes a policy if `condition` holds. A write that would change nothing always succeeds, so it is safe to retry.
@@ -152,18 +155,18 @@ pub(super) fn put_if(
     condition: &WriteCondition,
 ) -> Result<PolicyReply, RowsError> {
     let stored = policy(rows, name.as_str())?;
-    match condition.holds_for(stored.as_ref()) || stored.is_some_and(|policy| policy.spec == *spec) {
+    match condition.is_satisfied_by(stored.as_ref()) || stored.is_some_and(|policy| policy.spec == *spec) {
         true => put(rows, name, spec),
         false => Ok(PolicyReply::Changed),
     }
 }
 
 /// Stores a policy under the next revision.
-pub(super) fn store(rows: &mut dyn Rows, mut policy: Policy) -> Result<PolicyReply, RowsError> {
+pub(super) fn store_with_next_revision(rows: &mut dyn Rows, mut policy: Policy) -> Result<PolicyReply, RowsError> {
     let mut totals = PolicyTotals::read(rows)?;
     let before: Option<PolicyRow> = read(rows, &keys::policy(policy.name.as_str()))?;
     policy.revision = totals.revision.saturating_add(1);
-    if let Some(limit) = limit_reached(&totals, before.as_ref(), &policy) {
+    if let Some(limit) = check_capacity(&totals, before.as_ref(), &policy) {
         return Ok(limit);
     }
     if let Some(row) = &before {
@@ -191,7 +194,7 @@ pub(super) fn bump_revision(rows: &mut dyn Rows, name: &PolicyName) -> Result<u6
     Ok(totals.revision)
 }
 
-fn limit_reached(totals: &PolicyTotals, before: Option<&PolicyRow>, policy: &Policy) -> Option<PolicyReply> {
+fn check_capacity(totals: &PolicyTotals, before: Option<&PolicyRow>, policy: &Policy) -> Option<PolicyReply> {
     let (live, bytes) = match before {
         Some(PolicyRow::Live(old)) => (totals.live, totals.bytes.saturating_sub(size_of_policy(old))),
         _ => (totals.live.saturating_add(1), totals.bytes),
@@ -223,7 +226,7 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyRep
 }
 
 /// Drops the tombstones up to revision `through`.
-pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), RowsError> {
+pub(super) fn drop_tombstones(rows: &mut dyn Rows, through: u64) -> Result<(), RowsError> {
     let mut totals = PolicyTotals::read(rows)?;
     if totals.deleted == 0 {
         return Ok(());
@@ -295,7 +298,11 @@ pub(crate) fn policy(rows: &dyn ReadRows, name: &str) -> Result<Option<Policy>, 
 
 /// Returns a page of live policies in name order after `after`, and whether more follow. The page has at most `limit`
 /// policies and about [`PAGE_BYTES_MAX`] bytes.
-pub(crate) fn policies(rows: &dyn ReadRows, after: Option<&str>, limit: u32) -> Result<(Vec<Policy>, bool), RowsError> {
+pub(crate) fn list_policies(
+    rows: &dyn ReadRows,
+    after: Option<&str>,
+    limit: u32,
+) -> Result<(Vec<Policy>, bool), RowsError> {
     let mut policies = Vec::new();
     let mut bytes = 0;
     let mut after = after.map(keys::policy);

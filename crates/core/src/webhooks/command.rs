@@ -11,9 +11,9 @@ use super::{
         event_type::{EventTypeChange, EventTypeView},
         portal::{self, CreatePortalToken},
     },
-    background::job::{ChangeJob, JobSelection, JobView, StartJob},
+    background::job::{CancelOrResumeJob, JobSelection, JobView, StartJob},
     bounds::REQUEST_TTL_US,
-    deliveries::{ordering::SkipDelivery, polling::MoveConsumer, resend::Resend},
+    deliveries::{ordering::SkipDelivery, polling::SetConsumerPosition, resend::Resend},
     endpoints::{
         endpoint::{
             CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders,
@@ -22,7 +22,7 @@ use super::{
     },
     messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
     receiving::{inbox, receive::ReceiveEvent},
-    rows::RequestRow,
+    rows::StoredReplyRow,
     transaction::{WebhookTx, find_app_id},
 };
 use crate::{
@@ -42,7 +42,7 @@ use crate::{
 pub struct WebhookCommand {
     pub action: WebhookAction,
     /// The request's `idempotency-key`, if it has one.
-    pub request: Option<RequestKey>,
+    pub request: Option<RequestIdempotencyKey>,
     /// The random part of any id that the command creates.
     pub nonce: Nonce,
     /// The wall-clock time of the node that received the request, only for display.
@@ -54,7 +54,7 @@ pub struct WebhookCommand {
 
 /// The idempotency key of a webhook API request, with the scope and fingerprint that identify a retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestKey {
+pub struct RequestIdempotencyKey {
     /// The key's namespace: keys of different scopes never collide. For a request within an application, the
     /// application's id is used instead.
     pub scope: String,
@@ -83,9 +83,9 @@ pub enum WebhookAction {
     ExpungeAttempt(ExpungeAttempt),
     Resend(Resend),
     Skip(SkipDelivery),
-    MoveConsumer(MoveConsumer),
+    MoveConsumer(SetConsumerPosition),
     StartJob(StartJob),
-    ChangeJob(ChangeJob),
+    ChangeJob(CancelOrResumeJob),
     CreatePortalToken(CreatePortalToken),
     DeletePortalToken {
         token: PortalTokenId,
@@ -190,8 +190,8 @@ impl WebhookCommand {
             return Ok(WebhookReply::Refused(WebhookRefusal::NotRisen));
         }
         let Some(request) = &self.request else { return self.apply_action(tx) };
-        let row = keys::request(&self.scope(tx, request)?, request.key.as_str());
-        if let Some(stored) = read::<RequestRow>(tx.rows, &row)?.filter(|stored| tx.now < stored.expires_at) {
+        let row = keys::stored_reply(&self.scope(tx, request)?, request.key.as_str());
+        if let Some(stored) = read::<StoredReplyRow>(tx.rows, &row)?.filter(|stored| tx.now < stored.expires_at) {
             return Ok(if stored.fingerprint == request.fingerprint {
                 stored.reply
             } else {
@@ -203,20 +203,20 @@ impl WebhookCommand {
         if !matches!(reply, WebhookReply::Refused(_)) {
             let expires_at = tx.now.plus_us(REQUEST_TTL_US);
             tx.schedule_expiry(&row, expires_at);
-            tx.put(row, &RequestRow { fingerprint: request.fingerprint, expires_at, reply: reply.clone() });
+            tx.put(row, &StoredReplyRow { fingerprint: request.fingerprint, expires_at, reply: reply.clone() });
         }
         Ok(reply)
     }
 
     /// Returns the scope of the request's idempotency key. Requests within an application are scoped by its id, so a
     /// new application that reuses a uid never gets the old one's replies.
-    fn scope(&self, tx: &WebhookTx<'_>, request: &RequestKey) -> Result<String, RowsError> {
+    fn scope(&self, tx: &WebhookTx<'_>, request: &RequestIdempotencyKey) -> Result<String, RowsError> {
         let within = match &self.action {
             WebhookAction::CreateEndpoint(CreateEndpoint { app, .. })
             | WebhookAction::RotateSecret(RotateSecret { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(MoveConsumer { app, .. })
+            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
@@ -250,7 +250,7 @@ impl WebhookCommand {
             WebhookAction::EventType(change) => change.apply(tx, stamp),
             WebhookAction::Receive(receive) => receive.apply(tx, stamp),
         });
-        done.or_else(|stop| Ok(WebhookReply::Refused(stop.refusal()?)))
+        done.or_else(|stop| Ok(WebhookReply::Refused(stop.into_refusal()?)))
     }
 }
 
@@ -280,7 +280,7 @@ impl WebhookAction {
             | WebhookAction::ExpungeAttempt(ExpungeAttempt { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(MoveConsumer { app, .. })
+            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::CreatePortalToken(CreatePortalToken { app, .. }) => app,
         })
@@ -302,11 +302,11 @@ impl WebhookAction {
             WebhookAction::Receive(_) => return Capability::Inboxes.format(),
             WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
             | WebhookAction::PutEndpoint(PutEndpoint { spec, .. })
-                if self.has_options() =>
+                if self.changes_endpoint_options() =>
             {
                 return spec.options.required_format();
             }
-            WebhookAction::PatchEndpoint(PatchEndpoint { patch, .. }) if self.has_options() => {
+            WebhookAction::PatchEndpoint(PatchEndpoint { patch, .. }) if self.changes_endpoint_options() => {
                 return patch.options.required_format();
             }
             WebhookAction::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
@@ -335,7 +335,7 @@ impl WebhookAction {
     }
 
     /// Returns whether the action sets or removes an option of an endpoint.
-    pub fn has_options(&self) -> bool {
+    pub fn changes_endpoint_options(&self) -> bool {
         match self {
             WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
             | WebhookAction::PutEndpoint(PutEndpoint { spec, .. }) => !is_default(&spec.options),
@@ -364,7 +364,7 @@ impl WebhookAction {
     }
 
     /// Returns how many subscriber marker rows the action stores for an incoming webhook.
-    pub(crate) fn marker_rows(&self) -> usize {
+    pub(crate) fn marker_row_count(&self) -> usize {
         match self {
             WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marks(),
             _ => 0,

@@ -4,20 +4,20 @@
 use super::{
     background::scheduler::app_id_from_key,
     deliveries::{dispatch::EndpointKey, outcome::DeliveryStatus},
-    rows::{DeliveryRow, MessageRow, RequestRow},
+    rows::{DeliveryRow, MessageRow, StoredReplyRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys::{self, Kind},
     expire::ExpiryAction,
     id::{AppId, EndpointId, MessageId},
-    rows::{RowsError, Table, corrupt, decode},
+    rows::{RowsError, Table, corruption_error, decode},
 };
 
 /// A scan limit that exceeds the number of deliveries that a message can have. Each delivery is for a different
 /// endpoint, including endpoints that were deleted since.
 const DELIVERIES_MAX: usize = 1 << 16;
-/// The work budget for one step of removing a message, in the units of [`WebhookTx::work`].
+/// The work budget for one step of removing a message, in the units of [`WebhookTx::work_done`].
 const MESSAGE_WORK_MAX: usize = 1_024;
 /// How often to recheck a message that is kept beyond its retention because it still has to be delivered.
 const PINNED_RECHECK_US: u64 = 3_600_000_000;
@@ -27,10 +27,10 @@ impl WebhookTx<'_> {
     pub(crate) fn process_due_row(&mut self, row: &[u8]) -> Result<ExpiryAction, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(ExpiryAction::Leave) };
         self.count_read(&value);
-        match Kind::of(row) {
+        match Kind::from_key(row) {
             Some(Kind::Message) => self.expire_message(row, &decode(row, &value)?),
             Some(Kind::Request) => {
-                let request: RequestRow = decode(row, &value)?;
+                let request: StoredReplyRow = decode(row, &value)?;
                 let is_over = request.expires_at <= self.now;
                 Ok(if is_over { ExpiryAction::Remove } else { ExpiryAction::RecheckAt(request.expires_at) })
             }
@@ -47,13 +47,13 @@ impl WebhookTx<'_> {
         if self.now < message.next_expiry() {
             return Ok(ExpiryAction::RecheckAt(message.next_expiry()));
         }
-        let ids: Vec<_> = keys::ids(row).collect();
-        let [app, id] = ids[..] else { return Err(corrupt(Table::State, row, "not a message's key")) };
+        let ids: Vec<_> = keys::parse_ids(row).collect();
+        let [app, id] = ids[..] else { return Err(corruption_error(Table::State, row, "not a message's key")) };
         let (app, id) = (AppId(app), MessageId(id));
-        if self.is_pinned(app, id)? {
+        if self.has_pending_delivery(app, id)? {
             return Ok(ExpiryAction::RecheckAt(self.now.plus_us(PINNED_RECHECK_US)));
         }
-        for (endpoint, delivery) in self.deliveries(app, id)? {
+        for (endpoint, delivery) in self.message_deliveries(app, id)? {
             self.cancel_delivery(endpoint, id, delivery)?;
         }
         self.delete(keys::payload(app, id));
@@ -73,16 +73,16 @@ impl WebhookTx<'_> {
         if let Some(event_id) = &message.event_id {
             self.delete(keys::event_id(app, event_id.as_str()));
         }
-        if let Some(filing) = &message.filing {
+        if let Some(filing) = &message.subscriber_index {
             filing.delete_markers(self, app);
         }
         Ok(ExpiryAction::Remove)
     }
 
     /// Returns whether a message still has to be delivered to an enabled endpoint.
-    fn is_pinned(&mut self, app: AppId, id: MessageId) -> Result<bool, RowsError> {
+    fn has_pending_delivery(&mut self, app: AppId, id: MessageId) -> Result<bool, RowsError> {
         let cached_endpoints = self.endpoint_cache.get_or_load(self.rows, app)?;
-        let deliveries = self.deliveries(app, id)?;
+        let deliveries = self.message_deliveries(app, id)?;
         Ok(deliveries.iter().any(|(endpoint, delivery)| {
             let is_enabled = |id| cached_endpoints.iter().any(|known| known.id == id && !known.row.spec.disabled);
             delivery.status == DeliveryStatus::Pending && is_enabled(endpoint.endpoint)
@@ -90,7 +90,7 @@ impl WebhookTx<'_> {
     }
 
     /// Returns all deliveries of a message.
-    pub(super) fn deliveries(
+    pub(super) fn message_deliveries(
         &self,
         app: AppId,
         message: MessageId,
@@ -100,8 +100,8 @@ impl WebhookTx<'_> {
         found
             .into_iter()
             .map(|(key, value)| {
-                let endpoint = keys::ids(&key).nth(2).map(EndpointId);
-                let endpoint = endpoint.ok_or_else(|| corrupt(Table::State, &key, "not a delivery's key"))?;
+                let endpoint = keys::parse_ids(&key).nth(2).map(EndpointId);
+                let endpoint = endpoint.ok_or_else(|| corruption_error(Table::State, &key, "not a delivery's key"))?;
                 Ok((EndpointKey { app, endpoint }, decode(&key, &value)?))
             })
             .collect()

@@ -74,35 +74,39 @@ mod transaction;
 
 pub use apps::app::{AppPatch, AppSpec, AppView, CreateApp, PatchApp, PutApp};
 pub use apps::event_type::{
-    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types,
+    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, EventTypesWithSchema,
+    read_types_with_schema_if_changed,
 };
 pub use apps::portal::{CreatePortalToken, PortalTokenView, TokenHash};
 pub(crate) use background::bulk_delete::BATCH_WORK_MAX;
-pub use background::job::{BACKLOG_MAX, BATCH_SENT_MAX, ChangeJob, JobSelection, JobState, JobView, StartJob};
+pub use background::job::{BACKLOG_MAX, BATCH_SENT_MAX, CancelOrResumeJob, JobSelection, JobState, JobView, StartJob};
 pub use background::scheduler::next_batch_due;
-pub use command::{RequestKey, WebhookAction, WebhookCommand, WebhookRefusal, WebhookReply};
+pub use command::{RequestIdempotencyKey, WebhookAction, WebhookCommand, WebhookRefusal, WebhookReply};
 pub use deliveries::dispatch::{
-    DeliveryTarget, DueDelivery, DueItem, EndpointKey, PendingDelivery, due, endpoints_after, event, has_jobs,
-    is_inbox_endpoint, last_failures, pending_delivery, pending_endpoints, target,
+    DeliveryTarget, DueDelivery, DueIndexEntry, EndpointKey, PendingDelivery, due_deliveries, endpoints_after,
+    has_running_jobs, is_inbox_endpoint, pending_delivery, pending_endpoints, read_delivery_target,
+    read_message_metadata, recent_failed_responses,
 };
 pub use deliveries::ordering::{DeliveryOrder, SkipDelivery};
 pub(crate) use deliveries::outcome::OPERATIONAL_EVENT_ROWS;
 pub use deliveries::outcome::{
     AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, DeliveryVerdict, ReceiverResponse, RecordOutcomes,
 };
-pub use deliveries::polling::{ConsumerPosition, MoveConsumer, PollStart, PolledMessage, PolledMessages};
+pub use deliveries::polling::{ConsumerPosition, PollStart, PolledMessage, PolledMessages, SetConsumerPosition};
 pub use deliveries::resend::Resend;
 pub use deliveries::wake::WakeTrigger;
 pub use endpoints::endpoint::{
     CreateEndpoint, DeleteEndpoint, EndpointPatch, EndpointSpec, EndpointView, Headers, PatchEndpoint, PutEndpoint,
-    RotateSecret, SetHeaders, has_authorization, has_credentials, origin, reveal_password, split_password,
+    RotateSecret, SetHeaders, has_authorization_header, has_credentials, origin, split_password, unmask_password,
 };
 pub use endpoints::filter::Filter;
-pub use endpoints::operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
-pub(crate) use endpoints::operational::{all as all_operational, revision as operational_revision};
+pub use endpoints::operational::{CopyOperationalEndpoints, OPERATIONAL_TYPES, OperationalEndpoint};
+pub(crate) use endpoints::operational::{
+    read_all_as_copy_command as all_operational, revision as operational_revision,
+};
 pub use endpoints::options::{EndpointOptions, MessageMetadata, OAuth, OptionsPatch, OptionsRefusal, SecondSignature};
 pub use endpoints::preset::{PING, Preset};
-pub(crate) use endpoints::reencrypt::sealed_values;
+pub(crate) use endpoints::reencrypt::secrets_in_endpoint_row;
 pub use endpoints::reencrypt::{Reencrypt, SecretsPage, list_secrets};
 pub use endpoints::secret::{Secret, SecretKind, SecretLengthError};
 pub use endpoints::template::Template;
@@ -116,7 +120,7 @@ pub use queries::query::{
     WebhookAnswer, WebhookQuery,
 };
 pub(crate) use queries::read::answer;
-pub use receiving::inbox::{Arrivals, Inbox, InboxView, inboxes, waiting_events};
+pub use receiving::inbox::{DuplicateArrivals, InboxView, QualifiedInboxName, list_inboxes, waiting_events};
 pub use receiving::inbox_subscriber::InboxSubscriber;
 pub use receiving::receive::ReceiveEvent;
 pub use receiving::received_request::{ReceivedRequest, RouteAtArrival};

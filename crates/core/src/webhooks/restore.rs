@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::{
     command::WebhookReply,
     deliveries::dispatch::EndpointKey,
-    rows::{EndpointState, RequestRow},
+    rows::{EndpointState, StoredReplyRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, EndpointId},
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
 };
 
 /// The number of restores for which an endpoint remembers its gap in sequence numbers. Only deliveries from before all
@@ -31,18 +31,20 @@ pub struct SequenceGap {
 
 impl WebhookTx<'_> {
     /// Rewrites one row for a restore: an endpoint, a portal token or a stored reply.
-    pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], floor: u64) -> Result<(), RowsError> {
-        match Kind::of(row) {
+    pub(crate) fn rewrite_row_for_restore(&mut self, row: &Bytes, value: &[u8], floor: u64) -> Result<(), RowsError> {
+        match Kind::from_key(row) {
             Some(Kind::Endpoint) => {
-                let [app, endpoint] = keys::ids(row).collect::<Vec<_>>()[..] else {
-                    return Err(corrupt(Table::State, row, "not an endpoint's key"));
+                let [app, endpoint] = keys::parse_ids(row).collect::<Vec<_>>()[..] else {
+                    return Err(corruption_error(Table::State, row, "not an endpoint's key"));
                 };
                 self.raise_sequence_to(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }, floor)?;
             }
             // Delete the token, because it may have been revoked after the backup was taken.
             Some(Kind::PortalToken) => self.delete(row.clone()),
             // A retry must not get a stored reply with a portal token that has been deleted.
-            Some(Kind::Request) if matches!(decode::<RequestRow>(row, value)?.reply, WebhookReply::PortalToken(_)) => {
+            Some(Kind::Request)
+                if matches!(decode::<StoredReplyRow>(row, value)?.reply, WebhookReply::PortalToken(_)) =>
+            {
                 self.delete(row.clone());
             }
             _ => {}
@@ -67,7 +69,7 @@ impl WebhookTx<'_> {
 }
 
 /// Returns the latest gap that a restore left before this sequence number.
-pub(super) fn gap_before(
+pub(super) fn sequence_gap_before(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     sequence: u64,

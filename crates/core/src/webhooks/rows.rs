@@ -15,8 +15,8 @@ use super::{
         secret::Secret,
     },
     receiving::{
-        inbox::{Arrivals, Inbox},
-        inbox_subscriber::SubscriberIndex,
+        inbox::{DuplicateArrivals, QualifiedInboxName},
+        inbox_subscriber::SubscriberIndexEntries,
     },
     restore::SequenceGap,
 };
@@ -46,7 +46,7 @@ pub(crate) struct AppRow {
     pub endpoints: u32,
     /// Set if the application stores the events of this inbox, instead of belonging to an account. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub inbox: Option<Inbox>,
+    pub inbox: Option<QualifiedInboxName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,10 +133,10 @@ pub(crate) struct MessageRow {
     pub payload_bytes: Option<u32>,
     /// How the message was received, if it is an event in an inbox. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub arrivals: Option<Arrivals>,
+    pub arrivals: Option<DuplicateArrivals>,
     /// The subscriber under which an inbox indexed this event. Requires format 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub filing: Option<SubscriberIndex>,
+    pub subscriber_index: Option<SubscriberIndexEntries>,
 }
 
 /// The index row that maps an event id to its message.
@@ -228,7 +228,7 @@ impl DeliveryRow {
 
     /// Returns the delivery with any pending attempt cancelled, because it was skipped or because its endpoint or
     /// payload was removed.
-    pub(crate) fn cancelled(self) -> DeliveryRow {
+    pub(crate) fn into_cancelled(self) -> DeliveryRow {
         let status = match self.due.is_some() || self.status == DeliveryStatus::Pending {
             true => self.final_status_before_resend().unwrap_or(DeliveryStatus::Failed),
             false => self.status,
@@ -281,7 +281,7 @@ pub(crate) struct QueueRow {
 
 /// A message that is waiting behind others in an ordering queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct QueuedRow {
+pub(crate) struct QueuedMessageRow {
     pub message: MessageId,
     pub payload_bytes: u32,
     pub since: DueTime,
@@ -303,7 +303,7 @@ pub(crate) struct DeletionCursor(pub Option<Bytes>);
 
 /// The stored reply to a request with an `idempotency-key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RequestRow {
+pub(crate) struct StoredReplyRow {
     #[serde(with = "serde_bytes")]
     pub fingerprint: [u8; 32],
     pub expires_at: ShardTime,
@@ -312,7 +312,7 @@ pub(crate) struct RequestRow {
 
 /// The number of event types, and a revision that counts the changes to any of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EventTypesRow {
+pub(crate) struct EventTypeTotalsRow {
     pub number: u64,
     pub revision: u64,
 }

@@ -77,12 +77,12 @@ impl<'a> WebhookTx<'a> {
         WebhookTx { rows, now, shard, changed_keys, endpoint_cache, changes: 0, read_bytes: 0, first_counted: None }
     }
 
-    pub(crate) fn reads(&self) -> &dyn Rows {
+    pub(crate) fn as_rows(&self) -> &dyn Rows {
         self.rows
     }
 
     pub(super) fn format(&self) -> Result<Format, RowsError> {
-        Format::of(self.rows)
+        Format::load(self.rows)
     }
 
     pub(super) fn is_system_shard(&self) -> bool {
@@ -107,7 +107,7 @@ impl<'a> WebhookTx<'a> {
     }
 
     /// Returns the work done so far: about the number of changed rows, plus the KiB read.
-    pub(crate) fn work(&self) -> usize {
+    pub(crate) fn work_done(&self) -> usize {
         self.changes + self.read_bytes / 1_024
     }
 
@@ -119,7 +119,7 @@ impl<'a> WebhookTx<'a> {
     /// Schedules a row in the expiry table. The time is moved into the future if necessary, or the running `Expire`
     /// command would find the same row again and again.
     pub(super) fn schedule_expiry(&mut self, row: &[u8], due: ShardTime) {
-        self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
+        self.rows.put(Table::Expiry, keys::expiry_entry(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 
     /// Records that the dispatcher must check this endpoint again.
@@ -128,16 +128,16 @@ impl<'a> WebhookTx<'a> {
     }
 
     /// Returns the id of an account's application, if it has one.
-    pub(crate) fn find_account(&self, account: &str) -> Result<Option<AppId>, RowsError> {
-        find_account(self.rows, account)
+    pub(crate) fn find_app_id_by_account(&self, account: &str) -> Result<Option<AppId>, RowsError> {
+        find_app_id_by_account(self.rows, account)
     }
 
     pub(super) fn find_app(&self, app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
         find_app(self.rows, app)
     }
 
-    pub(super) fn find_owner(&self, app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
-        find_owner(self.rows, app)
+    pub(super) fn find_endpoint_owner(&self, app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
+        find_endpoint_owner(self.rows, app)
     }
 
     pub(super) fn find_endpoint(&self, app: AppId, name: &EndpointRef) -> Result<Option<StoredEndpoint>, RowsError> {
@@ -161,7 +161,10 @@ impl<'a> WebhookTx<'a> {
 }
 
 /// Looks up the owner of endpoints: an application, or the cluster itself for operational endpoints.
-pub(super) fn find_owner(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
+pub(super) fn find_endpoint_owner(
+    rows: &(impl ReadRows + ?Sized),
+    app: &AppRef,
+) -> Result<Option<StoredApp>, RowsError> {
     match app {
         AppRef::Operational => {
             let row = read(rows, &keys::app(AppId::OPERATIONAL))?.unwrap_or_else(operational_app_row);
@@ -208,7 +211,7 @@ fn operational_app_row() -> AppRow {
 
 /// Returns the application of an account: the one whose uid is the account name, or the one with that id if it has no
 /// uid.
-fn find_account(rows: &(impl ReadRows + ?Sized), account: &str) -> Result<Option<AppId>, RowsError> {
+fn find_app_id_by_account(rows: &(impl ReadRows + ?Sized), account: &str) -> Result<Option<AppId>, RowsError> {
     let Ok(app) = AppRef::parse(account) else { return Ok(None) };
     Ok(find_app(rows, &app)?.filter(|found| found.belongs_to(account)).map(|found| found.id))
 }

@@ -10,11 +10,11 @@ use onceward_core::{
     },
     command::{Command, Reply},
     limits::{
-        AheadCommand::{Close, Open, SetFills},
+        AnswerAheadCommand::{Close, Open, SetFills},
         bounds::{BURST_MAX, DEBITS_MAX, LIMIT_CHANGES_MAX},
         *,
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
 };
 use serde::de::IgnoredAny;
 
@@ -38,15 +38,15 @@ fn overriding(mut spec: PolicySpec, overrides: &[(&str, &str, u64)]) -> PolicySp
 }
 
 fn is_open(shard: &mut Shard) -> bool {
-    let mut memory = LeaderBuckets::new(0, ShardPosition::default());
-    memory.entry_applied(shard.term, shard.machine.take_applied_limits());
+    let mut memory = LeaderBuckets::new(0, ShardIdAndCount::default());
+    memory.on_entry_applied(shard.term, shard.machine.take_limit_changes());
     !memory.is_closed()
 }
 
 /// Returns the command that sets a bucket of the `standard_bucket` policy to this many tokens.
-fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AheadCommand {
+fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AnswerAheadCommand {
     let spelt = codec::encode(&BTreeMap::from([("t", (u128::from(tokens * SECOND), SECOND, 80))]));
-    SetFills(vec![LeaderFill {
+    SetFills(vec![CachedFillLevel {
         policy: policy.into(),
         key: key.into(),
         fill: codec::decode(&spelt).unwrap(),
@@ -57,7 +57,7 @@ fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AheadCommand {
 
 /// Returns the advance stored in a bucket's row, as its Raft term and its number of tokens.
 fn row_advance(shard: &Shard, key: &str) -> Option<(u64, u64)> {
-    type Row = (u64, u64, u64, u64, Fill, IgnoredAny, Option<(u64, u64)>);
+    type Row = (u64, u64, u64, u64, FillLevel, IgnoredAny, Option<(u64, u64)>);
     codec::decode::<Row>(&shard.rows.state[&keys::bucket("api", key)]).unwrap().6
 }
 

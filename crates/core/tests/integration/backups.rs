@@ -2,7 +2,7 @@
 //! postpones the next one.
 
 use onceward_core::{
-    backup::{BackupCommand, BackupReply, CompletedBackup, backups},
+    backup::{BackupCommand, BackupReply, CompletedBackup, read_backup_state},
     cluster::NodeId,
     codec,
     command::{Command, Reply},
@@ -49,7 +49,7 @@ fn backup_lease_is_exclusive_and_the_interval_starts_with_the_last_successful_ba
 
     apply_at(shard, 27, record_backup("late", Some(1)));
     apply_at(shard, 28, record_backup("by-hand", None));
-    assert_eq!(backups(&shard.rows).unwrap().last.unwrap().id, "by-hand");
+    assert_eq!(read_backup_state(&shard.rows).unwrap().last.unwrap().id, "by-hand");
     assert_eq!(apply_at(shard, 30, take_turn(2)), 0, "neither has ended the turn or moved the schedule");
 
     apply_at(shard, 33, record_backup("scheduled", Some(2)));
@@ -74,6 +74,6 @@ fn backup_commands_and_row_match_the_golden_file() {
         lines.push((format!("{name}-command"), codec::encode(&command)));
         lines.push((format!("{name}-reply"), codec::encode(&shard.apply(command))));
     }
-    lines.push(("row".to_owned(), codec::encode(&backups(&shard.rows).unwrap())));
+    lines.push(("row".to_owned(), codec::encode(&read_backup_state(&shard.rows).unwrap())));
     assert_golden("format-3/backups.txt", &lines);
 }

@@ -433,13 +433,13 @@ fn policy_copy_that_is_stale_or_skips_a_revision_changes_nothing() {
 fn expiry_removes_only_buckets_that_are_full_and_due() {
     let mut shard = Shard::with("1/s", 10);
     shard.check(1);
-    assert_eq!(shard.machine.next_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 61 * SECOND_US)));
+    assert_eq!(shard.machine.next_expiry_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 61 * SECOND_US)));
     shard.now += 61 * SECOND_US - 1;
     assert_eq!(shard.expire(), 0);
     shard.check(10);
     shard.now += 1;
     assert_eq!(shard.expire(), 1, "it moved and is filed anew");
-    assert_eq!(shard.machine.next_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 70 * SECOND_US - 1)));
+    assert_eq!(shard.machine.next_expiry_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 70 * SECOND_US - 1)));
     shard.now += 70 * SECOND_US;
     assert_eq!(shard.expire(), 1);
     assert!(shard.rows.expiry.is_empty());

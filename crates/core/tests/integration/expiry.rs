@@ -24,8 +24,8 @@ struct PrefetchCheckingRows<'a> {
 
 impl ReadRows for PrefetchCheckingRows<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
-        if table == Table::State && Kind::of(key).is_some_and(|kind| KINDS.contains(&kind)) {
-            assert!(self.prefetched.borrow().iter().flatten().any(|row| row == key), "{:?}", Kind::of(key));
+        if table == Table::State && Kind::from_key(key).is_some_and(|kind| KINDS.contains(&kind)) {
+            assert!(self.prefetched.borrow().iter().flatten().any(|row| row == key), "{:?}", Kind::from_key(key));
         }
         self.rows.get(table, key)
     }

@@ -138,7 +138,7 @@ fn hash_secret_of_the_first_gate_is_never_replaced() {
         apply(&mut shard, SystemCommand::DeleteGate { name: GateName::parse(name).unwrap() });
     }
     apply(&mut shard, put_with("a", "one", 3));
-    let head = GatesHead { revision: 5, secret: HashSecret::new([1; 32]) };
+    let head = GateConfigHeader { revision: 5, secret: HashSecret::new([1; 32]) };
     assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(Some(head)));
 }
 

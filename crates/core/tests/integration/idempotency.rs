@@ -720,7 +720,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
     // Settling takes the same responses.
     let settling = commands.iter().filter_map(|command| match command {
         Command::Complete(CompleteCommand { account, key, response, wall_ms, .. }) => {
-            let (account, key, response) = (account.clone(), key.clone(), response.clone().into_plain().unwrap());
+            let (account, key, response) = (account.clone(), key.clone(), response.clone().to_uncompressed().unwrap());
             Some(Command::SettleRecord(SettleRecordCommand {
                 account,
                 key,

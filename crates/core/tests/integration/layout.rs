@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
     format::Format,
-    layout::{ClusterSurvey, Layout, LayoutChange, LayoutChangeError, NODES_MAX, ReplicaRole},
+    layout::{ClusterHealthSnapshot, Layout, LayoutChange, LayoutChangeError, NODES_MAX, ReplicaRole},
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -42,29 +42,29 @@ impl Model {
         Model { names: names.collect(), layout, zones, down: BTreeSet::new() }
     }
 
-    fn survey(&self) -> ClusterSurvey {
+    fn survey(&self) -> ClusterHealthSnapshot {
         let healthy: BTreeSet<NodeId> =
             self.layout.nodes.keys().copied().filter(|id| !self.down.contains(id)).collect();
         let leader = |shard| {
             let (up, down): (Vec<_>, Vec<_>) = self.voters(shard).into_iter().partition(|id| healthy.contains(id));
             (up.len() > down.len()).then(|| (shard, up[0]))
         };
-        ClusterSurvey {
+        ClusterHealthSnapshot {
             leaders: self.layout.shard_ids().filter_map(leader).collect(),
             healthy,
-            ..ClusterSurvey::default()
+            ..ClusterHealthSnapshot::default()
         }
     }
 
     fn voters(&self, shard: ShardId) -> Vec<NodeId> {
-        self.layout.shard(shard).with_role(ReplicaRole::Voter).collect()
+        self.layout.shard(shard).nodes_with_role(ReplicaRole::Voter).collect()
     }
 
     fn order(&mut self, order: &LayoutChange) -> Result<(), LayoutChangeError> {
         let healthy = self.survey().healthy;
         self.layout.apply_change(order, &healthy)?;
         for id in self.layout.awaited.clone().into_keys() {
-            self.layout.admit(entry(id.0), (id.0 % self.zones).to_string());
+            self.layout.admit_node(entry(id.0), (id.0 % self.zones).to_string());
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ proptest! {
         model.down.clear();
         model.settle();
         let layout = &model.layout;
-        prop_assert!(layout.is_settled());
+        prop_assert!(layout.is_stable());
         let (nodes, replicas) = (layout.nodes.len(), usize::from(layout.replicas));
         let zones_of = |ids: &[NodeId]| ids.iter().map(|id| &layout.nodes[id].zone).collect::<BTreeSet<_>>().len();
         let zones = zones_of(&layout.nodes.keys().copied().collect::<Vec<_>>());
@@ -192,7 +192,7 @@ fn nodes_with_full_disks_give_up_replicas_and_receive_none() {
     let mut model = Model::new(3, 4, 1);
     (4..=6).for_each(|id| model.order(&join(id)).unwrap());
     let (full, healthy) = ([1, 2, 3].map(NodeId).into(), [4, 5, 6].map(NodeId).into());
-    let survey = ClusterSurvey { full, healthy, ..model.survey() };
+    let survey = ClusterHealthSnapshot { full, healthy, ..model.survey() };
     let settle = |layout: &mut Layout| {
         while let Some(chosen) = layout.next_move(&survey) {
             assert!(chosen.to.is_none_or(|to| survey.healthy.contains(&to)));
@@ -217,7 +217,7 @@ fn replica_moves_from_the_node_with_the_most_bytes_when_counts_are_equal() {
     model.settle();
     model.order(&join(6)).unwrap();
     let heavy = ShardId(3);
-    let survey = ClusterSurvey { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
+    let survey = ClusterHealthSnapshot { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
     assert!(model.voters(heavy).contains(&model.layout.next_move(&survey).unwrap().from.unwrap()));
 }
 
@@ -257,9 +257,9 @@ fn only_a_restored_cluster_copies_several_shards_at_a_time() {
     for (nodes, is_forming) in [(3, true), (5, true), (3, false)] {
         let mut model = Model::new(1, 16, 1);
         model.layout.is_forming = is_forming;
-        (2..=nodes).for_each(|id| model.layout.admit(entry(id), "0".to_owned()));
+        (2..=nodes).for_each(|id| model.layout.admit_node(entry(id), "0".to_owned()));
         let (mut most, mut moves) = (0, 0);
-        while !model.layout.is_settled() {
+        while !model.layout.is_stable() {
             let (survey, layout, mut begun) = (model.survey(), &mut model.layout, BTreeSet::new());
             while let Some(next) = layout.next_move(&survey).or_else(|| layout.next_parallel_copy(&survey)) {
                 layout.begin_move(next);
@@ -268,7 +268,7 @@ fn only_a_restored_cluster_copies_several_shards_at_a_time() {
             (most, moves) = (most.max(begun.len()), moves + begun.len());
             begun.into_iter().for_each(|shard| layout.finish_move(shard));
         }
-        assert_eq!((most, model.layout.copies()), (if is_forming { 8 } else { 1 }, (51, 51)));
+        assert_eq!((most, model.layout.current_and_target_voter_counts()), (if is_forming { 8 } else { 1 }, (51, 51)));
         // With five nodes, the first one gives away its excess replicas, and the system shard gets two more voters.
         assert_eq!(moves, if nodes == 3 { 34 } else { 34 + 6 + 2 });
     }

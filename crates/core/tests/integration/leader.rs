@@ -8,7 +8,7 @@ use onceward_core::{
         bounds::{CACHED_BUCKETS_MAX, FLUSH_BATCH_MAX, HOLD_LEASE_US},
         *,
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     time::ShardTime,
 };
 use proptest::{collection::vec, prelude::*};
@@ -31,7 +31,7 @@ struct Leader {
 
 impl Leader {
     fn of(shard: Shard) -> Leader {
-        let mut leader = Leader { shard, memory: LeaderBuckets::new(1, ShardPosition::default()), fills: Vec::new() };
+        let mut leader = Leader { shard, memory: LeaderBuckets::new(1, ShardIdAndCount::default()), fills: Vec::new() };
         leader.entry(Vec::new());
         leader
     }
@@ -43,19 +43,19 @@ impl Leader {
     /// Applies one log entry, and returns the reply to its last command.
     fn entry(&mut self, mut commands: Vec<Command>) -> Option<Reply> {
         let Shard { machine, rows, term, now, .. } = &mut self.shard;
-        let stamp = self.memory.begin_entry(&mut commands, *term, ShardTime(*now), rows);
-        if let Some(Command::Ahead(AheadCommand::SetFills(fills))) = commands.first() {
+        let stamp = self.memory.prepare_entry(&mut commands, *term, ShardTime(*now), rows);
+        if let Some(Command::Ahead(AnswerAheadCommand::SetFills(fills))) = commands.first() {
             self.fills.push(fills.len());
         }
         let mut replies = machine.apply(rows, &EntryBatch { stamp, commands, term: *term }).unwrap();
-        self.memory.entry_applied(*term, machine.take_applied_limits());
+        self.memory.on_entry_applied(*term, machine.take_limit_changes());
         replies.pop()
     }
 
     /// Lets time pass, and makes an entry if one is due then.
     fn wait(&mut self, us: u64) {
         self.shard.now += us;
-        if self.memory.entry_due().is_some_and(|due| due.0 <= self.shard.now) {
+        if self.memory.next_entry_deadline().is_some_and(|due| due.0 <= self.shard.now) {
             self.entry(Vec::new());
         }
     }
@@ -99,14 +99,14 @@ impl Leader {
     }
 
     fn hold(&mut self, id: u128, cost: u64, others: OtherShardsStatus) -> MemoryHoldReply {
-        self.memory.hold(HoldId(id), &items_of(&[("api", "k", cost)]), others, self.leading(), &self.shard.rows)
+        self.memory.reserve_hold(HoldId(id), &items_of(&[("api", "k", cost)]), others, self.leading(), &self.shard.rows)
     }
 
     /// Admits one check on each of this many new keys, and waits `pause_us` after each.
     fn admit_new_keys(&mut self, keys: usize, pause_us: u64) {
         for key in 0..keys {
             assert_eq!(self.admits(&key.to_string(), 1), Some(true), "key {key}");
-            assert!(self.memory.size() <= CACHED_BUCKETS_MAX);
+            assert!(self.memory.bucket_count() <= CACHED_BUCKETS_MAX);
             self.wait(pause_us);
         }
     }
@@ -129,7 +129,7 @@ fn leader_can_deny_but_not_admit_from_memory_before_its_shard_is_open() {
     let mut leader = Leader::of(Shard::with_leader(standard_bucket()));
     leader.check_in_log(75);
     assert_eq!([6, 5].map(|cost| leader.admits("k", cost)), [Some(false), None]);
-    assert_eq!(leader.memory.entry_due(), None);
+    assert_eq!(leader.memory.next_entry_deadline(), None);
     leader.shard.upgrade_to_format_3();
     leader.entry(Vec::new());
     leader.wait(0);
@@ -147,7 +147,7 @@ fn a_million_cold_keys_are_answered_from_bounded_memory_and_none_is_logged() {
 fn sliding_windows_beyond_the_cache_capacity_are_flushed_and_evicted() {
     let (mut leader, keys) = (Leader::with(sliding_window("100/min")), 2 * CACHED_BUCKETS_MAX);
     leader.admit_new_keys(keys, 250);
-    assert_eq!(leader.shard.rows_of(Kind::Bucket) + leader.memory.size(), keys);
+    assert_eq!(leader.shard.rows_of(Kind::Bucket) + leader.memory.bucket_count(), keys);
     for key in (0..keys).step_by(100) {
         assert_eq!(decision(leader.answer(&key.to_string(), 1).unwrap()).results[0].remaining, 98);
     }
@@ -215,7 +215,7 @@ proptest! {
         for (number, (wait_us, at, cost, is_spent)) in (0..).zip(steps) {
             (leader.shard.now, log.now) = (log.now + wait_us, log.now + wait_us);
             if let Some(number) = held[at].take() {
-                prop_assert!(leader.memory.settle(HoldId(number), is_spent, ShardTime(log.now)));
+                prop_assert!(leader.memory.settle_hold(HoldId(number), is_spent, ShardTime(log.now)));
                 prop_assert!(log.end_hold(number, 1, is_spent));
                 // The entry frees the advance for the next holds.
                 leader.entry(vec![RecordRefusalCommand { items: vec![item(0, None, None)] }.into()]);
@@ -238,7 +238,7 @@ fn check_that_waits_for_holds_blocks_new_holds_for_a_second() {
         assert!(leader.holds(1, 2) && leader.holds(2, 1));
         let reply = if is_in_log { leader.check_in_log(3) } else { leader.answer("k", 3).unwrap() };
         assert!(matches!(reply, CheckReply::AwaitsHolds(_)), "{reply:?}");
-        assert!(leader.memory.settle(HoldId(1), false, ShardTime(leader.shard.now)));
+        assert!(leader.memory.settle_hold(HoldId(1), false, ShardTime(leader.shard.now)));
         assert!(!leader.holds(3, 1));
         assert_eq!(leader.admits("k", 3), Some(true));
         leader.wait(SECOND - 1);
@@ -300,7 +300,7 @@ fn settlement_that_causes_debt_waits_for_in_memory_holds() {
     assert!(leader.holds(1, 10));
     let settling = || vec![leasing("r", LeaseAction::Settle { cost: Some(77) })];
     assert_eq!(leader.entry(settling()), Some(Reply::Lease(vec![LeaseOutcome::Refused(LimitRefusal::DebtWaits)])));
-    assert!(leader.memory.settle(HoldId(1), true, ShardTime(leader.shard.now)));
+    assert!(leader.memory.settle_hold(HoldId(1), true, ShardTime(leader.shard.now)));
     leader.entry(settling());
     assert_eq!(leader.answer_under(None, 1).unwrap().retry_after_us, Some(8 * SECOND));
 }

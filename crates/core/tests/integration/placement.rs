@@ -3,8 +3,8 @@
 use onceward_core::{
     command::{Command, Reply},
     limits::*,
-    machine::Machine,
-    placement::{Placement, ShardPosition},
+    machine::ShardStateMachine,
+    placement::{Placement, ShardIdAndCount},
     system::{PolicyReply, SystemCommand, SystemReply},
     time::ShardTime,
 };
@@ -36,16 +36,16 @@ fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
 fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() {
     for placement in [Placement::Key, Placement::PolicyAndKey] {
         let mut shard = Shard { term: 1, ..Shard::data() };
-        let seat = ShardPosition { shard: shard.id, data_shards: 8 };
-        shard.machine = Machine::new(seat.shard).with_data_shards(seat.data_shards);
+        let seat = ShardIdAndCount { shard: shard.id, data_shards: 8 };
+        shard.machine = ShardStateMachine::new(seat.shard).with_data_shards(seat.data_shards);
         shard.upgrade_to_format_3();
-        shard.ahead(AheadCommand::Open);
+        shard.ahead(AnswerAheadCommand::Open);
         for spec in [token_bucket("2/s", 80), standard_bucket()] {
             shard.copy("api", Some(Policy { placement, ..shard.next_policy("api", spec) }));
         }
-        let [own, other] = [placement, placement.other()].map(|by| {
+        let [own, other] = [placement, placement.opposite()].map(|by| {
             let is_here = |by: Placement, key: &str| by.shard("api", key, seat.data_shards) == seat.shard;
-            (0..1_000).map(|n| n.to_string()).find(|key| is_here(by, key) && !is_here(by.other(), key)).unwrap()
+            (0..1_000).map(|n| n.to_string()).find(|key| is_here(by, key) && !is_here(by.opposite(), key)).unwrap()
         });
         let (items, before) = ([("api", own.as_str(), 1), ("api", other.as_str(), 1)], shard.rows.clone());
         let (policy, key) = (|| "api".to_owned(), || other.clone());
@@ -62,14 +62,14 @@ fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() 
         assert_eq!(shard.rows, before);
 
         let (mut memory, now) = (LeaderBuckets::new(1, seat), ShardTime(shard.now));
-        memory.entry_applied(shard.term, shard.machine.take_applied_limits());
+        memory.on_entry_applied(shard.term, shard.machine.take_limit_changes());
         let peek = PeekQuery { items: items_of(&items), request_id: None, hold: None };
         let peeked = peek.answer(&shard.rows, &mut shard.policies, Some(&memory), now).unwrap();
         assert_eq!(peeked, CheckReply::Refused(misplaced()));
         let leading = LeadershipProof { term: shard.term, now, renewed: now };
         assert_eq!(memory.decide_from_memory(&peek.items, CheckMode::Enforce, leading, &shard.rows), None);
         assert_eq!(
-            memory.hold(HoldId(2), &peek.items, OtherShardsStatus::Unknown, leading, &shard.rows),
+            memory.reserve_hold(HoldId(2), &peek.items, OtherShardsStatus::Unknown, leading, &shard.rows),
             MemoryHoldReply::AskTheLog
         );
 

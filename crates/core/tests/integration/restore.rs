@@ -8,7 +8,7 @@ use onceward_core::{
     idempotency::{bounds::TOKEN_MAX, *},
     layout::Layout,
     limits::{self, *},
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     query::{Answer, Query},
     restore::*,
     system::{NodeRecord, PolicyDeletionCommand, SystemCommand},
@@ -56,10 +56,10 @@ fn manifest(cluster_id: u128, nodes: &[u16]) -> Manifest {
 /// Rewrites both shards for a new cluster that consists of node 2, and returns the data shard's record of the restore.
 fn restore_with(system: &mut Shard, data: &mut Shard, restored: &RestoreRecord) -> RestoreRecord {
     let (manifest, mut copied) = (manifest(8, &[2]), CopiedRevisions::default());
-    copied.include(&data.rows).unwrap();
+    copied.raise_to_shard(&data.rows).unwrap();
     let layout = Layout::restored(&manifest, 3, Default::default());
-    let copies = rewrite_system(&mut system.rows, &manifest, &layout, copied, restored).unwrap();
-    let mut rewrite = DataRewrite::begin(&mut data.rows, ShardPosition::default(), restored, &copies).unwrap();
+    let copies = rewrite_system_shard(&mut system.rows, &manifest, &layout, copied, restored).unwrap();
+    let mut rewrite = DataShardRewriter::begin(&mut data.rows, ShardIdAndCount::default(), restored, &copies).unwrap();
     let done = std::iter::repeat_with(|| rewrite.next_batch(&mut data.rows).unwrap()).flatten().next().unwrap();
     (*system, *data) = (system.reopened(), data.reopened());
     done
@@ -137,20 +137,20 @@ fn two_restores_of_the_same_backup_never_reuse_a_fencing_token() {
 #[test]
 fn after_a_restore_unknown_keys_are_indeterminate_until_settled_or_trusted() {
     let mut shard = Shard::data();
-    assert_eq!(shard.apply(Resume::UnknownKeys.into()), Reply::Resume(None));
+    assert_eq!(shard.apply(ResumeAfterRestore::UnknownKeys.into()), Reply::Resume(None));
     restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) });
-    shard.apply(Resume::Deliveries.into());
+    shard.apply(ResumeAfterRestore::Deliveries.into());
     assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Indeterminate);
     assert_eq!(shard.record(), None);
 
     let mut trusting = shard.reopened();
-    trusting.apply(Resume::UnknownKeys.into());
+    trusting.apply(ResumeAfterRestore::UnknownKeys.into());
     assert_eq!(trusting.settle_record(response("paid")), SettleRecordReply::NotFound);
     trusting.start(trusting.begin_command("1"));
 
     assert!(matches!(shard.settle_record(response("paid")), SettleRecordReply::Completed { .. }));
     assert_eq!(shard.settle_record(response("other")), SettleRecordReply::AlreadyCompleted);
-    shard.apply(Resume::UnknownKeys.into());
+    shard.apply(ResumeAfterRestore::UnknownKeys.into());
     assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Completed);
     assert_eq!(shard.replay("any fingerprint").unwrap().response, response("paid"));
 }
@@ -174,10 +174,10 @@ fn restore_holds_deliveries_and_marks_the_skipped_sequence_numbers() {
     assert_eq!(new.map(|id| numbers(&shard, id)), [(FLOOR + 1, Some((2, FLOOR))), (FLOOR + 2, Some((2, FLOOR)))]);
     assert_eq!(numbers(&shard, newest), (FLOOR + 1_001, Some((FLOOR + 3, FLOOR + 1_000))));
 
-    shard.apply(Resume::UnknownKeys.into());
+    shard.apply(ResumeAfterRestore::UnknownKeys.into());
     assert_eq!(shard.target_of(endpoint), None);
     shard.machine.take_changed_keys();
-    shard.apply(Resume::Deliveries.into());
+    shard.apply(ResumeAfterRestore::Deliveries.into());
     assert_eq!(shard.machine.take_changed_keys(), std::slice::from_ref(&keys::RESTORED));
     assert!(shard.target_of(endpoint).is_some());
     assert_eq!(shard.due_now(endpoint).len(), 4);
@@ -292,7 +292,7 @@ fn restore_removes_the_old_nodes_and_backups_from_the_system_shard() {
     assert_eq!(nodes.into_iter().map(|node| node.entry).collect::<Vec<_>>(), new.nodes);
     assert_eq!(system.rows.state[&keys::MANIFEST], bytes_of(&new));
     assert_eq!(system.rows_of(Kind::Backups), 0);
-    assert_eq!([&system, &data].map(|shard| Format::of(&shard.rows).unwrap()), [Format::THREE; 2]);
+    assert_eq!([&system, &data].map(|shard| Format::load(&shard.rows).unwrap()), [Format::THREE; 2]);
 }
 
 #[test]
@@ -307,8 +307,8 @@ fn restore_encoding_matches_the_golden_file() {
         ("row", row(keys::RESTORED.clone())),
         ("endpoint_state", row(keys::endpoint_state(endpoint))),
         ("never_begun", row(keys::record("acme", "k"))),
-        ("resume_deliveries", bytes_of(&Command::Resume(Resume::Deliveries))),
-        ("resume_unknown_keys", bytes_of(&Command::Resume(Resume::UnknownKeys))),
+        ("resume_deliveries", bytes_of(&Command::Resume(ResumeAfterRestore::Deliveries))),
+        ("resume_unknown_keys", bytes_of(&Command::Resume(ResumeAfterRestore::UnknownKeys))),
         ("reply", bytes_of(&Reply::Resume(Some(restored.clone())))),
         ("query", bytes_of(&Query::Restored)),
         ("answer", bytes_of(&Answer::Restored(Some(restored)))),

@@ -159,7 +159,7 @@ impl World {
     }
 
     fn advance(&self, bucket: usize) -> u64 {
-        self.log.rules[bucket].and_then(|rule| rule.terms).map_or(0, |terms| terms.advance())
+        self.log.rules[bucket].and_then(|rule| rule.terms).map_or(0, |terms| terms.advance_tokens())
     }
 
     /// Takes all tokens that a leader admits from memory, with decreasing costs.
@@ -217,10 +217,13 @@ impl World {
             return Some(true);
         }
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
-        let size = leader.memory.size();
+        let size = leader.memory.bucket_count();
         let reply = leader.memory.decide_from_memory(items, CheckMode::Enforce, leading, &cache);
-        self.story.tally.add(CoverageCase::Eviction, (leader.memory.size() < size).into());
-        self.story.require(leader.memory.size() <= self.plan.room, "the memory has more buckets than it has room for");
+        self.story.tally.add(CoverageCase::Eviction, (leader.memory.bucket_count() < size).into());
+        self.story.require(
+            leader.memory.bucket_count() <= self.plan.room,
+            "the memory has more buckets than it has room for",
+        );
         let CheckReply::Decided(decision) = reply? else {
             // Only a policy change or a hold in the log can overtake a waiting check.
             let is_first = self.plan.is_calm() && self.plan.changes == 0 && !self.plan.holds_in_log && items.len() == 1;
@@ -269,9 +272,9 @@ impl World {
         // peek never finds capacity there.
         let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
         let others = if has_looked { OtherShardsStatus::HadRoom } else { OtherShardsStatus::Unknown };
-        match leading
-            .map_or(MemoryHoldReply::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache))
-        {
+        match leading.map_or(MemoryHoldReply::AskTheLog, |leading| {
+            leader.memory.reserve_hold(id, &items, others, leading, &cache)
+        }) {
             MemoryHoldReply::Held { taken, .. } => {
                 let decision = Decision { allowed: true, results: taken };
                 if is_admitted {
@@ -287,7 +290,7 @@ impl World {
             }
             MemoryHoldReply::AskTheLog if self.plan.holds_in_log => {
                 let (attempt, request_id) = (1, None);
-                let hold = if Format::of(&self.log.replica.rows).unwrap().has(Capability::DecidedHolds) {
+                let hold = if Format::load(&self.log.replica.rows).unwrap().supports(Capability::DecidedHolds) {
                     HoldCommand { id, attempt, decider: ShardId(2), items, request_id }.into()
                 } else {
                     let lease_us = self.dice.pick(&[SECOND_US, HOLD_LEASE_US]);
@@ -307,7 +310,7 @@ impl World {
             let Some(at) = self.leader_of(term).filter(|_| !self.dice.one_in(4 * self.plan.losses)) else { continue };
             let (moment, spent) = (self.moment(), is_admitted_elsewhere(id));
             let leader = &mut self.leaders[at];
-            if leader.memory.settle(id, spent, leader.clock.read(self.now_us)) && spent {
+            if leader.memory.settle_hold(id, spent, leader.clock.read(self.now_us)) && spent {
                 costs.into_iter().for_each(|(bucket, cost)| self.story.record(bucket, moment, Event::Charged(cost)));
             }
         }

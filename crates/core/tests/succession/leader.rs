@@ -3,7 +3,7 @@
 
 use onceward_core::{
     command::{Command, EntryBatch},
-    limits::{AppliedLimits, LeaderBuckets, LeadershipProof},
+    limits::{AppliedLimitChanges, LeaderBuckets, LeadershipProof},
     time::ShardTime,
 };
 
@@ -27,7 +27,7 @@ pub enum EntryStage {
     Sent,
     Committed,
     /// The entry is applied to the leader's rows, but its memory has not been notified yet.
-    Applied(AppliedLimits),
+    Applied(AppliedLimitChanges),
 }
 
 pub struct Leader {
@@ -91,7 +91,7 @@ impl Leader {
         !self.has_begun
             || !self.queue.is_empty()
             || self.format2.as_ref().is_some_and(Format2Memory::has_unlogged)
-            || self.memory.entry_due().is_some_and(|due| due <= self.clock.read(now_us))
+            || self.memory.next_entry_deadline().is_some_and(|due| due <= self.clock.read(now_us))
     }
 
     pub fn begin_entry(&mut self, made: Moment, is_cold: bool) {
@@ -100,7 +100,7 @@ impl Leader {
             Some(memory) => memory.begin_entry(&mut commands),
             None => {
                 let cache = Cache { rows: &self.replica.rows, is_cold };
-                stamp = self.memory.begin_entry(&mut commands, self.term, stamp, &cache);
+                stamp = self.memory.prepare_entry(&mut commands, self.term, stamp, &cache);
             }
         }
         let batch = EntryBatch { stamp, commands, term: self.term };
@@ -111,7 +111,7 @@ impl Leader {
         self.flight = None;
         match &mut self.format2 {
             Some(memory) => memory.end_entry(None),
-            None => self.memory.entry_refused(self.term),
+            None => self.memory.on_entry_refused(self.term),
         }
     }
 
@@ -136,7 +136,7 @@ impl Leader {
                 self.has_begun = true;
                 return match &mut self.format2 {
                     Some(memory) => memory.end_entry(Some(&entry.batch)),
-                    None => self.memory.entry_applied(self.term, applied),
+                    None => self.memory.on_entry_applied(self.term, applied),
                 };
             }
         };

@@ -137,7 +137,7 @@ impl Log {
                 copy.changes.iter().filter(is_new).for_each(|change| self.record_policy_change(change, made, story));
             }
             (_, &Reply::Expire { removed }) => story.tally.add(CoverageCase::Expiry, removed.into()),
-            (Command::Ahead(AheadCommand::Close), _) => story.count(CoverageCase::Close),
+            (Command::Ahead(AnswerAheadCommand::Close), _) => story.count(CoverageCase::Close),
             _ => {}
         }
     }

@@ -82,9 +82,9 @@ fn leader_changes_never_admit_too_much_and_each_safety_rule_is_needed() {
 
 #[cfg(feature = "faults")]
 fn each_fault_admits_too_much() {
-    use onceward_core::faults::{Fault, choose};
+    use onceward_core::faults::{Fault, enable};
     let is_missed = |fault: &Fault| {
-        choose(*fault);
+        enable(*fault);
         let plans = if matches!(fault, Fault::SwitchRefills | Fault::ForgetDebt) {
             PlanMode::Switching
         } else {

@@ -60,7 +60,7 @@ pub fn limits_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<EffectiveLimi
 
 fn limit_under(spec: &PolicySpec, bucket: usize, plan: Option<&str>) -> Option<EffectiveLimit> {
     let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
-    if let EffectiveRule::Limit(terms) = counted.resolve(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
+    if let EffectiveRule::Limit(terms) = counted.resolve_rule(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
 }
 
 fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Command {

@@ -8,7 +8,7 @@ use onceward_core::{
     codec,
     command::{EntryBatch, Reply},
     limits::*,
-    machine::Machine,
+    machine::ShardStateMachine,
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
 };
@@ -20,7 +20,7 @@ pub struct Tables([BTreeMap<Bytes, Bytes>; 2]);
 
 pub struct Replica {
     pub rows: Tables,
-    machine: Machine,
+    machine: ShardStateMachine,
     policies: DecodedPolicies,
 }
 
@@ -33,12 +33,12 @@ pub struct Cache<'r> {
 impl Replica {
     /// Returns a replica that knows nothing but these rows, as after a snapshot.
     pub fn open(rows: Tables) -> Replica {
-        Replica { rows, machine: Machine::new(ShardId(1)), policies: DecodedPolicies::default() }
+        Replica { rows, machine: ShardStateMachine::new(ShardId(1)), policies: DecodedPolicies::default() }
     }
 
-    pub fn apply(&mut self, batch: &EntryBatch) -> (Vec<Reply>, AppliedLimits) {
+    pub fn apply(&mut self, batch: &EntryBatch) -> (Vec<Reply>, AppliedLimitChanges) {
         let replies = self.machine.apply(&mut self.rows, batch).unwrap();
-        (replies, self.machine.take_applied_limits())
+        (replies, self.machine.take_limit_changes())
     }
 
     /// Peeks at a bucket. Returns `None` if its policy has been deleted.
@@ -83,7 +83,7 @@ impl Rows for Tables {
     }
 }
 
-impl LeaderRows for Cache<'_> {
+impl AppliedRowsReader for Cache<'_> {
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         (!self.is_cold).then(|| self.rows.get(Table::State, key).unwrap())
     }

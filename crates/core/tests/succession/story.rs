@@ -105,7 +105,7 @@ impl KeyRule {
             created_revision: policy.created_revision,
             terms: plans.effective_limit(&policy.spec, bucket),
             by_plan: (plans == PlanMode::Switching).then(|| limits_by_plan(&policy.spec, bucket)),
-            is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == EffectiveRule::Exempt,
+            is_exempt: policy.spec.resolve_rule(BUCKETS[bucket].1, None) == EffectiveRule::Exempt,
             escrow: policy.spec.escrow,
         }
     }

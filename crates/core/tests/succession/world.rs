@@ -8,7 +8,7 @@ use onceward_core::{
     command::Command,
     format::{Format, RaiseFormat},
     limits::{bounds::*, *},
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     time::ShardTime,
 };
 
@@ -84,7 +84,7 @@ impl World {
             self.move_entries();
         }
         self.close();
-        let debits = &self.log.replica.fields::<LeaderSuccession>(&keys::SUCCESSION)["debits"];
+        let debits = &self.log.replica.fields::<LeaderChangeHistory>(&keys::SUCCESSION)["debits"];
         tally.add(CoverageCase::Debit, debits["due"].as_array().map_or(0, Vec::len) as u64);
         tally.add(CoverageCase::ForgottenDebit, (debits["forgotten"].as_u64() > Some(0)).into());
         tally.add_all(&self.story.tally);
@@ -202,7 +202,7 @@ impl World {
 
     /// Queues the commands that nodes resend until they are applied: the format upgrade and the policy copies.
     fn send_upkeep(&mut self) {
-        let rises = !self.has_old_nodes && Format::of(&self.log.replica.rows).unwrap() < Format::NEWEST;
+        let rises = !self.has_old_nodes && Format::load(&self.log.replica.rows).unwrap() < Format::NEWEST;
         let rise = rises.then_some(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
         let copy = self.policies.copy(self.log.synced_revision);
         self.newest().queue.extend(rise.into_iter().chain(copy));
@@ -261,7 +261,7 @@ impl World {
         let lag_us = if !self.plan.is_calm() && self.dice.one_in(4) { self.dice.below(passed_us + 1) } else { 0 };
         let per_mille = if self.plan.has_drift { self.dice.pick(&[990, 997, 1_000]) } else { 1_000 };
         let clock = Clock { stamp: self.log.stamp.plus_us(passed_us - lag_us), set_at_us: self.now_us, per_mille };
-        let mut memory = LeaderBuckets::with_capacity(7, ShardPosition::default(), self.plan.room);
+        let mut memory = LeaderBuckets::with_capacity(7, ShardIdAndCount::default(), self.plan.room);
         // A node that has led before may lead again.
         if let Some(former) = self.leaders.last_mut().filter(|former| former.is_down && self.dice.one_in(2)) {
             std::mem::swap(&mut memory, &mut former.memory);
@@ -316,6 +316,6 @@ impl World {
         self.newest().begin_entry(made, false);
         self.flush();
         let memory = &self.leaders.last().unwrap().memory;
-        self.story.require(memory.is_closed() && !memory.has_unlogged(), "a leader can't close its shard");
+        self.story.require(memory.is_closed() && !memory.has_unlogged_tokens(), "a leader can't close its shard");
     }
 }

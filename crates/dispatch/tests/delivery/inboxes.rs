@@ -15,7 +15,7 @@ use hyper::Response;
 use onceward_core::{
     command::Command,
     format::{Format, RaiseFormat},
-    webhooks::{Inbox, inboxes, last_failures},
+    webhooks::{QualifiedInboxName, list_inboxes, recent_failed_responses},
 };
 use onceward_core_kit::webhooks::receiving;
 use onceward_dispatch::{
@@ -41,11 +41,15 @@ fn lost(why: String) -> ForwardError {
 }
 
 impl InboxForwarder for MockUpstream {
-    fn limits(&self, _: &Inbox) -> Option<InboxLimits> {
+    fn limits(&self, _: &QualifiedInboxName) -> Option<InboxLimits> {
         Some(InboxLimits { rate: Some(RATE), concurrency: 32, gate_revision: 1 })
     }
 
-    fn forward<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>> {
+    fn forward<'a>(
+        &'a self,
+        _: &'a QualifiedInboxName,
+        event: InboxEvent,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>> {
         Box::pin(async move {
             let body = event.request.body;
             if body.starts_with(b"hang") {
@@ -163,7 +167,7 @@ async fn event_that_crashes_the_upstream_is_rarely_probed_and_each_attempt_is_li
     assert!((20..2 * 16).contains(&runs), "{runs}");
     let mut listed = Vec::new();
     let reading = site.shard.read(&mut |rows| {
-        listed = last_failures(rows, inboxes(rows)?[0].1, usize::MAX)?;
+        listed = recent_failed_responses(rows, list_inboxes(rows)?[0].1, usize::MAX)?;
         Ok(())
     });
     assert_eq!((reading.is_ok(), listed.len()), (true, runs));

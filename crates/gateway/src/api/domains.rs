@@ -60,7 +60,7 @@ pub fn read(app: &App, domain: &str, text: &str) -> Result<DomainConfig, Problem
         return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
     }
     let format = app.service.format();
-    if !format.has(Capability::DomainYaml)
+    if !format.supports(Capability::DomainYaml)
         && let Err(error) = format2::check(text)
     {
         return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));

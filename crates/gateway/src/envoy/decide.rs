@@ -218,8 +218,11 @@ impl EnvoyLimits {
     /// Returns the name of the implicit policy for `rate`. Before format 3 the cluster has no calendar, so a month is
     /// always 30 days.
     fn policy(&self, rate: EnvoyRate) -> String {
-        match self.calendar_months && rate.unit == TimeUnit::Month && self.app.service.format().has(Capability::Plans) {
-            true => Policy::name_of_calendar_month(rate.rate().amount),
+        match self.calendar_months
+            && rate.unit == TimeUnit::Month
+            && self.app.service.format().supports(Capability::Plans)
+        {
+            true => Policy::implicit_name_for_monthly_quota(rate.rate().amount),
             false => rate.policy(),
         }
     }

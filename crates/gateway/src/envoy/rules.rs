@@ -285,7 +285,7 @@ impl TimeUnit {
 impl EnvoyRate {
     /// Returns the name of the implicit policy for this rate, which doesn't have to be created.
     pub fn policy(self) -> String {
-        Policy::name_of_rate(self.rate())
+        Policy::implicit_name_for_rate(self.rate())
     }
 
     pub(super) fn rate(self) -> Rate {
@@ -460,6 +460,6 @@ mod tests {
             "4294967295/365d",
         ];
         assert_eq!(names, expected.map(|rate| format!("={rate}")));
-        assert!(names.iter().all(|name| Policy::from_rate_name(name).is_some()));
+        assert!(names.iter().all(|name| Policy::from_implicit_name(name).is_some()));
     }
 }

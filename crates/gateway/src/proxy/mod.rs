@@ -249,7 +249,7 @@ impl Gateway {
     /// Returns the timeouts for a request, and the gate's upstream servers that this node's settings allow, in the
     /// order in which to try them.
     fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<UpstreamTarget, Problem> {
-        let allowed = gate.spec.servers().filter_map(|upstream| {
+        let allowed = gate.spec.upstream_urls().filter_map(|upstream| {
             self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
         });
         let mut servers: Vec<_> = allowed.collect();
@@ -308,7 +308,7 @@ impl ProxyState {
         }
         let (body, read, late) = self.read_fields(&context, &mut matched, body).await?;
         let is_free =
-            |matched: &RouteMatch<'_, '_>| matched.limits().any(|limit| limit.options.websocket_evades_cost());
+            |matched: &RouteMatch<'_, '_>| matched.enforced_limits().any(|limit| limit.options.websocket_evades_cost());
         if headers::is_upgrade(&head.headers) && is_free(&matched) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
@@ -317,9 +317,9 @@ impl ProxyState {
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&matched, text).await?;
         context.record_unread_shadows(&plan);
-        if matched.refuses_background() && usage::may_request_background_mode(text) {
+        if matched.refuses_background_requests() && usage::may_request_background_mode(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(with_guess_hint(!matched.without_guesses().refuses_background(), problem));
+            return Err(with_guess_hint(!matched.without_guesses().refuses_background_requests(), problem));
         }
         let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
         if let Err(refusal) = &taken
@@ -364,7 +364,7 @@ impl ProxyState {
         let reads_method = context.reads_method_field(matched);
         context.apply_method_field(matched, &[])?;
         let has_fields = !body.is_end_stream()
-            && (reads_method || matched.parameters().next().is_some())
+            && (reads_method || matched.query_parameter_names().next().is_some())
             && fields::may_be_in_body(headers);
         let blame =
             |matched: &RouteMatch<'_, '_>, problem| with_guess_hint(!matched.without_guesses().reads_body(), problem);
@@ -411,7 +411,7 @@ impl ProxyState {
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
-        let read_headers = Vec::from_iter(matched.headers().chain(key_header.as_deref()));
+        let read_headers = Vec::from_iter(matched.header_names_read().chain(key_header.as_deref()));
         let mut headers = headers::for_upstream(head, &read_headers, sender, self.scheme, request_id);
         headers.extend(headers::method_overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
@@ -435,7 +435,8 @@ impl ProxyState {
         };
         // On a route with idempotency, only a CORS preflight can have no account.
         if let (Some(spec), Some(account)) = (matched.idempotency(), account)
-            && let Some(key) = idempotency::key_of(&gate.spec, &head.headers, matched.requires_key()).map_err(blame)?
+            && let Some(key) =
+                idempotency::key_of(&gate.spec, &head.headers, matched.requires_idempotency_key()).map_err(blame)?
         {
             idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, header::CONTENT_TYPE};
 use memchr::memmem;
-use onceward_core::gates::{DuplicatePart, is_field};
+use onceward_core::gates::{DuplicatePart, field_name_matches};
 
 /// Splits a body at its boundaries, including the preamble and the epilogue. Returns `None` if it isn't multipart.
 pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<Item = &'b [u8]> + use<'b>> {
@@ -30,7 +30,7 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
         let head = String::from_utf8_lossy(&part[..end]);
         let mut headers = head.lines().filter_map(|line| line.split_once(':'));
         let (_, disposition) = headers.find(|(header, _)| header.eq_ignore_ascii_case("content-disposition"))?;
-        is_field(parameter(disposition, "name")?, name).then(|| &part[end + 4..])
+        field_name_matches(parameter(disposition, "name")?, name).then(|| &part[end + 4..])
     });
     match (contents.next(), contents.next()) {
         (_, Some(_)) => Err(DuplicatePart),

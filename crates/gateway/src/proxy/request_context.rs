@@ -54,8 +54,9 @@ impl onceward_core::gates::ShadowLookup for Gateway {
 impl<'v> RequestContext<'v> {
     pub fn find(&self) -> Result<RouteMatch<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
-        let find =
-            |method| self.gate.spec.find(method, path).map_err(|error| Problem::invalid(format!("the path {error}")));
+        let find = |method| {
+            self.gate.spec.match_route(method, path).map_err(|error| Problem::invalid(format!("the path {error}")))
+        };
         let matched = match (find(method)?, cors::preflight_method(self.head)) {
             (None, Some(asked)) => find(asked)?,
             (matched, _) => matched,
@@ -72,7 +73,7 @@ impl<'v> RequestContext<'v> {
         for (name, value) in method_overrides(self.head) {
             let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
             let method = method.filter(|_| !name.as_str().contains('_'));
-            if !method.is_some_and(|method| matched.add_override(method.as_str())) {
+            if !method.is_some_and(|method| matched.try_add_method_override(method.as_str())) {
                 return Err(Problem::invalid(format!(
                     "{name} names a method that may have another route; send the request with that method"
                 )));
@@ -89,7 +90,7 @@ impl<'v> RequestContext<'v> {
     pub fn apply_method_field(&self, matched: &mut RouteMatch<'_, '_>, body: &[u8]) -> Result<(), Problem> {
         let body = match self.reads_method_field(matched) {
             true => body,
-            false if self.head.method == Method::POST && matched.counts_by_method() => &[],
+            false if self.head.method == Method::POST && matched.has_method_in_limit_key() => &[],
             false => return Ok(()),
         };
         let named = FieldValues::of_parameter(self.head, body, METHOD_FIELD);
@@ -97,7 +98,7 @@ impl<'v> RequestContext<'v> {
             return Err(with_guess_hint(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
         }
         for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
-            matched.add_method(&method);
+            matched.add_guessed_method(&method);
         }
         Ok(())
     }
@@ -167,7 +168,7 @@ impl<'v> RequestContext<'v> {
         is_refused: bool,
     ) -> Result<RequestPlan<'v>, Problem> {
         let is_preflight = cors::preflight_method(self.head).is_some();
-        if is_preflight && !matched.route.has_method(self.head.method.as_str()) {
+        if is_preflight && !matched.route.accepts_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
         }
         let claims = match self.gate.spec.jwt.as_ref().filter(|_| matched.reads_claims()) {
@@ -184,7 +185,8 @@ impl<'v> RequestContext<'v> {
                 .await
                 .map_err(|problem| with_guess_hint(!matched.without_guesses().needs_account(), problem))?;
         }
-        let plan = |matched: &RouteMatch<'v, '_>| matched.plan(&parts, self.secret(), |check| self.is_quota(check));
+        let plan =
+            |matched: &RouteMatch<'v, '_>| matched.plan_checks(&parts, self.secret(), |check| self.is_quota(check));
         let problem = match credential.and_then(|_| plan(matched)) {
             Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
             Ok(plan) => return Box::pin(self.unless_blocked(plan)).await,
@@ -239,7 +241,7 @@ impl<'v> RequestContext<'v> {
     /// Returns the plan for a CORS preflight. Browsers send no credentials with one, so it has its own limit per client
     /// address.
     pub fn plan_preflight(&self) -> RequestPlan<'v> {
-        let policy = Policy::name_of_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
+        let policy = Policy::implicit_name_for_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
         let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
         RequestPlan { checks: vec![CheckItem::new(policy, key, 1)], ..RequestPlan::default() }
     }

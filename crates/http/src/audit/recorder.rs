@@ -67,7 +67,7 @@ impl AuditRecorder {
         started: Option<StoreTask>,
         wait: Duration,
     ) -> Option<StoreTask> {
-        if !self.service.format().has(Capability::AuditLog) {
+        if !self.service.format().supports(Capability::AuditLog) {
             log(section, &event, "not replicated: this node is no member of a cluster with format 3").await;
             return None;
         }
@@ -128,7 +128,7 @@ async fn log(section: AuditSection, event: &AuditEvent, why: &str) {
         why,
         section = section.as_str(),
         request_id = event.request_id.as_str(),
-        token = event.actor.token(),
+        token = event.actor.token_name(),
         link = event.actor.link(),
         account = event.actor.account(),
         client = event.client.as_str(),

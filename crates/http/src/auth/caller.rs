@@ -179,7 +179,7 @@ impl Caller {
     /// Checks that the caller may use this bucket. A token that is bound to an account can't use an inline rate,
     /// because it could then choose its own limit, and create any number of buckets.
     pub fn check_bucket(&self, policy: &str, key: &str) -> Result<(), Problem> {
-        if self.bound_to().is_some() && Policy::rate_in_name(policy).is_some() {
+        if self.bound_to().is_some() && Policy::rate_from_implicit_name(policy).is_some() {
             let detail = "this token is bound to one account, so it must name a stored policy instead of a rate";
             return Err(Problem::new(Code::Forbidden, detail));
         }

@@ -92,7 +92,7 @@ impl BackupScheduler {
     async fn wait_for_lease(&self) {
         let mut has_warned = false;
         loop {
-            let is_supported = self.service.format().has(Capability::Backups);
+            let is_supported = self.service.format().supports(Capability::Backups);
             if !is_supported && !has_warned && !self.service.shards().is_empty() {
                 has_warned = true;
                 warn!("scheduled backups begin after `onceward upgrade finish`");

@@ -372,7 +372,7 @@ async fn idempotent_request_is_forwarded_once_and_stored_before_the_response_is_
     let got = gate.upstream.got();
     assert!(got.len() == 1 && got[0].contains("onceward-token: 4711") && got[0].contains("accept-encoding: identity"));
     let completed = gate.api.fake.completed().unwrap();
-    let stored = completed.response.into_plain().unwrap();
+    let stored = completed.response.to_uncompressed().unwrap();
     assert_eq!(stored.status, 201);
     let headers: Vec<&str> = stored.headers.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!((headers, stored.body), (vec!["x-own"], StoredBody::Text("ok".to_owned())));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use onceward_core::{
     command::{Command, EntryBatch},
     limits::{
-        CheckItem, CheckMode, CheckReply, HoldId, LeaderBuckets, LeaderRows, LeadershipProof, MemoryHoldReply,
+        AppliedRowsReader, CheckItem, CheckMode, CheckReply, HoldId, LeaderBuckets, LeadershipProof, MemoryHoldReply,
         OtherShardsStatus,
     },
     rows::{ReadRows, RowsError},
@@ -24,7 +24,7 @@ use crate::actor::shard_actor::{Shard, ShardMessage};
 /// each bucket a few tokens, as after a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl LeaderRows for Shard {
+impl AppliedRowsReader for Shard {
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.group.get_cached(key)
     }
@@ -46,7 +46,7 @@ impl Shard {
 
     /// Tries to reserve, in the leader's memory, this shard's part of a check that spans several shards.
     pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: OtherShardsStatus) -> MemoryHoldReply {
-        let held = self.with_cache_if_leader(|memory, leading| memory.hold(id, items, others, leading, self));
+        let held = self.with_cache_if_leader(|memory, leading| memory.reserve_hold(id, items, others, leading, self));
         let held = held.unwrap_or(MemoryHoldReply::AskTheLog);
         self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::AskTheLog).into());
         held
@@ -55,14 +55,14 @@ impl Shard {
     /// Ends a reservation in the leader's memory: it takes the tokens if `spent`, and releases them otherwise. Returns
     /// whether the reservation still existed.
     pub(crate) fn settle_ahead(&self, id: HoldId, spent: bool) -> bool {
-        self.with_cache(|memory| self.group.shard_clock().is_some_and(|now| memory.settle(id, spent, now)))
+        self.with_cache(|memory| self.group.shard_clock().is_some_and(|now| memory.settle_hold(id, spent, now)))
     }
 
     /// Builds a log entry from the commands, the cached bucket levels that must go with them, and the current shard
     /// time. Returns `None` if the shard's clock hasn't been recovered since a restart.
     pub(super) fn make_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
         let mut memory = self.buckets.lock();
-        let stamp = memory.begin_entry(&mut commands, term, self.group.shard_clock()?, self);
+        let stamp = memory.prepare_entry(&mut commands, term, self.group.shard_clock()?, self);
         Some(EntryBatch { stamp, commands, term })
     }
 
@@ -90,9 +90,9 @@ impl Shard {
     /// the shard's actor is woken.
     fn with_cache<R>(&self, act: impl FnOnce(&mut LeaderBuckets) -> R) -> R {
         let mut memory = self.buckets.lock();
-        let due_before = memory.entry_due();
+        let due_before = memory.next_entry_deadline();
         let result = act(&mut memory);
-        let has_changed = memory.entry_due() != due_before;
+        let has_changed = memory.next_entry_deadline() != due_before;
         #[cfg(feature = "faults")]
         crate::actor::unapplied::record(self.id, &memory);
         drop(memory);

@@ -118,8 +118,8 @@ fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> 
     }
     let least_living = up_to_date().filter_map(|reading| reading.living).min();
     let downtimes = || readings().filter_map(|reading| reading.downtime);
-    let combined =
-        downtimes().flat_map(|one| downtimes().map(move |other| one.since.estimate(other.until_ms, ShardTime::ZERO)));
+    let combined = downtimes()
+        .flat_map(|one| downtimes().map(move |other| one.since.estimate_shard_time(other.until_ms, ShardTime::ZERO)));
     let guess = readings().map(|reading| reading.guess).chain(combined).min()?;
     let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= ESTIMATE_TOLERANCE_US;
     Some(match least_living {
@@ -131,7 +131,7 @@ fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> 
 
 #[cfg(test)]
 mod tests {
-    use onceward_core::time::{ClockPair, Downtime};
+    use onceward_core::time::{Downtime, ShardAndWallTime};
 
     use super::*;
 
@@ -142,7 +142,7 @@ mod tests {
     /// Returns the reading of a replica whose machine has rebooted. It stored the shard time 0 at the wall-clock time
     /// `from_ms`, and its wall clock now shows `until_ms`.
     fn rebooted(from_ms: u64, until_ms: u64) -> ClockReading {
-        let downtime = Downtime { since: ClockPair { stamp: ShardTime::ZERO, wall_ms: from_ms }, until_ms };
+        let downtime = Downtime { since: ShardAndWallTime { stamp: ShardTime::ZERO, wall_ms: from_ms }, until_ms };
         ClockReading { downtime: Some(downtime), ..guess((until_ms - from_ms) * 1_000) }
     }
 

@@ -81,10 +81,10 @@ impl ChangedEndpoints {
 
 /// Returns the webhook endpoint that a row key belongs to, or `None` if it isn't the key of an endpoint's state row.
 fn endpoint_of(row: &[u8]) -> Option<EndpointKey> {
-    if Kind::of(row) != Some(Kind::EndpointState) {
+    if Kind::from_key(row) != Some(Kind::EndpointState) {
         return None;
     }
-    let mut ids = keys::ids(row);
+    let mut ids = keys::parse_ids(row);
     Some(EndpointKey { app: AppId(ids.next()?), endpoint: EndpointId(ids.next()?) })
 }
 

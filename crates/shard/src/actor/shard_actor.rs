@@ -22,7 +22,7 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{DecodedPolicies, LeaderBuckets},
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::RowsError,
     time::ShardTime,
     webhooks::{bounds::ENDPOINTS_MAX, endpoint_count, next_batch_due},
@@ -129,7 +129,7 @@ impl Shard {
         let leadership = group.leadership();
         let (row_watchers, endpoint_changes) = (Arc::<RowWatchers>::default(), Arc::<EndpointChangeTracker>::default());
         let (wake, touch, stats) = (row_watchers.clone(), endpoint_changes.clone(), context.stats.clone());
-        let seat = ShardPosition { shard: id, data_shards: context.manifest.data_shards };
+        let seat = ShardIdAndCount { shard: id, data_shards: context.manifest.data_shards };
         let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
         let (led, changes) = (buckets.clone(), leadership.clone());
         group.set_on_change(Box::new(move |moved| {
@@ -138,7 +138,7 @@ impl Shard {
                     stats.tokens_debited.add(applied.taken_by_debits);
                 }
                 let mut led = led.lock();
-                led.entry_applied(term, applied);
+                led.on_entry_applied(term, applied);
                 #[cfg(feature = "faults")]
                 crate::actor::unapplied::record(id, &led);
                 return;
@@ -323,7 +323,7 @@ impl Shard {
         if matches!(command, Command::Expire { .. }) {
             return 0;
         }
-        let endpoints = command.publishes_to().map_or(0, |app| {
+        let endpoints = command.publish_target_app().map_or(0, |app| {
             let found = self.group.read(|rows| endpoint_count(rows, &app));
             // If the endpoints can't be counted, assume the maximum. Applying the command will report the error.
             found.unwrap_or(ENDPOINTS_MAX as usize)
@@ -519,7 +519,7 @@ impl ShardActorState {
 
     /// Returns whether the cache of buckets needs a log entry now. If it needs one later, this sets a timer for then.
     fn is_entry_due(&mut self, myself: &ActorRef<ShardMessage>) -> bool {
-        let due = self.shard.buckets.lock().entry_due();
+        let due = self.shard.buckets.lock().next_entry_deadline();
         let Some((due, now)) = due.zip(self.shard.group.shard_clock()) else { return false };
         if due > now {
             self.entry_due.schedule_within(Duration::from_micros(due.since_us(now)), myself);
@@ -715,7 +715,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<PendingCommand>) {
             NotApplied::Overloaded
         }
     };
-    shard.buckets.lock().entry_refused(term);
+    shard.buckets.lock().on_entry_refused(term);
     for reply in replies {
         let _ = reply.send(CommandOutcome::NotApplied(refuse_with));
     }

@@ -22,6 +22,7 @@ pub fn create_unapplied_file(file: &Path) -> io::Result<()> {
 /// keeps these writes in order.
 pub(crate) fn record(shard: ShardId, memory: &LeaderBuckets) {
     if let Some(file) = FILE.get() {
-        file.write_all_at(&[u8::from(memory.has_unlogged())], shard.0.into()).expect("a file of tests can be written");
+        file.write_all_at(&[u8::from(memory.has_unlogged_tokens())], shard.0.into())
+            .expect("a file of tests can be written");
     }
 }

@@ -8,7 +8,7 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
     format::Format,
-    idempotency::{bounds::PAGE_MAX, unsettled},
+    idempotency::{bounds::PAGE_MAX, list_unsettled},
     layout::{Layout, LayoutChange, LayoutChangeError},
     query::{Answer, Query},
     system::NodeReply,
@@ -209,7 +209,7 @@ impl ClusterCalls for Node {
                 stats.commands_queued += shard.queued() as u64;
                 stats.shards_led += u64::from(shard.check_leader().is_ok());
                 if leadership.am_leader {
-                    let found = shard.group.read(|rows| unsettled(rows, PAGE_MAX));
+                    let found = shard.group.read(|rows| list_unsettled(rows, PAGE_MAX));
                     stats.keys_indeterminate += found.map_or(0, |keys| keys.len() as u64);
                 }
                 stats.terms += leadership.term;

@@ -3,7 +3,8 @@
 use onceward_core::{
     cluster::ShardId,
     webhooks::{
-        AppView, ListPage, PageRequest, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types,
+        AppView, EventTypesWithSchema, ListPage, PageRequest, WebhookAnswer, WebhookQuery, WebhookReply,
+        read_types_with_schema_if_changed,
     },
 };
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ pub trait WebhookCalls {
     fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the event types whose messages must match a schema, from this node's replica. Returns `None` if nothing
     /// has changed since the revision `known`, or if the replica can't be read.
-    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
+    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema>;
     /// Returns a page of all applications, ordered by creation time.
     fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>>;
     /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
@@ -51,10 +52,10 @@ impl WebhookCalls for Node {
         Box::pin(async move { self.serving()?.webhooks.poll(query, until, deadline).await })
     }
 
-    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
+    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
         let serving = self.serving().ok()?;
         let system = serving.router.local(ShardId::SYSTEM)?;
-        system.group.read(|rows| validated_types(rows, known)).unwrap_or_else(|error| {
+        system.group.read(|rows| read_types_with_schema_if_changed(rows, known)).unwrap_or_else(|error| {
             warn!(%error, "the event types of this replica can't be read");
             None
         })

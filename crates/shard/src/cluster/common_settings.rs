@@ -54,7 +54,7 @@ impl CommonSettings {
     /// older release doesn't support the request, and passes.
     pub(crate) async fn check_keys_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
         let may_be_older =
-            || links.peer_hello(new).is_some_and(|it| !it.build().max_format.has(Capability::ComparedKeys));
+            || links.peer_hello(new).is_some_and(|it| !it.build().max_format.supports(Capability::ComparedKeys));
         let theirs: CommonSettings = match wire::call(links, new, Method::CommonSettings).await {
             Ok(body) => wire::decode(&body)?,
             Err(CallError::Refused { .. }) if may_be_older() => return Ok(()),

@@ -12,7 +12,7 @@ use onceward_core::{
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
     limits::{
         CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
-        PolicyDraft, PolicyName, holding_attempts,
+        PolicyDraft, PolicyName, attempts_with_holds,
     },
     placement::Placement,
     query::{self, Answer, Query},
@@ -168,7 +168,7 @@ async fn put_policy(node: &Node) {
     // Use the longest timeout, so that one slow sync doesn't fail a test.
     let draft = PolicyDraft { timeout_ms: Some(2_000), ..draft };
     let name = PolicyName::parse("p").unwrap();
-    node.put_policy(name, draft.check().unwrap(), None, deadline()).await.unwrap();
+    node.put_policy(name, draft.validate().unwrap(), None, deadline()).await.unwrap();
 }
 
 async fn check(node: &Node, key: &str) -> CheckDecision {
@@ -212,7 +212,7 @@ async fn check_waits_for_other_holds_without_writing_and_is_denied_only_at_its_t
     let node = &cluster.nodes[&1];
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
     let draft = PolicyDraft { timeout_ms: Some(1_000), ..draft };
-    node.put_policy(PolicyName::parse("p").unwrap(), draft.check().unwrap(), None, deadline()).await.unwrap();
+    node.put_policy(PolicyName::parse("p").unwrap(), draft.validate().unwrap(), None, deadline()).await.unwrap();
     // Find one key on each of the three shards.
     let keys = [1, 2, 3].map(|shard| {
         let manifest = &node.serving().unwrap().router.context.manifest;
@@ -705,7 +705,7 @@ async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
     assert_eq!(port.changed_endpoints().await, touched);
     assert!(port.leads() && port.term().is_some() && port.catch_up().await);
     let now = port.now().unwrap();
-    let (due, _) = port.read(|rows| webhooks::due(rows, endpoint, now, None, 9)).unwrap();
+    let (due, _) = port.read(|rows| webhooks::due_deliveries(rows, endpoint, now, None, 9)).unwrap();
     assert_eq!(due.iter().map(|due| due.item.message).collect::<Vec<_>>(), [message.id]);
 
     let answer = ReceiverResponse {
@@ -749,7 +749,7 @@ async fn export_waits_until_existing_holds_have_ended() {
     let cluster = TestCluster::start(1).await;
     let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
     let export = cluster.nodes[&1].export(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
-    assert_eq!(shard.group.read(holding_attempts).unwrap(), BTreeSet::new());
+    assert_eq!(shard.group.read(attempts_with_holds).unwrap(), BTreeSet::new());
     drop((export, shard));
     cluster.stop().await;
 }
@@ -758,7 +758,7 @@ async fn export_waits_until_existing_holds_have_ended() {
 async fn cost_of_abandoned_hold() -> u64 {
     let cluster = TestCluster::start(1).await;
     let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
-    wait_until(move || shard.group.read(holding_attempts).unwrap().is_empty()).await.expect("the hold ends");
+    wait_until(move || shard.group.read(attempts_with_holds).unwrap().is_empty()).await.expect("the hold ends");
     let remaining = remaining_after_check(&cluster.nodes[&1], "k").await;
     cluster.stop().await;
     2 - remaining
@@ -773,7 +773,7 @@ async fn hold_of_a_check_that_was_never_admitted_is_released() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a fault holds for the whole process, so this has to run alone"]
 async fn injected_fault_spends_the_hold_of_a_check_that_was_never_admitted() {
-    onceward_core::faults::choose(onceward_core::faults::Fault::CommitUnasked);
+    onceward_core::faults::enable(onceward_core::faults::Fault::CommitUnasked);
     assert_eq!(cost_of_abandoned_hold().await, 1);
 }
 

@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn clock_reading_with_downtime_matches_the_golden_file() {
-        let since = onceward_core::time::ClockPair { stamp: ShardTime(5), wall_ms: 6 };
+        let since = onceward_core::time::ShardAndWallTime { stamp: ShardTime(5), wall_ms: 6 };
         let downtime = Some(Downtime { since, until_ms: 7 });
         let reading = ClockReading { log_term: Some(4), living: None, guess: ShardTime(9), downtime };
         let bodies = [("request", encode(&true)), ("answer", encode(&reading))];

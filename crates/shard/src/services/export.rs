@@ -18,7 +18,7 @@ use onceward_core::{
     backup::{BackupState, CompletedBackup},
     cluster::{NodeId, ShardId},
     format::Capability,
-    limits::holding_attempts,
+    limits::attempts_with_holds,
     query::Query,
 };
 use onceward_storage::StorageError;
@@ -196,7 +196,7 @@ pub(crate) async fn response(
 /// Its deciding shard may have forgotten the outcome by the time that it is exported, and a restored hold would then be
 /// released instead of spent.
 async fn wait_for_current_holds(group: &Group) -> Result<(), String> {
-    let holding = || group.read(holding_attempts).map_err(|error| error.to_string());
+    let holding = || group.read(attempts_with_holds).map_err(|error| error.to_string());
     let (found, until) = (holding()?, Instant::now() + HOLDS_WAIT_MAX);
     while !found.is_disjoint(&holding()?) {
         if Instant::now() >= until {

@@ -115,14 +115,14 @@ impl FallbackBuckets {
         for (item, policy) in items.iter().zip(policies) {
             results.push(
                 match (
-                    policy.spec.resolve_without_assignment(&item.key, &item.options.plan),
+                    policy.spec.resolve_rule_without_assignment(&item.key, &item.options.plan),
                     policy.spec.on_unavailable,
                 ) {
                     (EffectiveRule::Exempt, _) => {
-                        ItemResult { exempt: true, ..result_without_bucket(&policy.spec.effective_limit(), true) }
+                        ItemResult { exempt: true, ..result_without_bucket(&policy.spec.default_limit(), true) }
                     }
                     (EffectiveRule::Deny, _) => {
-                        let result = result_without_bucket(&policy.spec.effective_limit(), false);
+                        let result = result_without_bucket(&policy.spec.default_limit(), false);
                         ItemResult { limit: 0, retry_after_us: None, reset_after_us: 0, ..result }
                     }
                     (EffectiveRule::Limit(effective_limit), OnUnavailable::Allow) => {
@@ -137,14 +137,14 @@ impl FallbackBuckets {
                     }
                     (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) => {
                         let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
-                            let share = effective_limit.share(nodes);
+                            let share = effective_limit.per_node_share(nodes);
                             if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
                                 buckets.store(key, LocalBucket::new(&share, at_us), now_us);
                             }
                             BucketInCheck {
                                 bucket: buckets.find(key, &share, now_us),
                                 share,
-                                cost: item.cost_among(items),
+                                cost: item.total_cost_on_counter(items),
                             }
                         });
                         with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
@@ -190,7 +190,7 @@ impl BucketTable {
     /// says are missing.
     fn find(&self, key: &BucketKey, share: &EffectiveLimit, now_us: u64) -> LocalBucket {
         if let Some(mut bucket) = self.by_key.get(key).cloned() {
-            bucket.switch(share, now_us);
+            bucket.switch_limit(share, now_us);
             return bucket;
         }
         let Some(summary) = self.summaries.get(&self.slot(key)).filter(|summary| summary.ends_us > now_us) else {
@@ -240,7 +240,7 @@ fn result_without_bucket(effective_limit: &EffectiveLimit, allowed: bool) -> Ite
         remaining: if allowed { effective_limit.burst() } else { 0 },
         retry_after_us: Some(if allowed { 0 } else { RETRY_AFTER_US }),
         reset_after_us: if allowed { 0 } else { RETRY_AFTER_US },
-        window_us: effective_limit.fill_us(),
+        window_us: effective_limit.time_to_fill_us(),
         ..ItemResult::default()
     }
 }
@@ -283,7 +283,7 @@ mod tests {
             name,
             revision: 1,
             created_revision: 1,
-            spec: draft.check().unwrap(),
+            spec: draft.validate().unwrap(),
             placement: Default::default(),
         })
     }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     fn hourly() -> Arc<Policy> {
-        Arc::new(Policy::from_rate_name("=1000/h").unwrap())
+        Arc::new(Policy::from_implicit_name("=1000/h").unwrap())
     }
 
     fn take(local: &FallbackBuckets, policy: &Arc<Policy>, item: CheckItem) -> ItemResult {
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn key_that_its_shard_last_reported_as_exhausted_starts_with_an_empty_fallback_bucket() {
         let (local, policy) = (FallbackBuckets::new(Arc::new(ManualClock::default()), 7), hourly());
-        let effective_limit = policy.spec.effective_limit();
+        let effective_limit = policy.spec.default_limit();
         for key in ["over", "reset"] {
             local.record_result(&item(key, 1), &result_without_bucket(&effective_limit, false));
         }

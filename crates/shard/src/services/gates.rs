@@ -9,8 +9,8 @@ use onceward_core::{
     gates::{ANY_HOST, GateName, GateSpec, HashSecret},
     query::Query,
     seams::Entropy,
-    system::{EnvoyDomain, Gate, GatePage, GateReply, GateSet, GatesHead, SystemCommand, gate_set_if_newer},
-    webhooks::Inbox,
+    system::{EnvoyDomain, Gate, GateConfigHeader, GatePage, GateReply, GateSet, SystemCommand, gate_set_if_newer},
+    webhooks::QualifiedInboxName,
 };
 use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::{
@@ -58,7 +58,7 @@ pub enum PutDomainOutcome {
 #[derive(Debug, Default)]
 pub struct GateTable {
     /// The revision and the hash secret that all gates share, or `None` if no gate was ever written.
-    pub head: Option<GatesHead>,
+    pub head: Option<GateConfigHeader>,
     by_name: BTreeMap<String, Arc<Gate>>,
     by_host: BTreeMap<String, Arc<Gate>>,
     /// The gates with wildcard hosts, keyed by suffix: `*.example.com` is stored as `.example.com`.
@@ -82,9 +82,11 @@ impl GateTable {
         self.by_name.values()
     }
 
-    pub fn inboxes(&self) -> impl Iterator<Item = Inbox> {
+    pub fn inboxes(&self) -> impl Iterator<Item = QualifiedInboxName> {
         let gates = self.by_name.values();
-        gates.flat_map(|gate| gate.spec.receiving_routes().map(|(_, spec)| Inbox::new(&gate.name, &spec.inbox)))
+        gates.flat_map(|gate| {
+            gate.spec.receiving_routes().map(|(_, spec)| QualifiedInboxName::new(&gate.name, &spec.inbox))
+        })
     }
 
     pub fn named(&self, name: &str) -> Option<&Arc<Gate>> {

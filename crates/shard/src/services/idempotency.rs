@@ -147,7 +147,7 @@ impl IdempotencyService {
                 None => AttemptId::Drawn(self.context.entropy.nonce()),
             },
             wall_ms: 0,
-            request: request.request.filter(|_| self.router.cluster_format().has(Capability::Explanations)),
+            request: request.request.filter(|_| self.router.cluster_format().supports(Capability::Explanations)),
         };
         let mut resent = WasResent(false);
         match self.begin_or_wait(shard, &mut command, wait_max, wait_until, &mut resent).await {
@@ -322,10 +322,10 @@ impl IdempotencyService {
         command.publishing.nonce = random_nonce(&self.context);
         command.trace = onceward_trace::current();
         let format = self.router.cluster_format();
-        if format.has(Capability::CompressedPayloads) {
+        if format.supports(Capability::CompressedPayloads) {
             command.response.compress();
             command.publishing.compress();
-        } else if format.has(Capability::CompressedResponses) {
+        } else if format.supports(Capability::CompressedResponses) {
             command.response.compress_and_hash();
         }
         let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;

@@ -4,7 +4,7 @@
 use onceward_core::{
     cluster::ShardId,
     query::{self, Query},
-    webhooks::{CopyOperational, WebhookAnswer, WebhookQuery},
+    webhooks::{CopyOperationalEndpoints, WebhookAnswer, WebhookQuery},
 };
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ async fn revision_of(router: &Router, shard: ShardId, deadline: Instant) -> Opti
     query_shard(router, shard, WebhookQuery::OperationalRevision, deadline).await
 }
 
-async fn read_endpoints(router: &Router, deadline: Instant) -> Option<CopyOperational> {
+async fn read_endpoints(router: &Router, deadline: Instant) -> Option<CopyOperationalEndpoints> {
     query_shard(router, ShardId::SYSTEM, WebhookQuery::Operational, deadline).await
 }
 

@@ -97,7 +97,7 @@ pub(crate) async fn delete(
     deadline: Instant,
 ) -> Result<Option<Vec<ShardId>>, ServiceError> {
     let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
-    let can_restore = router.cluster_format().has(Capability::DeletedPolicies);
+    let can_restore = router.cluster_format().supports(Capability::DeletedPolicies);
     let command = match removal {
         PolicyRemoval::Restorable if can_restore && holdings(router, &name, soon).await.has_data => {
             SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
@@ -202,7 +202,7 @@ pub(crate) struct PolicySnapshot(Arc<BTreeMap<String, Arc<Policy>>>);
 
 impl PolicySnapshot {
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Policy>> {
-        self.0.get(name).cloned().or_else(|| Policy::from_rate_name(name).map(Arc::new))
+        self.0.get(name).cloned().or_else(|| Policy::from_implicit_name(name).map(Arc::new))
     }
 
     /// Returns a stored policy. Unlike `get`, it doesn't make one from a name that is itself a rate.

@@ -17,8 +17,9 @@ use onceward_core::{
     idempotency::Key,
     query::Query,
     webhooks::{
-        AppRef, AppView, EndpointKey, Id, InboxView, JobView, ListPage, MissingObject, PageRequest, RequestKey,
-        WebhookAction, WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply,
+        AppRef, AppView, EndpointKey, Id, InboxView, JobView, ListPage, MissingObject, PageRequest,
+        RequestIdempotencyKey, WebhookAction, WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal,
+        WebhookReply,
     },
 };
 use tokio::{
@@ -52,7 +53,7 @@ const GENERATED_SCOPE: &str = "\u{1}drawn";
 pub struct WebhookWrite {
     pub action: WebhookAction,
     /// The request's `idempotency-key` header, if it has one.
-    pub request: Option<RequestKey>,
+    pub request: Option<RequestIdempotencyKey>,
 }
 
 /// A webhook command that is ready to be sent, and the shard that it goes to.
@@ -157,7 +158,7 @@ impl WebhookService {
     /// is not from this cluster.
     pub(crate) fn prepare(&self, call: WebhookWrite) -> Option<PreparedCommand> {
         let WebhookWrite { mut action, request } = call;
-        if self.router.cluster_format().has(Capability::CompressedPayloads) {
+        if self.router.cluster_format().supports(Capability::CompressedPayloads) {
             action.compress();
         }
         let request = request.or_else(|| self.generate_request_key(&action));
@@ -178,16 +179,16 @@ impl WebhookService {
     /// Generates a request key for a call that has none, so that it is safe to retry. Otherwise a duplicate deletion
     /// could delete what was created in between, and a duplicate update could undo another one. Messages get no key,
     /// because each key costs a row.
-    fn generate_request_key(&self, action: &WebhookAction) -> Option<RequestKey> {
+    fn generate_request_key(&self, action: &WebhookAction) -> Option<RequestIdempotencyKey> {
         if action.message().is_some() {
             return None;
         }
         let generated = format!("{:032x}", self.context.entropy.nonce());
         let key = Key::parse(&generated).expect("32 digits are a key");
-        Some(RequestKey { scope: GENERATED_SCOPE.to_owned(), key, fingerprint: [0; 32] })
+        Some(RequestIdempotencyKey { scope: GENERATED_SCOPE.to_owned(), key, fingerprint: [0; 32] })
     }
 
-    fn shard_of(&self, action: &WebhookAction, request: Option<&RequestKey>) -> Option<ShardId> {
+    fn shard_of(&self, action: &WebhookAction, request: Option<&RequestIdempotencyKey>) -> Option<ShardId> {
         let manifest = &self.context.manifest;
         match action {
             WebhookAction::CreateApp(create) => Some(match &create.uid {

@@ -90,7 +90,7 @@ impl RocksStore {
         let found = blob_file::numbers(dir).unwrap_or_default();
         let mut store = RocksStore::open_with(dir, options, |_| ())?;
         store.check_blob_files(found)?;
-        if store.format().has(Capability::BlobFiles) {
+        if store.format().supports(Capability::BlobFiles) {
             store.engine.stop_compressing_log();
         }
         store.reclaimer = Some(Reclaimer::start(store.engine.clone(), store.space.clone()));
@@ -136,7 +136,7 @@ impl RocksStore {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let open = |verifies_logs| {
             let families = Family::ALL.map(|family| {
-                let options = family_options(family, &cache, options, format.has(Capability::BlobFiles));
+                let options = family_options(family, &cache, options, format.supports(Capability::BlobFiles));
                 ColumnFamilyDescriptor::new(family.name(), adjusted(options))
             });
             let warnings = Arc::default();
@@ -296,7 +296,7 @@ impl Store for RocksStore {
         let mut format = self.format.lock();
         if to > *format {
             version::write(&self.engine.dir, to)?;
-            if to.has(Capability::BlobFiles) {
+            if to.supports(Capability::BlobFiles) {
                 for family in BLOB_FAMILIES {
                     let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
                     changed.map_err(|error| self.error(error))?;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use onceward_api::now_ms;
-use onceward_core::webhooks::Inbox;
+use onceward_core::webhooks::QualifiedInboxName;
 use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
 use onceward_http::auth::Access::Unbound;
 use onceward_settings::Permission;
@@ -88,8 +88,11 @@ async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<Atte
         return Vec::new();
     }
     let (reports, gates) = (nodes::gates(console).await, console.api.service.local_gates().unwrap_or_default());
-    let finding =
-        |tone, inbox: &Inbox, text| AttentionItem { tone, text, link: Some((pages::inbox::path(inbox), "View inbox")) };
+    let finding = |tone, inbox: &QualifiedInboxName, text| AttentionItem {
+        tone,
+        text,
+        link: Some((pages::inbox::path(inbox), "View inbox")),
+    };
     let mut by_inbox = BTreeMap::<_, Vec<_>>::new();
     for of_node in reports.iter().flat_map(|report| &report.verifications) {
         by_inbox.entry(&of_node.inbox).or_default().push(of_node);
@@ -155,7 +158,8 @@ mod tests {
             let at_ms = |minutes_ago: u64| (1_000 - minutes_ago) * 60_000;
             let refusals =
                 [(cause, RejectionStats { last_wall_ms: at_ms(refused_ago), ..RejectionStats::default() })].into();
-            let (inbox, last_verified_wall_ms) = (Inbox::from_url("inbox:a/b").unwrap(), at_ms(verified_ago));
+            let (inbox, last_verified_wall_ms) =
+                (QualifiedInboxName::from_url("inbox:a/b").unwrap(), at_ms(verified_ago));
             worrying_refusal(&[&VerificationStats { inbox, last_verified_wall_ms, refusals }], at_ms(0)).is_some()
         };
         let times = [[5, 1], [5, 900], [300, 900], [300, 200]];

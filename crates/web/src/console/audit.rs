@@ -56,6 +56,6 @@ pub async fn list(
 fn mentions(event: &AuditEvent, texts: &[String]) -> bool {
     let path = percent_decode_str(&event.path).decode_utf8_lossy();
     let names = event.about.iter().map(|(_, value)| value.as_str());
-    let own = names.chain([&*path]).chain(event.actor.account()).chain(event.actor.token());
+    let own = names.chain([&*path]).chain(event.actor.account()).chain(event.actor.token_name());
     own.map(str::to_lowercase).any(|own| texts.iter().any(|text| own.contains(text)))
 }

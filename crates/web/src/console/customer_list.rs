@@ -123,7 +123,11 @@ pub async fn list(
 /// Returns the gates whose account ids don't reveal the API key, and so are safe to put in a URL.
 fn gates(app: &App) -> Vec<Arc<Gate>> {
     let here = app.service.local_gates();
-    here.iter().flat_map(|gates| gates.all()).filter(|gate| gate.spec.hides_credential()).cloned().collect()
+    here.iter()
+        .flat_map(|gates| gates.all())
+        .filter(|gate| gate.spec.account_differs_from_credential())
+        .cloned()
+        .collect()
 }
 
 /// Redirects to the page of the customer who has an API key. The key is sent in the body, and is neither logged nor

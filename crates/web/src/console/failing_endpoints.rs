@@ -8,8 +8,8 @@ use std::{collections::HashSet, time::Duration};
 use futures::future::join_all;
 use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::webhooks::{
-    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Inbox,
-    ListPage, PageRequest, WebhookQuery,
+    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, ListPage,
+    PageRequest, QualifiedInboxName, WebhookQuery,
 };
 use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
 use onceward_http::problem::{Code, Problem};
@@ -80,7 +80,7 @@ pub async fn list(console: &Console) -> FailingEndpointList {
             match answer {
                 Ok(Some(row)) => rows.push(row),
                 Err(problem) if problem.code != Code::NotFound => {
-                    let is_of_inbox = Inbox::from_url(&report.url).is_some();
+                    let is_of_inbox = QualifiedInboxName::from_url(&report.url).is_some();
                     let address = if is_of_inbox { report.url.clone() } else { origin(&report.url) };
                     rows.push(FailingEndpointRow {
                         reported: report.clone(),

@@ -11,8 +11,8 @@ use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::{
     gates::GateName,
     webhooks::{
-        AppRef, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName, InboxView, ListPage, MessageId,
-        MessageRef, MessageView, Resend, SkipDelivery, WebhookAction, WebhookQuery,
+        AppRef, EndpointKey, EndpointRef, EndpointView, Id, InboxName, InboxView, ListPage, MessageId, MessageRef,
+        MessageView, QualifiedInboxName, Resend, SkipDelivery, WebhookAction, WebhookQuery,
     },
 };
 use onceward_gateway::api::gates::inboxes;
@@ -41,10 +41,10 @@ async fn find(
     gate: &str,
     name: &str,
     deadline: Instant,
-) -> Result<(Inbox, Option<InboxView>), Problem> {
+) -> Result<(QualifiedInboxName, Option<InboxView>), Problem> {
     let names = GateName::parse(gate).ok().zip(InboxName::parse(name).ok());
     let (gate, name) = names.ok_or_else(no_inbox)?;
-    let inbox = Inbox::new(&gate, &name);
+    let inbox = QualifiedInboxName::new(&gate, &name);
     let stored = inboxes::stored(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
     Ok((inbox, stored))
 }
@@ -58,7 +58,7 @@ async fn find_event(
     console: &Console,
     (gate, name, event): &(String, String, String),
     deadline: Instant,
-) -> Result<(Inbox, EndpointKey, MessageId), Problem> {
+) -> Result<(QualifiedInboxName, EndpointKey, MessageId), Problem> {
     let (inbox, stored) = find(console, gate, name, deadline).await?;
     let event = MessageId::parse(event).ok_or_else(|| Problem::not_found("there is no such event"))?;
     Ok((inbox, stored.ok_or_else(no_inbox)?.endpoint, event))

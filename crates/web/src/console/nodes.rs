@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
-use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
+use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::QualifiedInboxName};
 use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
 use onceward_gateway::proxy::{
     receiving::inboxes::{RejectionsByCause, VerificationStats},
@@ -39,7 +39,7 @@ enum NodeQuery {
     /// Requests a list of [`Activity`]. It needs format 3.
     Activity,
     /// Requests the [`Refusals`] of an inbox. It needs format 4.
-    Refusals(Inbox),
+    Refusals(QualifiedInboxName),
     /// Requests a [`GatesReport`]. It needs format 5.
     Gates,
 }
@@ -94,7 +94,7 @@ pub fn response(console: &Console, query: &[u8]) -> Bytes {
         _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_port().into()].into(),
         Ok(NodeQuery::Now) => {
             let mut now = console.api.traffic.now(now_ms());
-            if !console.api.service.format().has(Capability::Explanations) {
+            if !console.api.service.format().supports(Capability::Explanations) {
                 now.refused.iter_mut().for_each(|rate| rate.reason = None);
             }
             codec::encode(&now)
@@ -199,7 +199,7 @@ pub type Activities = BTreeMap<NodeId, Vec<Activity>>;
 /// Returns each node's recent activity. Before format 3, other nodes may not know the query, so only this node's is
 /// returned.
 pub async fn activity(console: &Console) -> Activities {
-    if !console.api.service.format().has(Capability::NodeActivity) {
+    if !console.api.service.format().supports(Capability::NodeActivity) {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
     }
     query_all_nodes(console, NodeQuery::Activity).await
@@ -207,14 +207,14 @@ pub async fn activity(console: &Console) -> Activities {
 
 /// Returns each node's gate statistics. Before format 5, only this node's are returned.
 pub async fn gates(console: &Console) -> Vec<GatesReport> {
-    if !console.api.service.format().has(Capability::GateTraffic) {
+    if !console.api.service.format().supports(Capability::GateTraffic) {
         return vec![gates_here(console)];
     }
     query_all_nodes(console, NodeQuery::Gates).await.into_values().collect()
 }
 
 /// Returns the requests that were refused for an inbox, summed over all nodes.
-pub async fn refusals(console: &Console, inbox: &Inbox) -> RejectionsByCause {
+pub async fn refusals(console: &Console, inbox: &QualifiedInboxName) -> RejectionsByCause {
     let mut sum = RejectionsByCause::new();
     for (cause, mut refused) in
         query_all_nodes::<RejectionsByCause>(console, NodeQuery::Refusals(inbox.clone())).await.into_values().flatten()

@@ -209,7 +209,7 @@ pub async fn change(
 /// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
 /// finished.
 fn condition(console: &Console, condition: WriteCondition) -> Option<WriteCondition> {
-    console.api.service.format().has(Capability::ConditionalPolicies).then_some(condition)
+    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition)
 }
 
 /// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit

@@ -74,7 +74,7 @@ impl UsageMeter {
     /// Reads the meter of an already validated key, under the plan that its last check was counted under.
     pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
         let plan =
-            if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
+            if app.service.format().supports(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
             query_usage(app, policy, key, plan, deadline),
             periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)

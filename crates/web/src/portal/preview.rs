@@ -55,7 +55,7 @@ pub async fn preview_messages(
             wall_ms: message.created_wall_ms,
         };
         let is_matched = filter.as_ref().is_none_or(|filter| filter.matches_payload(&payload));
-        let body = if is_matched { options.body(&event, &payload) } else { Ok(payload) };
+        let body = if is_matched { options.render_body(&event, &payload) } else { Ok(payload) };
         Some(MessagePreview { message, is_matched, body: body.map(Vec::from) })
     };
     Ok(latest.into_values().rev().take(MESSAGES_SHOWN as usize).filter_map(previewed).collect())

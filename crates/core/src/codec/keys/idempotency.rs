@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Kind, start_key};
+use super::{Kind, new_key_buffer};
 
 pub fn record(account: &str, key: &str) -> Bytes {
     let mut bytes = start_record_key(account, key.len());
@@ -24,7 +24,7 @@ pub fn records_prefix(account: &str) -> Bytes {
 
 /// Returns the key of the index row that marks a record as indeterminate. `record` is the record's row key, or a prefix
 /// of it.
-pub fn indeterminate(record: &[u8]) -> Bytes {
+pub fn indeterminate_index(record: &[u8]) -> Bytes {
     record_scoped_key(Kind::Indeterminate, record)
 }
 
@@ -34,13 +34,13 @@ pub fn response(record: &[u8]) -> Bytes {
 }
 
 fn record_scoped_key(kind: Kind, record: &[u8]) -> Bytes {
-    let mut bytes = start_key(kind, record.len());
+    let mut bytes = new_key_buffer(kind, record.len());
     bytes.put_slice(record);
     bytes.freeze()
 }
 
 fn start_record_key(account: &str, capacity: usize) -> BytesMut {
-    let mut bytes = start_key(Kind::Record, 1 + account.len() + capacity);
+    let mut bytes = new_key_buffer(Kind::Record, 1 + account.len() + capacity);
     bytes.put_u8(u8::try_from(account.len()).expect("an account's name has 255 bytes at most"));
     bytes.put_slice(account.as_bytes());
     bytes

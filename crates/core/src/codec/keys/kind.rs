@@ -173,11 +173,11 @@ impl Kind {
     /// deliveries are not, because most deliveries have ended by then.
     pub fn is_likely_read_again(row: &[u8]) -> bool {
         use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
-        !matches!(Kind::of(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
+        !matches!(Kind::from_key(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
     }
 
     /// Returns the kind of the row with this key, or `None` for an unknown tag.
-    pub fn of(key: &[u8]) -> Option<Kind> {
+    pub fn from_key(key: &[u8]) -> Option<Kind> {
         /// All kinds in the order of their tags, which begin at 1.
         static KINDS: [Kind; 81] = [
             Kind::Clock,

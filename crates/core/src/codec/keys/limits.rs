@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{HOLD_LEN, Kind, name_key, policy_scoped_key, put_policy, start_key};
+use super::{HOLD_LEN, Kind, name_key, new_key_buffer, policy_scoped_key, write_policy_name};
 use crate::limits::HoldId;
 
 pub fn policy_chain(name: &str) -> Bytes {
@@ -18,7 +18,7 @@ pub fn bucket(policy: &str, key: &str) -> Bytes {
 /// Appends the key that [`bucket`] returns to a buffer.
 pub fn write_bucket(bytes: &mut Vec<u8>, policy: &str, key: &str) {
     bytes.push(Kind::Bucket as u8);
-    put_policy(bytes, policy);
+    write_policy_name(bytes, policy);
     bytes.put_slice(key.as_bytes());
 }
 
@@ -30,7 +30,7 @@ pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
 }
 
 /// Returns the key of a row in the ban index. With an empty `key`, it is the prefix of all the policy's bans.
-pub fn ban(policy: &str, key: &str) -> Bytes {
+pub fn ban_index(policy: &str, key: &str) -> Bytes {
     policy_scoped_key(Kind::Ban, policy, key)
 }
 
@@ -46,8 +46,8 @@ pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
 /// Returns the key of a row that belongs to one generation of a policy's name: the policy that `created_revision`
 /// created.
 pub fn generation_key(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
-    let mut bytes = start_key(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
-    put_policy(&mut bytes, policy);
+    let mut bytes = new_key_buffer(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+    write_policy_name(&mut bytes, policy);
     bytes.put_u64(created_revision);
     parts.iter().for_each(|part| bytes.put_slice(part));
     bytes.freeze()
@@ -63,7 +63,7 @@ pub fn parse_generation_policy(row: &[u8]) -> Option<&str> {
     str::from_utf8(row.get(2..2 + usize::from(*row.get(1)?))?).ok()
 }
 
-pub fn deleted_chain(policy: &str, created_revision: u64) -> Bytes {
+pub fn deleted_policy_chain(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::DeletedChain, policy, created_revision, &[])
 }
 
@@ -73,7 +73,7 @@ pub fn generation_prefix(row: &[u8]) -> Option<&[u8]> {
 }
 
 pub fn leases(key: &str, request_id: &str) -> Bytes {
-    let mut bytes = start_key(Kind::Leases, 4 + key.len() + request_id.len());
+    let mut bytes = new_key_buffer(Kind::Leases, 4 + key.len() + request_id.len());
     bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(key.as_bytes());
     bytes.put_slice(request_id.as_bytes());
@@ -86,17 +86,17 @@ pub fn parse_leases(row: &[u8]) -> Option<&str> {
     str::from_utf8(rest.get(..u32::from_be_bytes(*len) as usize)?).ok()
 }
 
-pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
+pub fn admitted_request_id(policy: &str, key: &str, request_id: &str) -> Bytes {
     request_id_key(Kind::AdmittedId, policy, key, request_id)
 }
 
-pub fn held_id(policy: &str, key: &str, request_id: &str) -> Bytes {
+pub fn held_request_id(policy: &str, key: &str, request_id: &str) -> Bytes {
     request_id_key(Kind::HeldId, policy, key, request_id)
 }
 
 fn request_id_key(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes {
-    let mut bytes = start_key(kind, 5 + policy.len() + key.len() + request_id.len());
-    put_policy(&mut bytes, policy);
+    let mut bytes = new_key_buffer(kind, 5 + policy.len() + key.len() + request_id.len());
+    write_policy_name(&mut bytes, policy);
     bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(key.as_bytes());
     bytes.put_slice(request_id.as_bytes());
@@ -111,28 +111,28 @@ pub fn hold(id: HoldId) -> Bytes {
     u128_key(Kind::Hold, id.0)
 }
 
-pub fn outcome(attempt: u128) -> Bytes {
+pub fn check_outcome(attempt: u128) -> Bytes {
     u128_key(Kind::Outcome, attempt)
 }
 
-pub fn overdue(row: &[u8]) -> Bytes {
+pub fn overdue_index(row: &[u8]) -> Bytes {
     [&Kind::Overdue.prefix(), row].concat().into()
 }
 
 fn u128_key(kind: Kind, number: u128) -> Bytes {
-    let mut bytes = start_key(kind, HOLD_LEN - 1);
+    let mut bytes = new_key_buffer(kind, HOLD_LEN - 1);
     bytes.put_u128(number);
     bytes.freeze()
 }
 
-/// Returns the id of a [`hold`], or the attempt of an [`outcome`].
-pub fn parse_number(row: &[u8]) -> Option<u128> {
+/// Returns the id of a [`hold`], or the attempt of an [`check_outcome`].
+pub fn parse_hold_or_attempt_id(row: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(row.get(1..)?.try_into().ok()?))
 }
 
 /// Parses a bucket's row key into its policy and its key.
 pub fn parse_bucket(key: &[u8]) -> Option<(&str, &str)> {
-    parse_counter(key).filter(|_| Kind::of(key) == Some(Kind::Bucket))
+    parse_counter(key).filter(|_| Kind::from_key(key) == Some(Kind::Bucket))
 }
 
 /// Parses the row key of a bucket, a quota, slots or a ban into its policy and its key.

@@ -49,7 +49,7 @@ pub static CONVERSION: Bytes = Bytes::from_static(&[Kind::Conversion as u8]);
 pub static OPERATIONAL_REVISION: Bytes = Bytes::from_static(&[Kind::OperationalRevision as u8]);
 
 /// Returns a key of [`crate::rows::Table::Expiry`]: the time at which the row is due, followed by the row's own key.
-pub fn due(at: ShardTime, row: &[u8]) -> Bytes {
+pub fn expiry_entry(at: ShardTime, row: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DUE_LEN + row.len());
     bytes.put_u64(at.0);
     bytes.put_slice(row);
@@ -57,37 +57,37 @@ pub fn due(at: ShardTime, row: &[u8]) -> Bytes {
 }
 
 /// Decodes a key of the expiry table.
-pub fn parse_due(key: &Bytes) -> Option<(ShardTime, Bytes)> {
+pub fn parse_expiry_entry(key: &Bytes) -> Option<(ShardTime, Bytes)> {
     let at = u64::from_be_bytes(key.get(..DUE_LEN)?.try_into().ok()?);
     Some((ShardTime(at), key.slice(DUE_LEN..)))
 }
 
 /// Returns the key of an entry in a queue of background work: the queue's `prefix`, followed by a key as in the expiry
 /// table.
-pub fn due_in(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
-    [prefix, &due(at, row)].concat().into()
+pub fn task_queue_entry(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
+    [prefix, &expiry_entry(at, row)].concat().into()
 }
 
-fn start_key(kind: Kind, capacity: usize) -> BytesMut {
+fn new_key_buffer(kind: Kind, capacity: usize) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(1 + capacity);
     bytes.put_u8(kind as u8);
     bytes
 }
 
 fn name_key(kind: Kind, name: &str) -> Bytes {
-    let mut bytes = start_key(kind, name.len());
+    let mut bytes = new_key_buffer(kind, name.len());
     bytes.put_slice(name.as_bytes());
     bytes.freeze()
 }
 
 fn policy_scoped_key(kind: Kind, policy: &str, key: &str) -> Bytes {
-    let mut bytes = start_key(kind, 1 + policy.len() + key.len());
-    put_policy(&mut bytes, policy);
+    let mut bytes = new_key_buffer(kind, 1 + policy.len() + key.len());
+    write_policy_name(&mut bytes, policy);
     bytes.put_slice(key.as_bytes());
     bytes.freeze()
 }
 
-fn put_policy(bytes: &mut impl BufMut, policy: &str) {
+fn write_policy_name(bytes: &mut impl BufMut, policy: &str) {
     bytes.put_u8(
         u8::try_from(policy.len()).expect("only policies that exist have rows: their names have 63 bytes at most"),
     );
@@ -102,22 +102,22 @@ mod tests {
     fn different_key_parts_never_encode_to_the_same_key() {
         assert_ne!(bucket("a_b", "c"), bucket("a", "b_c"));
         assert_ne!(bucket("a", "bc"), bucket("ab", "c"));
-        assert_ne!(admitted_id("a", "b", "cd"), admitted_id("a", "bc", "d"));
+        assert_ne!(admitted_request_id("a", "b", "cd"), admitted_request_id("a", "bc", "d"));
         assert_ne!(policy("a"), policy_chain("a"));
         assert_ne!(record("a_b", "c"), record("a", "b_c"));
         assert!(!record("ab", "c").starts_with(&records_prefix("a")));
-        assert!(indeterminate(&record("a", "b")).starts_with(&indeterminate(&records_prefix("a"))));
+        assert!(indeterminate_index(&record("a", "b")).starts_with(&indeterminate_index(&records_prefix("a"))));
     }
 
     #[test]
     fn expiry_keys_sort_by_time_and_parse_back() {
         let row = bucket("api", "k");
-        let early = due(ShardTime(255), &row);
-        assert!(early < due(ShardTime(256), b""));
-        assert_eq!(parse_due(&early), Some((ShardTime(255), row.clone())));
+        let early = expiry_entry(ShardTime(255), &row);
+        assert!(early < expiry_entry(ShardTime(256), b""));
+        assert_eq!(parse_expiry_entry(&early), Some((ShardTime(255), row.clone())));
         assert_eq!(parse_bucket(&row), Some(("api", "k")));
         assert_eq!(parse_bucket(b"\x04"), None);
         assert_eq!(parse_bucket(b"\x04\xffab"), None);
-        assert_eq!(parse_due(&Bytes::from_static(b"short")), None);
+        assert_eq!(parse_expiry_entry(&Bytes::from_static(b"short")), None);
     }
 }

@@ -17,12 +17,12 @@ pub fn quota_with_revision(policy: &str, created_revision: u64, key: &str) -> By
 
 /// Returns the key of format 5's record of lost periods. The trailing byte sorts it after the policy's prefix, where
 /// the removal of a policy's rows starts scanning.
-pub fn lost_periods(policy: &str, created_revision: u64) -> Bytes {
+pub fn format5_lost_periods(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
-/// Returns the key of the record of lost periods that replaces [`lost_periods`] from format 6 on.
-pub fn losses(policy: &str, created_revision: u64) -> Bytes {
+/// Returns the key of the record of lost periods that replaces [`format5_lost_periods`] from format 6 on.
+pub fn period_losses(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[1]])
 }
 
@@ -37,7 +37,7 @@ pub fn period(policy: &str, created_revision: u64, last_day: Day, key: &str, epo
 }
 
 /// Returns the key prefix of the periods that end in a month, or on one day of it.
-pub fn periods_in(policy: &str, created_revision: u64, year: u16, month: u8, day: Option<u8>) -> Bytes {
+pub fn periods_ending_in_prefix(policy: &str, created_revision: u64, year: u16, month: u8, day: Option<u8>) -> Bytes {
     generation_key(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
 }
 
@@ -62,21 +62,21 @@ pub fn parse_period(row: &[u8]) -> Option<PeriodKey<'_>> {
     Some(PeriodKey { policy, created_revision, last_day, key, epoch })
 }
 
-pub fn period_of_key(policy: &str, created_revision: u64, key: &str, epoch: u64) -> Bytes {
+pub fn period_by_key(policy: &str, created_revision: u64, key: &str, epoch: u64) -> Bytes {
     generation_and_key(Kind::PeriodOfKey, (policy, created_revision), key, &epoch.to_be_bytes())
 }
 
-/// Returns the epoch at the end of a [`period_of_key`].
+/// Returns the epoch at the end of a [`period_by_key`].
 pub fn parse_epoch(row: &[u8]) -> Option<u64> {
     row.last_chunk().copied().map(u64::from_be_bytes)
 }
 
-/// Returns the prefix of all [`period_of_key`] rows of this key.
-pub fn periods_of_key(policy: &str, created_revision: u64, key: &str) -> Bytes {
+/// Returns the prefix of all [`period_by_key`] rows of this key.
+pub fn periods_by_key_prefix(policy: &str, created_revision: u64, key: &str) -> Bytes {
     generation_and_key(Kind::PeriodOfKey, (policy, created_revision), key, &[])
 }
 
-pub fn credits_id(policy: &str, created_revision: u64, key: &str, id: &str) -> Bytes {
+pub fn credit_purchase(policy: &str, created_revision: u64, key: &str, id: &str) -> Bytes {
     generation_and_key(Kind::CreditsId, (policy, created_revision), key, id.as_bytes())
 }
 
@@ -94,23 +94,23 @@ pub fn parse_due_period(index_key: &Bytes) -> Option<(u64, Bytes)> {
     Some((date_ms, index_key.slice(1 + DUE_LEN..)))
 }
 
-pub fn review(policy: &str) -> Bytes {
+pub fn quota_refresh_scan(policy: &str) -> Bytes {
     name_key(Kind::Review, policy)
 }
 
 /// Returns the key of the row that tracks a deleted policy's refresh scan, from format 6 on. It can't collide with
-/// [`review`], because policy names have no slash.
-pub fn review_of_deleted(policy: &str, created_revision: u64) -> Bytes {
-    review(&format!("{policy}/{created_revision}"))
+/// [`quota_refresh_scan`], because policy names have no slash.
+pub fn deleted_quota_refresh_scan(policy: &str, created_revision: u64) -> Bytes {
+    quota_refresh_scan(&format!("{policy}/{created_revision}"))
 }
 
 /// Parses the key of a refresh scan's row into the policy's name and, for a deleted policy, the revision that created
 /// it.
-pub fn parse_review(row: &[u8]) -> Option<(&str, Option<u64>)> {
+pub fn parse_quota_refresh_scan(row: &[u8]) -> Option<(&str, Option<u64>)> {
     let name = str::from_utf8(row.get(1..)?).ok()?;
     Some(name.split_once('/').map_or((name, None), |(policy, created)| (policy, created.parse().ok())))
 }
 
-pub fn zone(name: &str) -> Bytes {
+pub fn time_zone(name: &str) -> Bytes {
     name_key(Kind::Zone, name)
 }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{Kind, NODE_LEN, REVISION_LEN, generation_key, name_key, start_key};
+use super::{Kind, NODE_LEN, REVISION_LEN, generation_key, name_key, new_key_buffer};
 use crate::cluster::NodeId;
 
 pub fn policy(name: &str) -> Bytes {
@@ -13,12 +13,12 @@ pub fn deleted_policy(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::DeletedPolicy, policy, created_revision, &[])
 }
 
-pub fn owners(section: &str) -> Bytes {
+pub fn config_owners(section: &str) -> Bytes {
     name_key(Kind::Owners, section)
 }
 
 pub fn revision(revision: u64) -> Bytes {
-    let mut bytes = start_key(Kind::Revision, REVISION_LEN - 1);
+    let mut bytes = new_key_buffer(Kind::Revision, REVISION_LEN - 1);
     bytes.put_u64(revision);
     debug_assert_eq!(bytes.len(), REVISION_LEN);
     bytes.freeze()
@@ -30,13 +30,13 @@ pub fn audit_event(section: u8, number: u64) -> Bytes {
 }
 
 pub fn node(id: NodeId) -> Bytes {
-    let mut bytes = start_key(Kind::Node, NODE_LEN - 1);
+    let mut bytes = new_key_buffer(Kind::Node, NODE_LEN - 1);
     bytes.put_u16(id.0);
     debug_assert_eq!(bytes.len(), NODE_LEN);
     bytes.freeze()
 }
 
-pub fn domain(name: &str) -> Bytes {
+pub fn envoy_domain(name: &str) -> Bytes {
     name_key(Kind::Domain, name)
 }
 

@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{DELIVERY_DUE_LEN, Kind, name_key, start_key};
+use super::{DELIVERY_DUE_LEN, Kind, name_key, new_key_buffer};
 use crate::{
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     time::ShardTime,
-    webhooks::{DueItem, EndpointKey},
+    webhooks::{DueIndexEntry, EndpointKey},
 };
 
 pub fn app(app: AppId) -> Bytes {
@@ -27,7 +27,7 @@ pub fn parse_name(key: &[u8]) -> &[u8] {
 }
 
 /// Returns the key prefix of an application's rows of this kind.
-pub fn rows_of_app(kind: Kind, app: AppId) -> Bytes {
+pub fn app_rows_prefix(kind: Kind, app: AppId) -> Bytes {
     ids_key(kind, &[app.0], b"")
 }
 
@@ -52,7 +52,7 @@ pub fn payload(app: AppId, message: MessageId) -> Bytes {
 }
 
 /// Returns the row key of a message's payload. `message` is the message's row key.
-pub fn payload_of(message: &[u8]) -> Bytes {
+pub fn payload_from_message_key(message: &[u8]) -> Bytes {
     ids_key(Kind::Payload, &[], message.get(1..).unwrap_or_default())
 }
 
@@ -73,8 +73,8 @@ pub fn deliveries_prefix(app: AppId, message: MessageId) -> Bytes {
     ids_key(Kind::Delivery, &[app.0, message.0], b"")
 }
 
-pub fn delivery_due(endpoint: EndpointKey, item: DueItem) -> Bytes {
-    let mut bytes = start_key(Kind::Due, DELIVERY_DUE_LEN - 1);
+pub fn delivery_due(endpoint: EndpointKey, item: DueIndexEntry) -> Bytes {
+    let mut bytes = new_key_buffer(Kind::Due, DELIVERY_DUE_LEN - 1);
     bytes.put_slice(endpoint.app.0.bytes());
     bytes.put_slice(endpoint.endpoint.0.bytes());
     bytes.put_u64(item.at.0);
@@ -94,12 +94,12 @@ pub fn pending_deliveries_end(endpoint: EndpointKey) -> Bytes {
 }
 
 /// Returns the row key of one queue of an ordered endpoint.
-pub fn queue(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
-    ids_key(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], queue)
+pub fn ordering_queue(endpoint: EndpointKey, ordering_queue: &[u8]) -> Bytes {
+    ids_key(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], ordering_queue)
 }
 
 /// Returns the row key of a message that waits in a queue. `ticket` gives its position in the queue.
-pub fn queued(endpoint: EndpointKey, queue: &[u8], ticket: u64) -> Bytes {
+pub fn queued_message(endpoint: EndpointKey, queue: &[u8], ticket: u64) -> Bytes {
     ids_key(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], &[queue, &ticket.to_be_bytes()].concat())
 }
 
@@ -108,26 +108,26 @@ pub fn queued_prefix(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
     ids_key(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], queue)
 }
 
-pub fn numbered(endpoint: EndpointKey, number: u64) -> Bytes {
+pub fn message_by_sequence(endpoint: EndpointKey, number: u64) -> Bytes {
     ids_key(Kind::Numbered, &[endpoint.app.0, endpoint.endpoint.0], &number.to_be_bytes())
 }
 
-pub fn consumer(endpoint: EndpointKey, name: &str) -> Bytes {
+pub fn polling_consumer(endpoint: EndpointKey, name: &str) -> Bytes {
     ids_key(Kind::Consumer, &[endpoint.app.0, endpoint.endpoint.0], name.as_bytes())
 }
 
 /// Returns the key prefix of an endpoint's rows of this kind.
-pub fn rows_of_endpoint(kind: Kind, endpoint: EndpointKey) -> Bytes {
+pub fn endpoint_rows_prefix(kind: Kind, endpoint: EndpointKey) -> Bytes {
     ids_key(kind, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 /// Returns the id at the end of a key.
-pub fn last_id(key: &[u8]) -> Option<Id> {
-    ids(key.get(key.len().checked_sub(1 + Id::LEN)?..)?).next()
+pub fn parse_trailing_id(key: &[u8]) -> Option<Id> {
+    parse_ids(key.get(key.len().checked_sub(1 + Id::LEN)?..)?).next()
 }
 
 /// Returns the number at the end of a key: a queue ticket, or a message's sequence number.
-pub fn last_number(key: &[u8]) -> Option<u64> {
+pub fn parse_trailing_number(key: &[u8]) -> Option<u64> {
     key.last_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
@@ -149,19 +149,19 @@ pub fn endpoint_attempts_prefix(endpoint: EndpointKey) -> Bytes {
     ids_key(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
-pub fn request(scope: &str, key: &str) -> Bytes {
-    let mut bytes = start_key(Kind::Request, 4 + scope.len() + key.len());
+pub fn stored_reply(scope: &str, key: &str) -> Bytes {
+    let mut bytes = new_key_buffer(Kind::Request, 4 + scope.len() + key.len());
     bytes.put_u32(u32::try_from(scope.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(scope.as_bytes());
     bytes.put_slice(key.as_bytes());
     bytes.freeze()
 }
 
-pub fn clearing_app(app: AppId) -> Bytes {
+pub fn app_deletion_task(app: AppId) -> Bytes {
     ids_key(Kind::Clearing, &[app.0], b"")
 }
 
-pub fn clearing_endpoint(endpoint: EndpointKey) -> Bytes {
+pub fn endpoint_deletion_task(endpoint: EndpointKey) -> Bytes {
     ids_key(Kind::Clearing, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
@@ -182,12 +182,12 @@ pub fn event_type(name: &str) -> Bytes {
 }
 
 /// Returns the ids that follow the tag of a row key, in order.
-pub fn ids(key: &[u8]) -> impl Iterator<Item = Id> {
+pub fn parse_ids(key: &[u8]) -> impl Iterator<Item = Id> {
     key.get(1..).unwrap_or_default().chunks_exact(Id::LEN).filter_map(Id::from_slice)
 }
 
 /// Decodes the key of a pending delivery.
-pub fn parse_delivery_due(key: &[u8]) -> Option<(EndpointKey, DueItem)> {
+pub fn parse_delivery_due(key: &[u8]) -> Option<(EndpointKey, DueIndexEntry)> {
     let (&tag, rest) = key.split_first()?;
     if tag != Kind::Due as u8 || key.len() != DELIVERY_DUE_LEN {
         return None;
@@ -197,11 +197,11 @@ pub fn parse_delivery_due(key: &[u8]) -> Option<(EndpointKey, DueItem)> {
     let (at, message) = rest.split_first_chunk::<8>()?;
     let key = EndpointKey { app: AppId(Id::from_slice(app)?), endpoint: EndpointId(Id::from_slice(endpoint)?) };
     let at = ShardTime(u64::from_be_bytes(*at));
-    Some((key, DueItem { at, message: MessageId(Id::from_slice(message)?) }))
+    Some((key, DueIndexEntry { at, message: MessageId(Id::from_slice(message)?) }))
 }
 
 fn ids_key(kind: Kind, ids: &[Id], rest: &[u8]) -> Bytes {
-    let mut bytes = start_key(kind, ids.len() * Id::LEN + rest.len());
+    let mut bytes = new_key_buffer(kind, ids.len() * Id::LEN + rest.len());
     ids.iter().for_each(|id| bytes.put_slice(id.bytes()));
     bytes.put_slice(rest);
     bytes.freeze()

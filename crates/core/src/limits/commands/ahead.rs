@@ -3,13 +3,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::counter::Fill;
+use crate::limits::counter::FillLevel;
 use crate::limits::policy::EffectiveRule;
 use crate::limits::tx::LimitsTx;
 use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AheadCommand {
+pub enum AnswerAheadCommand {
     /// Lets the leader admit checks from memory.
     Open,
     /// Records that the leader has logged everything it admitted, and admits no more from memory. Its successor then
@@ -17,15 +17,15 @@ pub enum AheadCommand {
     Close,
     /// Replaces the stored levels of buckets with the leader's cached ones. It comes first in its entry, so that the
     /// other commands are decided by those levels.
-    SetFills(Vec<LeaderFill>),
+    SetFills(Vec<CachedFillLevel>),
 }
 
 /// A bucket's level in the leader's cache, as of the entry's timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderFill {
+pub struct CachedFillLevel {
     pub policy: String,
     pub key: String,
-    pub fill: Fill,
+    pub fill: FillLevel,
     /// The tokens reserved by holds in the leader's memory. The commands of this entry must not take them.
     pub held: u64,
     /// The key's plan, for a bucket that has no row yet.
@@ -33,25 +33,25 @@ pub struct LeaderFill {
     pub plan: Option<String>,
 }
 
-impl AheadCommand {
+impl AnswerAheadCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        if tx.view().format()?.never_opens() {
+        if tx.view().format()?.lacks_answering_ahead() {
             return Ok(());
         }
         let now = tx.now;
         match self {
-            AheadCommand::Open => tx.change_succession(|succession| succession.open(now)),
-            AheadCommand::Close => tx.change_succession(|succession| succession.close()),
-            AheadCommand::SetFills(fills) => fills.iter().try_for_each(|fill| fill.apply(tx))?,
+            AnswerAheadCommand::Open => tx.update_leader_history(|succession| succession.start_answering_ahead(now)),
+            AnswerAheadCommand::Close => tx.update_leader_history(|succession| succession.stop_answering_ahead()),
+            AnswerAheadCommand::SetFills(fills) => fills.iter().try_for_each(|fill| fill.apply(tx))?,
         }
         Ok(())
     }
 }
 
-impl LeaderFill {
+impl CachedFillLevel {
     fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         // If the policy was deleted, the bucket is gone too.
-        let (of, plan) = (tx.subject(&self.policy, &self.key)?, self.plan.as_deref());
+        let (of, plan) = (tx.key_with_policy(&self.policy, &self.key)?, self.plan.as_deref());
         let Some(of) = &of.filter(|of| of.counter_rule(plan) != EffectiveRule::Deny) else { return Ok(()) };
         let mut bucket = tx.view().bucket_with_plan(of, plan)?;
         bucket.value.fill = self.fill.clone();

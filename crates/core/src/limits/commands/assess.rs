@@ -2,11 +2,11 @@
 
 use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
-use crate::limits::counter::{Claim, ClaimPurpose, Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::counter::{Claim, ClaimPurpose, Counter, ExpiringAmounts, KeyWithPolicy};
 use crate::limits::items::{CheckItem, first_item_per_counter};
 use crate::limits::policy::{EffectiveLimit, PlanChoice, PolicyKind};
 use crate::limits::results::{
-    CheckReply, CheckVerdict, Decision, EnforcementMark, ItemResult, LimitRefusal, QuotaBreakdown, Usage,
+    BanOrShadowStatus, CheckReply, CheckVerdict, Decision, ItemResult, LimitRefusal, QuotaBreakdown, Usage,
 };
 use crate::limits::tx::{
     AdmittedId, Lease, LeaseExpiryCost, Leases, LimitsState, LimitsTx, LimitsTxError, LimitsView, LoadedRow,
@@ -15,9 +15,9 @@ use crate::limits::tx::{
 use crate::{rows::RowsError, time::ShardTime};
 
 /// The evaluation of all items of a check, before anything is written.
-pub(crate) struct Assessment<'a> {
+pub(crate) struct CheckAssessment<'a> {
     items: &'a [CheckItem],
-    counters: Vec<AssessedDemand<'a>>,
+    counters: Vec<AssessedCounterItems<'a>>,
     /// The existing leases of the `request_id`, for each key whose item asks for a lease.
     leases: Vec<(&'a str, LoadedRow<Leases>)>,
     /// The current time, and the shard's format, which decides which fields the results have.
@@ -25,8 +25,8 @@ pub(crate) struct Assessment<'a> {
 }
 
 /// The items of a check that use one counter, with their costs added up.
-struct CounterDemand<'a> {
-    of: LimitSubject<'a>,
+struct ItemsOnCounter<'a> {
+    of: KeyWithPolicy<'a>,
     /// The first of these items, and its index in the check.
     item: &'a CheckItem,
     item_index: usize,
@@ -34,8 +34,8 @@ struct CounterDemand<'a> {
     lease_us: Option<u64>,
 }
 
-struct AssessedDemand<'a> {
-    demand: CounterDemand<'a>,
+struct AssessedCounterItems<'a> {
+    demand: ItemsOnCounter<'a>,
     /// The counter's evaluation. It is `Err` with a ready result if the key is exempt or denied, or was already
     /// admitted under the same `request_id`.
     evaluation: Result<Box<EvaluatedCounter>, ItemResult>,
@@ -75,21 +75,23 @@ pub(crate) struct PendingCharge<'a> {
 impl LimitsTx<'_> {
     /// Assesses the items of a check or a hold, and returns the assessment if they all fit. Otherwise it stores the
     /// side effects of the denial, and returns the reply as `Err`.
-    pub(crate) fn admit<'i>(
+    pub(crate) fn assess_or_deny<'i>(
         &mut self,
         items: &'i [CheckItem],
         id: Option<&str>,
-    ) -> Result<Result<Assessment<'i>, CheckReply>, RowsError> {
-        Ok(match self.assess(items, id).and_then(Assessment::require_leases_for_slots) {
-            Err(stop) => Err(CheckReply::Refused(stop.refusal()?)),
+    ) -> Result<Result<CheckAssessment<'i>, CheckReply>, RowsError> {
+        Ok(match self.assess(items, id).and_then(CheckAssessment::require_leases_for_slots) {
+            Err(stop) => Err(CheckReply::Refused(stop.into_refusal()?)),
             Ok(assessment) if assessment.verdict() == CheckVerdict::Fits => match id {
                 // A lease has changed, so the assessment's copy of the leases is stale. Start over.
-                Some(id) if assessment.guard_earlier_admissions(self, id)? => return self.admit(items, Some(id)),
+                Some(id) if assessment.protect_earlier_admissions_from_tenant(self, id)? => {
+                    return self.assess_or_deny(items, Some(id));
+                }
                 _ => Ok(assessment),
             },
             Ok(assessment) => {
                 let reply = assessment.reply_without_taking();
-                assessment.store_refusal(self)?;
+                assessment.store_denial_effects(self)?;
                 Err(reply)
             }
         })
@@ -100,7 +102,7 @@ impl LimitsTx<'_> {
         &mut self,
         items: &'i [CheckItem],
         id: Option<&str>,
-    ) -> Result<Assessment<'i>, LimitsTxError> {
+    ) -> Result<CheckAssessment<'i>, LimitsTxError> {
         let LimitsTx { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
         assess(LimitsView { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None }, chains, items, id)
     }
@@ -112,25 +114,25 @@ pub(crate) fn assess<'a>(
     chains: &mut PolicyChainCache,
     items: &'a [CheckItem],
     request_id: Option<&str>,
-) -> Result<Assessment<'a>, LimitsTxError> {
+) -> Result<CheckAssessment<'a>, LimitsTxError> {
     let mut demands = Vec::with_capacity(items.len());
     for (item_index, item) in first_item_per_counter(items) {
-        let of = chains.local_subject(view.rows, view.seat, &item.policy, &item.key)?;
+        let of = chains.local_key_with_policy(view.rows, view.seat, &item.policy, &item.key)?;
         if let Some(plan) = of.chain.unknown_plan(&item.options.plan) {
             return Err(LimitRefusal::PlanNotFound { policy: item.policy.clone(), plan: plan.to_owned() }.into());
         }
         let lease_us =
             items.iter().filter(|it| it.shares_counter_with(item)).filter_map(|it| it.options.lease_us).max();
-        demands.push(CounterDemand { of, item, item_index, cost: item.cost_among(items), lease_us });
+        demands.push(ItemsOnCounter { of, item, item_index, cost: item.total_cost_on_counter(items), lease_us });
     }
     let (mut counters, mut leases) = (Vec::with_capacity(demands.len()), Vec::new());
     for demand in demands {
-        counters.push(AssessedDemand { evaluation: demand.assess(view, request_id, &mut leases)?, demand });
+        counters.push(AssessedCounterItems { evaluation: demand.assess(view, request_id, &mut leases)?, demand });
     }
-    Ok(Assessment { items, counters, leases, at: (view.now, view.format()?) })
+    Ok(CheckAssessment { items, counters, leases, at: (view.now, view.format()?) })
 }
 
-impl<'a> CounterDemand<'a> {
+impl<'a> ItemsOnCounter<'a> {
     fn assess(
         &self,
         view: LimitsView<'_>,
@@ -139,7 +141,7 @@ impl<'a> CounterDemand<'a> {
     ) -> Result<Result<Box<EvaluatedCounter>, ItemResult>, LimitsTxError> {
         let (of, spec, choice) = (&self.of, self.of.spec(), &self.item.options.plan);
         let assignment = view.assignment(of)?;
-        let mut plan = spec.plan(choice, assignment.plan.as_deref());
+        let mut plan = spec.resolve_plan(choice, assignment.plan.as_deref());
         if (plan.is_none() && *choice == PlanChoice::LastUsed) || *choice == PlanChoice::Counted {
             let counter = view.counter(of)?.value;
             plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan()).or(plan);
@@ -155,7 +157,7 @@ impl<'a> CounterDemand<'a> {
                 if at == leases.len() {
                     leases.push((of.key, view.leases(of.key, id)?));
                 }
-                lease = Some((at, ExpiringAmounts::end(view.now, lease_us)));
+                lease = Some((at, ExpiringAmounts::rounded_expiry(view.now, lease_us)));
                 self.existing_lease(view, &leases[at].1.value)?
             }
             (Some(id), None) => {
@@ -176,8 +178,8 @@ impl<'a> CounterDemand<'a> {
             (None, Ok(effective_limit)) => effective_limit,
         };
         let mut counter = view.counter_with_plan(of, plan, assignment.anchor)?;
-        let has_credits = counter.value.quota().is_some_and(|quota| quota.accounting.has_credits());
-        if spec.never_admits(&effective_limit, self.cost) && !has_credits {
+        let has_credits = counter.value.as_quota_mut().is_some_and(|quota| quota.accounting.has_credits());
+        if spec.cost_exceeds_capacity(&effective_limit, self.cost) && !has_credits {
             let (cost, burst) = (self.cost, effective_limit.burst());
             return Err(LimitRefusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }
@@ -201,7 +203,7 @@ impl<'a> CounterDemand<'a> {
         let counter = view.counter(&self.of)?.value;
         counter.require_current_period(&self.of)?;
         let usage = counter
-            .report(&self.of.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
+            .to_item_result(&self.of.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
             .usage_or_derived();
         let beyond = usage.beyond.map(|beyond| QuotaBreakdown { allowance: None, overage_cap: 0, ..beyond });
         Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
@@ -214,7 +216,7 @@ impl<'a> CounterDemand<'a> {
         leases: &Leases,
     ) -> Result<Option<(u64, ItemResult)>, LimitsTxError> {
         let of = &self.of;
-        match leases.position(of).map(|at| &leases.0[at]) {
+        match leases.index_for_policy(of).map(|at| &leases.0[at]) {
             Some(it) if it.is_live(&view.counter(of)?.value, view.now) => Ok(Some((it.cost, it.result.clone()))),
             None if leases.0.len() < LEASES_OF_ID_MAX => Ok(None),
             _ => Err(LimitRefusal::RequestIdSpent { policy: of.policy.to_owned(), key: of.key.to_owned() }.into()),
@@ -223,36 +225,36 @@ impl<'a> CounterDemand<'a> {
 }
 
 impl EvaluatedCounter {
-    fn result(&self, CounterDemand { of, cost, .. }: &CounterDemand<'_>, at: (ShardTime, Format)) -> ItemResult {
+    fn result(&self, ItemsOnCounter { of, cost, .. }: &ItemsOnCounter<'_>, at: (ShardTime, Format)) -> ItemResult {
         let mut result =
-            self.counter.value.report(&self.effective_limit, *cost, self.verdict == CheckVerdict::Fits, at);
+            self.counter.value.to_item_result(&self.effective_limit, *cost, self.verdict == CheckVerdict::Fits, at);
         if of.spec().bans_on_denial()
-            && (self.verdict, result.mark) == (CheckVerdict::Denied, EnforcementMark::None)
-            && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_used_up_for(&self.effective_limit, *cost))
+            && (self.verdict, result.mark) == (CheckVerdict::Denied, BanOrShadowStatus::None)
+            && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_exhausted_by_own_usage(&self.effective_limit, *cost))
         {
-            result.mark = EnforcementMark::OwesBan;
+            result.mark = BanOrShadowStatus::OwesBan;
         }
         result.mark_if_shadow(of.spec())
     }
 }
 
-impl<'a> Assessment<'a> {
+impl<'a> CheckAssessment<'a> {
     fn verdict(&self) -> CheckVerdict {
         let verdict =
-            |it: &AssessedDemand<'_>| it.evaluation.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
+            |it: &AssessedCounterItems<'_>| it.evaluation.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
         self.counters.iter().map(verdict).fold(CheckVerdict::Fits, CheckVerdict::max)
     }
 
     /// Protects the earlier admissions of this `request_id` from changes by the tenant, for the items that ask for it.
     /// A tenant may have used the id before a service did, and that cost then pays for the service's call. Returns
     /// whether a lease has changed.
-    fn guard_earlier_admissions(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
+    fn protect_earlier_admissions_from_tenant(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
         let retries = self.counters.iter().filter(|it| it.evaluation.is_err() && it.demand.item.options.is_guarded);
-        for AssessedDemand { demand, .. } in retries {
+        for AssessedCounterItems { demand, .. } in retries {
             match demand.lease_us {
-                Some(_) => has_changed |= tx.guard_lease(&demand.of, id)?,
-                None => tx.guard_admitted_id(demand.item, id)?,
+                Some(_) => has_changed |= tx.protect_lease_from_tenant(&demand.of, id)?,
+                None => tx.protect_admitted_id_from_tenant(demand.item, id)?,
             }
         }
         Ok(has_changed)
@@ -260,7 +262,7 @@ impl<'a> Assessment<'a> {
 
     /// Refuses a check that takes a slot without a lease, because nothing would free the slot. A peek needs no lease.
     fn require_leases_for_slots(self) -> Result<Self, LimitsTxError> {
-        let lacks_lease = |it: &&AssessedDemand<'_>| {
+        let lacks_lease = |it: &&AssessedCounterItems<'_>| {
             it.demand.of.spec().kind == PolicyKind::Slots && it.evaluation.as_ref().is_ok_and(|it| it.lease.is_none())
         };
         match self.counters.iter().find(lacks_lease) {
@@ -274,13 +276,13 @@ impl<'a> Assessment<'a> {
         self.assessed_items().map(|it| (&it.evaluation, it.demand.cost))
     }
 
-    fn assessed_items(&self) -> impl Iterator<Item = &AssessedDemand<'a>> {
+    fn assessed_items(&self) -> impl Iterator<Item = &AssessedCounterItems<'a>> {
         self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.shares_counter_with(item)))
     }
 
     /// Returns a result for each item, from the counters' current state.
     fn results(&self) -> Vec<ItemResult> {
-        let result = |AssessedDemand { demand, evaluation }: &AssessedDemand<'_>| {
+        let result = |AssessedCounterItems { demand, evaluation }: &AssessedCounterItems<'_>| {
             evaluation.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
         };
         self.assessed_items().map(result).collect()
@@ -288,19 +290,21 @@ impl<'a> Assessment<'a> {
 
     /// Returns the check's reply without taking any cost.
     pub(crate) fn reply_without_taking(&self) -> CheckReply {
-        self.verdict().reply(self.results())
+        self.verdict().into_reply(self.results())
     }
 
     /// Takes the costs, and writes the counters and the leases. Costs with a lease are reserved here, and the `take`
     /// callback has to charge the others. For a plain check, a `request_id` without a lease is remembered as admitted.
-    pub(crate) fn take(
+    pub(crate) fn take_costs(
         mut self,
         tx: &mut LimitsTx<'_>,
         by: ChargeOrigin,
         mut take: impl FnMut(PendingCharge<'_>),
     ) -> Result<Decision, RowsError> {
-        let (taken_at, is_listed) = (tx.now, self.at.1.charges_leases_at_once());
-        for AssessedDemand { demand: CounterDemand { of, item_index, cost, .. }, evaluation } in &mut self.counters {
+        let (taken_at, is_listed) = (tx.now, self.at.1.charges_lease_estimates_upfront());
+        for AssessedCounterItems { demand: ItemsOnCounter { of, item_index, cost, .. }, evaluation } in
+            &mut self.counters
+        {
             let (Ok(counted), cost @ 1..) = (evaluation, *cost) else { continue };
             let (counter, effective_limit, purpose) =
                 (&mut counted.counter.value, &counted.effective_limit, ClaimPurpose::Lease);
@@ -316,7 +320,9 @@ impl<'a> Assessment<'a> {
             });
         }
         let (results, mut changed) = (self.results(), Vec::new());
-        for AssessedDemand { demand: CounterDemand { of, item, item_index, cost, .. }, evaluation } in self.counters {
+        for AssessedCounterItems { demand: ItemsOnCounter { of, item, item_index, cost, .. }, evaluation } in
+            self.counters
+        {
             let Ok(EvaluatedCounter { mut counter, admitted_id, lease, is_switched, .. }) = evaluation.map(|it| *it)
             else {
                 continue;
@@ -324,12 +330,13 @@ impl<'a> Assessment<'a> {
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == ChargeOrigin::Check) {
                 tx.record_admission(found, (&of, item), (epoch, cost), results[item_index].clone());
-                counter.value.quota().into_iter().for_each(|quota| quota.keep_open_for_refund(epoch, taken_at));
+                counter.value.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(epoch, taken_at));
             }
             if let Some((at, ends_at)) = lease {
                 let claim = Claim { purpose: ClaimPurpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
                 let lease = Lease::new((&of, item), claim, by == ChargeOrigin::Hold, &results[item_index]);
-                let expiry = item.expiry_cost_among(self.items).filter(|_| counter.value.quota().is_some());
+                let expiry =
+                    item.total_expiry_cost_on_counter(self.items).filter(|_| counter.value.as_quota_mut().is_some());
                 self.leases[at].1.value.0.push(Lease { expiry: expiry.map(LeaseExpiryCost::Costs), ..lease });
                 changed.push(of.key);
             }
@@ -346,12 +353,12 @@ impl<'a> Assessment<'a> {
 
     /// Stores the side effects of a denial: a bucket refills under its new plan from now on, and a quota publishes that
     /// it is used up.
-    pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        for AssessedDemand { demand, evaluation } in self.counters {
+    pub(crate) fn store_denial_effects(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
+        for AssessedCounterItems { demand, evaluation } in self.counters {
             let Ok(mut counted) = evaluation else { continue };
             let (counter, limit) = (&mut counted.counter.value, counted.effective_limit.limit());
             let owes_notice = matches!(counter, Counter::Quota(quota) if quota.denial_needs_event(limit, demand.cost));
-            if let Some(quota) = counter.quota().filter(|_| owes_notice) {
+            if let Some(quota) = counter.as_quota_mut().filter(|_| owes_notice) {
                 tx.queue_quota_events(&demand.of, quota, Some(demand.cost));
             }
             if counted.is_switched {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys;
-use crate::limits::counter::{Counter, LimitSubject, PlanState};
+use crate::limits::counter::{Counter, KeyWithPolicy, PlanState};
 use crate::limits::policy::{EffectiveRule, PeriodAnchor};
 use crate::limits::results::LimitRefusal;
 use crate::limits::tx::{Assignment, LimitsTx, LimitsTxError};
@@ -45,14 +45,14 @@ impl<T: Clone> AssignmentUpdate<T> {
 impl AssignCommand {
     /// Applies all changes, or returns the reason why none was applied.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Option<LimitRefusal>, RowsError> {
-        self.assign(tx).err().map(LimitsTxError::refusal).transpose()
+        self.assign(tx).err().map(LimitsTxError::into_refusal).transpose()
     }
 
     fn assign(&self, tx: &mut LimitsTx<'_>) -> Result<(), LimitsTxError> {
         let (policy, mut subjects) = (|| self.policy.clone(), Vec::new());
-        tx.chain(&self.policy)?.ok_or_else(|| LimitRefusal::PolicyNotFound { policy: policy() })?;
+        tx.policy_chain(&self.policy)?.ok_or_else(|| LimitRefusal::PolicyNotFound { policy: policy() })?;
         for change in &self.changes {
-            let of = tx.local_subject(&self.policy, &change.key)?;
+            let of = tx.local_key_with_policy(&self.policy, &change.key)?;
             match &change.plan {
                 _ if of.chain.created_revision != self.created_revision => {
                     Err(LimitRefusal::Misplaced { policy: policy() })
@@ -73,7 +73,7 @@ impl AssignCommand {
 }
 
 impl AssignmentChange {
-    fn apply(&self, tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>) -> Result<(), RowsError> {
+    fn apply(&self, tx: &mut LimitsTx<'_>, of: &KeyWithPolicy<'_>) -> Result<(), RowsError> {
         let row = keys::assignment(of.policy, of.chain.created_revision, of.key);
         let before: Assignment = read(tx.rows, &row)?.unwrap_or_default();
         let mut after = before.clone();
@@ -102,7 +102,7 @@ impl AssignmentChange {
         }
         let effective_limit = of.effective_limit(plan.as_deref());
         tx.record_plan_switch(&found.row);
-        if found.exists || found.value.left(&effective_limit) < effective_limit.limit() {
+        if found.exists || found.value.remaining(&effective_limit) < effective_limit.limit() {
             tx.put_counter(of, found)?;
         }
         Ok(())

@@ -45,7 +45,7 @@ pub enum BanReply {
 
 impl BanCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<BanReply, RowsError> {
-        let of = &match tx.local_subject(&self.policy, &self.key).map_err(LimitsTxError::refusal) {
+        let of = &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
             Ok(of) => of,
             Err(Ok(LimitRefusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
             Err(other) => return other.map(|_| BanReply::Misplaced),
@@ -54,7 +54,7 @@ impl BanCommand {
         let Counter::Bucket(bucket) = &mut found.value else { return Ok(BanReply::NotARate) };
         let for_us = match (self.cause, bucket.ban_left_us()) {
             _ if spec.is_shadow => return Ok(BanReply::Shadow),
-            _ if spec.resolve(of.key, None) == EffectiveRule::Exempt => return Ok(BanReply::Exempt),
+            _ if spec.resolve_rule(of.key, None) == EffectiveRule::Exempt => return Ok(BanReply::Exempt),
             _ if spec.escrow_in_effect() == Escrow::Auto && tx.succession.previous_leader_may_answer(tx.now) => {
                 return Ok(BanReply::Waits);
             }

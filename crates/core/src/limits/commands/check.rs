@@ -31,8 +31,8 @@ impl CheckCommand {
                 counter.take(effective_limit, cost);
             }
         };
-        Ok(match tx.admit(&self.items, self.request_id.as_deref())? {
-            Ok(assessment) => CheckReply::Decided(assessment.take(tx, ChargeOrigin::Check, take)?),
+        Ok(match tx.assess_or_deny(&self.items, self.request_id.as_deref())? {
+            Ok(assessment) => CheckReply::Decided(assessment.take_costs(tx, ChargeOrigin::Check, take)?),
             Err(reply) => reply,
         })
     }
@@ -41,8 +41,8 @@ impl CheckCommand {
 impl RecordRefusalCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.assess(&self.items, None) {
-            Ok(assessment) => assessment.store_refusal(tx)?,
-            Err(stop) => drop(stop.refusal()?),
+            Ok(assessment) => assessment.store_denial_effects(tx)?,
+            Err(stop) => drop(stop.into_refusal()?),
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
-use crate::limits::counter::{Bucket, DEFAULT_KEY, LimitSubject, PlanState, ShardDate};
+use crate::limits::counter::{Bucket, DEFAULT_KEY, KeyWithPolicy, PlanState, ShardDate};
 use crate::limits::policy::{Policy, PolicyChain, PolicySpec, ZoneOffsets};
 use crate::limits::tx::{LimitsTx, LoadedRow, synced_revision};
 use crate::rows::{RowsError, Table, read};
@@ -68,7 +68,7 @@ pub(crate) fn replace_all_policies(
     }
     wanted.extend(policies.iter().map(|policy| (policy.name.to_string(), Some(policy))));
     for (name, policy) in wanted {
-        if policy.is_none() || tx.chain(&name)?.map(|chain| chain.revision()) != policy.map(|it| it.revision) {
+        if policy.is_none() || tx.policy_chain(&name)?.map(|chain| chain.revision()) != policy.map(|it| it.revision) {
             apply_policy_change(tx, &name, policy, restorable.get(&name).map_or(&[], Vec::as_slice))?;
         }
     }
@@ -99,7 +99,7 @@ fn put_policy(
     has_separate_rows: bool,
 ) -> Result<(), RowsError> {
     let (name, is_restored) = (policy.name.as_str(), restored.is_some());
-    let earlier = restored.or(tx.chain(name)?.filter(|chain| chain.created_revision == policy.created_revision));
+    let earlier = restored.or(tx.policy_chain(name)?.filter(|chain| chain.created_revision == policy.created_revision));
     let mut chain = earlier
         .as_deref()
         .cloned()
@@ -122,12 +122,12 @@ fn put_policy(
             chain.record_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
         // A restored policy needs a review too, because its deletion may have cut one short.
-        if moves_periods(chain.spec(), &policy.spec)
+        if changes_kept_periods(chain.spec(), &policy.spec)
             || is_restored && policy.spec.keep_periods() > 0
             || [chain.spec(), &policy.spec].into_iter().any(pays_debts_while_idle)
-                && !tx.view().forgets_overage_caps()?
+                && !tx.view().lacks_stored_overage_caps()?
         {
-            tx.begin_review(name, &chain)?;
+            tx.start_quota_refresh_scan(name, &chain)?;
         }
         chain.push(policy, tx.now);
     }
@@ -136,7 +136,7 @@ fn put_policy(
 }
 
 /// Returns whether an edit starts keeping closed periods, or changes when the kept periods end.
-fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
+fn changes_kept_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
     let kept = |spec: &PolicySpec| {
         let calendar = spec.kind.calendar().filter(|_| spec.keep_periods() > 0)?;
         Some((calendar.unit, calendar.time_zone.clone()))
@@ -154,7 +154,7 @@ fn pays_debts_while_idle(spec: &PolicySpec) -> bool {
 /// its plans, and the buckets of keys that have or get an override.
 fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
     let (policy, spec) = (next.name.as_str(), chain.spec());
-    let subject = |key| LimitSubject { chain: Arc::clone(chain), policy, key };
+    let subject = |key| KeyWithPolicy { chain: Arc::clone(chain), policy, key };
     for key in spec.overrides.keys().chain(next.spec.overrides.keys()).collect::<BTreeSet<_>>() {
         if tx.state.seat.owns_bucket(chain.placement(), policy, key) {
             preserve_key_debit(tx, &subject(key.as_str()), &next.spec)?;
@@ -166,7 +166,7 @@ fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Polic
         let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counter_rule(known));
         if !value.is_full(counted) {
             value.accounting.plan = plan.map(str::to_owned);
-            let (row, due) = (keys::default_bucket(policy, plan), tx.bucket_due(&value, counted));
+            let (row, due) = (keys::default_bucket(policy, plan), tx.next_bucket_expiry_check(&value, counted));
             tx.put_expiring(LoadedRow { exists: tx.has_row(&row)?, row, value }, due);
         }
     }
@@ -175,7 +175,7 @@ fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Polic
 
 /// Stores the bucket of one key that has not refilled a debit. The checks of a key without a row may have named any
 /// plan, so it gets the plan that leaves it the fewest tokens.
-fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
+fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &KeyWithPolicy<'_>, next: &PolicySpec) -> Result<(), RowsError> {
     let (view, spec) = (tx.view(), of.spec());
     let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
     if !view.format()?.has_inexact_debits() && spec.kind.is_rate() {
@@ -185,8 +185,12 @@ fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>, next: &Polic
     for &plan in &plans {
         let bucket = view.bucket_without_row(of, plan)?;
         if !bucket.is_full(of.counter_rule(plan)) {
-            let effective_limit = next.counter_rule(of.key, plan).effective_limit().unwrap_or(next.effective_limit());
-            owing.push((bucket.left_under(&effective_limit), Reverse(bucket.deficit(&of.effective_limit(plan))), plan));
+            let effective_limit = next.counter_rule(of.key, plan).effective_limit().unwrap_or(next.default_limit());
+            owing.push((
+                bucket.remaining_under_limit(&effective_limit),
+                Reverse(bucket.deficit(&of.effective_limit(plan))),
+                plan,
+            ));
         }
     }
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };
@@ -205,11 +209,11 @@ fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>, next: &Polic
 /// Returns the local times of the shard's date and of its last set-back, and the UTC offset, in the first time zone of
 /// these quotas that the shard knows. The sender of an edit has set the date beforehand.
 fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<([i64; 2], i32)>, RowsError> {
-    let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
+    let Some(date) = ShardDate::load(tx.rows)? else { return Ok(None) };
     let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];
     for calendar in specs.into_iter().filter_map(|spec| spec.kind.calendar()) {
-        if let Some(zone) = read::<ZoneOffsets>(tx.rows, &keys::zone(&calendar.time_zone))? {
-            let times_s = dates_ms.map(|ms| zone.reached_local_s(ms));
+        if let Some(zone) = read::<ZoneOffsets>(tx.rows, &keys::time_zone(&calendar.time_zone))? {
+            let times_s = dates_ms.map(|ms| zone.monotonic_local_s(ms));
             return Ok(Some((times_s, (times_s[0] - (dates_ms[0] / 1_000) as i64) as i32)));
         }
     }

@@ -55,21 +55,21 @@ impl CreditsReply {
 
 impl AddCredits {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, RowsError> {
-        self.add(tx).or_else(|stop| stop.refusal().map(CreditsReply::Refused))
+        self.add(tx).or_else(|stop| stop.into_refusal().map(CreditsReply::Refused))
     }
 
     fn add(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
-        let of = &tx.local_subject(&self.policy, &self.key)?;
+        let of = &tx.local_key_with_policy(&self.policy, &self.key)?;
         let mut found = tx.view().counter(of)?;
         found.value.require_current_period(of)?;
         let limit = of.effective_limit(found.value.plan()).limit();
-        let (Some(quota), Some(calendar)) = (found.value.quota(), of.spec().kind.calendar()) else {
+        let (Some(quota), Some(calendar)) = (found.value.as_quota_mut(), of.spec().kind.calendar()) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };
         if tx.view().format()?.lacks_credits() {
             return Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() }.into());
         }
-        let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &self.id);
+        let row = keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &self.id);
         match read::<Purchase>(tx.rows, &row)?.filter(|_| !faults::active(Fault::AddCreditsTwice)) {
             Some(earlier) if (earlier.units, earlier.expires_ms) == (self.units, self.expires_ms) => {
                 return Ok(CreditsReply::Added { credits: quota.credits(), is_new: false });
@@ -96,14 +96,16 @@ impl AddCredits {
 
 impl RevokeCredits {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, RowsError> {
-        self.revoke(tx).or_else(|stop| stop.refusal().map(CreditsReply::Refused))
+        self.revoke(tx).or_else(|stop| stop.into_refusal().map(CreditsReply::Refused))
     }
 
     fn revoke(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
-        let of = &tx.local_subject(&self.policy, &self.key)?;
+        let of = &tx.local_key_with_policy(&self.policy, &self.key)?;
         let mut found = tx.view().counter(of)?;
         found.value.require_current_period(of)?;
-        let Some(quota) = found.value.quota() else { return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota)) };
+        let Some(quota) = found.value.as_quota_mut() else {
+            return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
+        };
         let Some(all) = read_purchases(tx.rows, of, quota)? else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::TooManyPurchases));
         };
@@ -116,19 +118,19 @@ impl RevokeCredits {
             let later = later.map(|it| it.purchase.unrevoked_units()).fold(0, u64::saturating_add);
             let (id, expires_ms) = (self.id.clone(), purchase.expires_ms.unwrap_or(NEVER_MS));
             quota.revoke_credits(Revocation { id, expires_ms, units: purchase.units, later, revoked: left });
-            if !quota.lacks_journal() && depends_on_order(&purchase, &all) {
+            if !quota.lacks_journal() && remainder_depends_on_purchase_order(&purchase, &all) {
                 purchase.life.order = PurchaseOrder::Guessed;
             }
         }
         let (credits, revoked) = (quota.credits(), *purchase.life.revoked.get_or_insert(left));
-        tx.put(keys::credits_id(of.policy, of.chain.created_revision, of.key, &self.id), &purchase);
+        tx.put(keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &self.id), &purchase);
         tx.put_counter(of, found)?;
         Ok(CreditsReply::Revoked { credits, revoked, is_guessed: purchase.life.order == PurchaseOrder::Guessed })
     }
 }
 
 /// Returns whether the unspent part of this purchase depends on the unknown order of the purchases that have no date.
-fn depends_on_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
+fn remainder_depends_on_purchase_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
     let is_alike =
         |it: &&ListedPurchase| it.purchase.life.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;
     let sum = |part: fn(&ListedPurchase) -> u64| all.iter().filter(is_alike).map(part).fold(0, u64::saturating_add);

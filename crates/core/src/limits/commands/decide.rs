@@ -34,7 +34,7 @@ pub struct ForgetOutcome {
 
 impl DecideCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
-        let found = tx.view().outcome(self.attempt)?;
+        let found = tx.view().check_outcome(self.attempt)?;
         if found.exists {
             return Ok(HoldReply::Aborted);
         }
@@ -53,7 +53,7 @@ impl DecideCommand {
 
 impl FenceCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<bool, RowsError> {
-        let (found, at) = (tx.view().outcome(self.attempt)?, tx.now);
+        let (found, at) = (tx.view().check_outcome(self.attempt)?, tx.now);
         let is_admitted = matches!(found.value, Some(CheckAttemptOutcome::Admitted { .. }));
         if !found.exists {
             tx.put_expiring(found.map(|_| CheckAttemptOutcome::Fenced { at }), at.plus_us(FENCE_US));
@@ -64,7 +64,7 @@ impl FenceCommand {
 
 impl ForgetOutcome {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        match tx.view().outcome(self.attempt)? {
+        match tx.view().check_outcome(self.attempt)? {
             LoadedRow { row, value: Some(CheckAttemptOutcome::Admitted { .. }), .. } => tx.delete_hold_or_outcome(row),
             _ => Ok(()),
         }

@@ -19,7 +19,7 @@ impl SpendCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for item in &self.items {
             // If the policy was deleted, the bucket is gone too.
-            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
+            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
             if let EffectiveRule::Limit(effective_limit) = of.counter_rule(None) {
                 bucket.value.take(&effective_limit, item.cost);

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::assess::{ChargeOrigin, PendingCharge};
-use crate::limits::counter::{Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::counter::{Counter, ExpiringAmounts, KeyWithPolicy};
 use crate::limits::items::{CheckItem, HoldId, first_item_per_counter};
 use crate::limits::results::{Decision, HoldReply};
 use crate::limits::tx::{LeaseKind, LegacyHoldRow, LimitsTx, LoadedRow, OpenLegacyHold, TentativeCharge};
@@ -32,7 +32,7 @@ impl LegacyHold {
         if row.aborted.contains(&self.attempt) {
             return Ok(HoldReply::Aborted);
         }
-        if let Some(held) = row.live(tx.now)
+        if let Some(held) = row.unexpired_hold(tx.now)
             && !held.relies_on_refunded_admission(tx.view())?
         {
             if !held.matches_check(&self.items, self.request_id.as_deref()) {
@@ -40,39 +40,39 @@ impl LegacyHold {
             }
             let decision = held.decision.clone();
             if !held.is_held_by(self.attempt) {
-                self.join(tx, LoadedRow { row: found.row, exists: found.exists, value: row })?;
+                self.join_existing_hold(tx, LoadedRow { row: found.row, exists: found.exists, value: row })?;
             }
             return Ok(HoldReply::Decided(decision));
         }
-        let assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
+        let assessment = match tx.assess_or_deny(&self.items, self.request_id.as_deref())? {
             Ok(assessment) => assessment,
             Err(reply) => return Ok(reply.into()),
         };
         let untaken = (0..).zip(assessment.item_evaluations()).filter(|(_, (standing, _))| standing.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(item_index, _)| item_index).collect(), Vec::new(), tx.now);
-        let decision =
-            assessment.take(tx, ChargeOrigin::LapsingHold, |taking| tentative.extend(self.take(taking, now)))?;
-        let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
+        let decision = assessment
+            .take_costs(tx, ChargeOrigin::LapsingHold, |taking| tentative.extend(self.reserve_cost(taking, now)))?;
+        let held = self.build_open_hold(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LegacyHoldRow { held: Some(held), ..row };
-        let due = value.due();
+        let due = value.next_expiry_check();
         tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value }, due);
         Ok(HoldReply::Decided(decision))
     }
 
     /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
     /// returned as a tentative charge that an abort undoes.
-    fn take(&self, taking: PendingCharge<'_>, now: ShardTime) -> Option<TentativeCharge> {
+    fn reserve_cost(&self, taking: PendingCharge<'_>, now: ShardTime) -> Option<TentativeCharge> {
         let PendingCharge { item_index, counter, effective_limit, cost, lease, .. } = taking;
         let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
             Counter::Bucket(bucket) => {
-                bucket.grant(effective_limit, self.id, self.attempt, cost, now.plus_us(self.lease_us));
+                bucket.add_grant(effective_limit, self.id, self.attempt, cost, now.plus_us(self.lease_us));
                 return None;
             }
             _ => counter.take(effective_limit, cost),
         }
-        let until = ExpiringAmounts::end(now, self.lease_us);
+        let until = ExpiringAmounts::rounded_expiry(now, self.lease_us);
         let tentative =
             TentativeCharge { item_index: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
         let claim = tentative.claim(cost);
@@ -80,7 +80,7 @@ impl LegacyHold {
         Some(tentative)
     }
 
-    fn held(
+    fn build_open_hold(
         &self,
         decision: Decision,
         ends_at: ShardTime,
@@ -100,20 +100,20 @@ impl LegacyHold {
     }
 
     /// Adds this attempt to those that share the hold. The hold lasts until the latest of their expiry times.
-    fn join(&self, tx: &mut LimitsTx<'_>, mut found: LoadedRow<LegacyHoldRow>) -> Result<(), RowsError> {
+    fn join_existing_hold(&self, tx: &mut LimitsTx<'_>, mut found: LoadedRow<LegacyHoldRow>) -> Result<(), RowsError> {
         let Some(held) = &mut found.value.held else { return Ok(()) };
         let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
         held.ends_at = ends_at;
-        held.share_with(self.attempt);
+        held.add_holder(self.attempt);
         for item in &self.items {
-            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
+            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
             if bucket.exists {
                 bucket.value.transfer_grant(self.id, self.attempt, ends_at);
                 tx.put_bucket(of, bucket);
             }
         }
-        let due = found.value.due();
+        let due = found.value.next_expiry_check();
         tx.put_expiring(found, due);
         Ok(())
     }
@@ -139,30 +139,30 @@ impl EndLegacyHold {
         let found = tx.view().legacy_hold(self.id)?;
         let mut row = found.value.unwrap_or_default();
         let held = if self.spent {
-            row.take_spent(self.attempt, tx.now)
+            row.take_if_committed(self.attempt, tx.now)
         } else {
             row.record_aborted(self.attempt, tx.now);
-            row.take_aborted(tx.now)
+            row.take_if_all_aborted(tx.now)
         };
         if held.is_none() && self.spent {
             return Ok(EndLegacyHoldReply { settled: false });
         }
-        let due = row.due();
+        let due = row.next_expiry_check();
         tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value: row }, due);
         if let Some(held) = &held {
-            self.settle(tx, held)?;
+            self.settle_counters(tx, held)?;
         }
         Ok(EndLegacyHoldReply { settled: held.is_some() })
     }
 
-    fn settle(&self, tx: &mut LimitsTx<'_>, held: &OpenLegacyHold) -> Result<(), RowsError> {
+    fn settle_counters(&self, tx: &mut LimitsTx<'_>, held: &OpenLegacyHold) -> Result<(), RowsError> {
         for (at, item) in first_item_per_counter(&held.items) {
-            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
+            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
             let mut counter = tx.view().counter(of)?;
             let tentative = held.tentative.iter().find(|tentative| tentative.item_index as usize == at);
             let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
             if let Some(tentative) = tentative {
-                self.end(tx, of, &mut counter.value, tentative, held)?;
+                self.commit_or_undo_charge(tx, of, &mut counter.value, tentative, held)?;
             } else if let Counter::Bucket(bucket) = &mut counter.value {
                 bucket.end_grant(self.id, held.attempt, self.spent);
             }
@@ -170,13 +170,18 @@ impl EndLegacyHold {
             if counter.exists {
                 tx.put_counter(of, counter)?;
             }
-            let is_admitted = self.spent && held.took_for(at) && !tentative.is_some_and(|it| it.is_leased);
+            let is_admitted = self.spent && held.has_charged_item(at) && !tentative.is_some_and(|it| it.is_leased);
             if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)
                 && let Some(result) = held.decision.results.get(at)
             {
                 let found = tx.view().admitted_id(item, request_id)?;
                 if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&of.chain, tx.now)) {
-                    tx.record_admission(found, (of, item), (epoch, item.cost_among(&held.items)), result.clone());
+                    tx.record_admission(
+                        found,
+                        (of, item),
+                        (epoch, item.total_cost_on_counter(&held.items)),
+                        result.clone(),
+                    );
                 }
             }
         }
@@ -184,28 +189,28 @@ impl EndLegacyHold {
     }
 
     /// Makes a tentative charge final, or gives it back.
-    fn end(
+    fn commit_or_undo_charge(
         &self,
         tx: &mut LimitsTx<'_>,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         counter: &mut Counter,
         tentative: &TentativeCharge,
         held: &OpenLegacyHold,
     ) -> Result<(), RowsError> {
         let item = &held.items[tentative.item_index as usize];
-        let cost = item.cost_among(&held.items);
+        let cost = item.total_cost_on_counter(&held.items);
         counter.remove_claim(&tentative.claim(cost));
         match held.request_id.as_deref().filter(|_| tentative.is_leased) {
             _ if self.spent => {}
             Some(request_id) => match tx.end_held_lease((item, of.chain.created_revision), request_id, false)? {
                 Some(lease) if lease.kind == LeaseKind::Listed => {
                     counter.remove_claim(&lease.claim());
-                    counter.give_back(tentative.epoch, tentative.taken_at, cost);
+                    counter.refund(tentative.epoch, tentative.taken_at, cost);
                 }
                 Some(lease) => counter.settle(&of.effective_limit(counter.plan()), &lease.claim(), 0),
                 None => {}
             },
-            None => _ = counter.give_back(tentative.epoch, tentative.taken_at, cost),
+            None => _ = counter.refund(tentative.epoch, tentative.taken_at, cost),
         }
         Ok(())
     }

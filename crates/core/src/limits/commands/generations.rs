@@ -9,9 +9,9 @@ use crate::{
     codec::keys,
     limits::{
         policy::PolicyName,
-        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_succession},
+        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_leader_history},
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::{ReadRows, RowsError, Table, read_clock},
 };
 
@@ -33,16 +33,27 @@ pub struct OtherGenerations {
 
 impl OtherGenerationsQuery {
     pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<OtherGenerations, RowsError> {
-        let (policy, span, succession) = (self.policy.as_str(), self.span, &read_succession(rows)?);
+        let (policy, span, succession) = (self.policy.as_str(), self.span, &read_leader_history(rows)?);
         let now = read_clock(rows)?;
-        let view =
-            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
-        let mut found =
-            OtherGenerations { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.overlaps(span) };
+        let view = LimitsView {
+            rows,
+            now,
+            seat: ShardIdAndCount::default(),
+            succession,
+            held: &BTreeMap::new(),
+            memory: None,
+        };
+        let mut found = OtherGenerations {
+            restorable: BTreeSet::new(),
+            has_purged: view.purged_policy_periods(policy)?.overlaps(span),
+        };
         let chains = read_chain(rows, policy)?.into_iter().chain(read_deleted_chains(rows, policy)?);
         for chain in chains.filter(|chain| chain.created_revision != self.except) {
-            let periods = keys::periods_in(policy, chain.created_revision, span.year, span.month, span.day);
-            if !rows.scan(Table::State, &periods, None, 1)?.is_empty() || view.losses(policy, &chain)?.overlaps(span) {
+            let periods =
+                keys::periods_ending_in_prefix(policy, chain.created_revision, span.year, span.month, span.day);
+            if !rows.scan(Table::State, &periods, None, 1)?.is_empty()
+                || view.period_losses(policy, &chain)?.overlaps(span)
+            {
                 found.restorable.insert(chain.created_revision);
             }
         }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::assess::{Assessment, ChargeOrigin, PendingCharge};
+use super::assess::{ChargeOrigin, CheckAssessment, PendingCharge};
 use crate::limits::bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US};
 use crate::limits::counter::{Claim, ClaimPurpose, ExpiringAmounts};
 use crate::limits::items::{CheckItem, HoldId, first_item_per_counter};
@@ -36,10 +36,10 @@ impl HoldCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
         let mut found = tx.view().hold(self.id)?;
         let mut hold = match found.value.take() {
-            Some(hold) if self.may_share(&hold, tx.view())? => hold,
+            Some(hold) if self.may_join_hold(&hold, tx.view())? => hold,
             Some(_) => return Ok(HoldReply::Busy),
-            None => match tx.admit(&self.items, self.request_id.as_deref())? {
-                Ok(assessment) => self.take(tx, assessment)?,
+            None => match tx.assess_or_deny(&self.items, self.request_id.as_deref())? {
+                Ok(assessment) => self.reserve_costs(tx, assessment)?,
                 Err(reply) => return Ok(reply.into()),
             },
         };
@@ -50,8 +50,9 @@ impl HoldCommand {
         Ok(reply)
     }
 
-    fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Result<Hold, RowsError> {
-        let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, ExpiringAmounts::end(tx.now, HOLD_CLAIM_US));
+    fn reserve_costs(&self, tx: &mut LimitsTx<'_>, assessment: CheckAssessment<'_>) -> Result<Hold, RowsError> {
+        let (mut claims, taken_at, ends_at) =
+            (Vec::new(), tx.now, ExpiringAmounts::rounded_expiry(tx.now, HOLD_CLAIM_US));
         let set_aside =
             |PendingCharge { item_index, counter, effective_limit, cost, created_revision, lease }: PendingCharge<
                 '_,
@@ -62,14 +63,14 @@ impl HoldCommand {
                 counter.reserve(effective_limit, &claim);
                 claims.push(HeldClaim { place: item_index, created_revision, claim });
             };
-        let decision = assessment.take(tx, ChargeOrigin::Hold, set_aside)?;
+        let decision = assessment.take_costs(tx, ChargeOrigin::Hold, set_aside)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
         let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
-        held_id_rows(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
+        refund_blocker_keys(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
         Ok(hold)
     }
 
-    fn may_share(&self, hold: &Hold, view: LimitsView<'_>) -> Result<bool, RowsError> {
+    fn may_join_hold(&self, hold: &Hold, view: LimitsView<'_>) -> Result<bool, RowsError> {
         // The hold took nothing for an item that was already admitted. If that admission has been refunded since, the
         // new attempt must be charged, so it can't share the hold.
         for (item_index, item) in first_item_per_counter(&hold.items) {
@@ -86,10 +87,10 @@ impl HoldCommand {
 }
 
 /// Returns the keys of the marker rows that make a refund wait until the hold has ended.
-fn held_id_rows(hold: &Hold) -> impl Iterator<Item = Bytes> {
+fn refund_blocker_keys(hold: &Hold) -> impl Iterator<Item = Bytes> {
     hold.claims.iter().filter(|held| held.claim.purpose == ClaimPurpose::Hold).filter_map(|held| {
         let item = &hold.items[held.place];
-        Some(keys::held_id(&item.policy, &item.key, hold.request_id.as_deref()?))
+        Some(keys::held_request_id(&item.policy, &item.key, hold.request_id.as_deref()?))
     })
 }
 
@@ -103,12 +104,12 @@ impl EndHold {
             return Ok(true);
         }
         tx.delete_hold_or_outcome(row)?;
-        held_id_rows(&hold).for_each(|row| tx.rows.delete(Table::State, row));
-        hold.claims.iter().try_for_each(|held| self.close(tx, &hold, held))?;
+        refund_blocker_keys(&hold).for_each(|row| tx.rows.delete(Table::State, row));
+        hold.claims.iter().try_for_each(|held| self.commit_or_release_claim(tx, &hold, held))?;
         Ok(true)
     }
 
-    fn close(&self, tx: &mut LimitsTx<'_>, hold: &Hold, held: &HeldClaim) -> Result<(), RowsError> {
+    fn commit_or_release_claim(&self, tx: &mut LimitsTx<'_>, hold: &Hold, held: &HeldClaim) -> Result<(), RowsError> {
         let (item @ CheckItem { policy, key, .. }, claim) = (&hold.items[held.place], &held.claim);
         let (is_leased, request_id) = (claim.purpose == ClaimPurpose::HeldLease, hold.request_id.as_deref());
         let cancelled = match request_id.filter(|_| is_leased) {
@@ -116,7 +117,7 @@ impl EndHold {
             None => None,
         };
         // If the policy is gone, so is the counter.
-        let of = tx.subject_for_generation((policy, held.created_revision), key)?;
+        let of = tx.key_with_policy_generation((policy, held.created_revision), key)?;
         let Some(of) = &of else { return Ok(()) };
         let mut found = tx.view().counter(of)?;
         let (effective_limit, counter) = (of.effective_limit(found.value.plan()), &mut found.value);
@@ -133,7 +134,7 @@ impl EndHold {
                     (claim.epoch, claim.cost),
                     hold.decision.results[held.place].clone(),
                 );
-                counter.quota().into_iter().for_each(|quota| quota.keep_open_for_refund(claim.epoch, tx.now));
+                counter.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(claim.epoch, tx.now));
             }
         }
         if found.exists {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::counter::{Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::counter::{Counter, ExpiringAmounts, KeyWithPolicy};
 use crate::limits::results::{ItemResult, LimitRefusal};
 use crate::limits::tx::{LeaseExpiryCost, LimitsTx, LimitsTxError, LimitsView};
 use crate::rows::RowsError;
@@ -54,7 +54,7 @@ pub enum LeaseOutcome {
 impl LeaseCommand {
     /// Returns an outcome for each item.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Vec<LeaseOutcome>, RowsError> {
-        let refused = |stop: LimitsTxError| stop.refusal().map(LeaseOutcome::Refused);
+        let refused = |stop: LimitsTxError| stop.into_refusal().map(LeaseOutcome::Refused);
         self.items.iter().map(|item| item.apply(tx, self).or_else(refused)).collect()
     }
 }
@@ -62,11 +62,11 @@ impl LeaseCommand {
 impl LeaseItem {
     fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, LimitsTxError> {
         let mut leases = tx.view().leases(&self.key, &command.request_id)?;
-        let has_lease = |_: LimitsView<'_>, of: &LimitSubject<'_>| Ok(leases.value.position(of).is_some());
-        let of = &tx.subject_that_admitted((&self.policy, &self.key), has_lease)?;
-        let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
+        let has_lease = |_: LimitsView<'_>, of: &KeyWithPolicy<'_>| Ok(leases.value.index_for_policy(of).is_some());
+        let of = &tx.key_with_admitting_policy((&self.policy, &self.key), has_lease)?;
+        let lease = leases.value.index_for_policy(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
-            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().effective_limit()));
+            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().default_limit()));
             return Ok(exempt.map_or(LeaseOutcome::NoLease, LeaseOutcome::Done));
         };
         if let (LeaseAction::Settle { cost }, Some(settled)) = (self.action, lease.settled) {
@@ -85,7 +85,7 @@ impl LeaseItem {
                 if let LeaseAction::Reprice { expiry_cost, .. } = self.action {
                     lease.expiry = lease.expiry.map(|_| LeaseExpiryCost::Costs(expiry_cost.min(lease.cost)));
                 }
-                lease.ends_at = lease.ends_at.max(ExpiringAmounts::end(now, lease_us));
+                lease.ends_at = lease.ends_at.max(ExpiringAmounts::rounded_expiry(now, lease_us));
                 counter.remove_claim(&claim);
                 counter.add_claim(&lease.claim());
             }
@@ -99,7 +99,7 @@ impl LeaseItem {
                 (lease.settled, lease.ends_at) = (Some(cost), now);
             }
         }
-        let result = counter.report(&effective_limit, 0, true, (now, tx.view().format()?));
+        let result = counter.to_item_result(&effective_limit, 0, true, (now, tx.view().format()?));
         if lease.settled.is_some() {
             lease.result = result.clone();
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{BANS_MAX, BANS_SEARCHED_MAX, POLICY_NAME_BYTES_MAX};
 use crate::limits::{counter::Bucket, policy::EffectiveRule, tx::PolicyChainCache};
-use crate::rows::{ReadRows, RowsError, Table, corrupt, read, read_clock};
+use crate::rows::{ReadRows, RowsError, Table, corruption_error, read, read_clock};
 use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl BansQuery {
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<BansPage, RowsError> {
         let prefix = match &self.policy {
             Some(policy) if policy.len() > POLICY_NAME_BYTES_MAX => return Ok(BansPage::default()),
-            Some(policy) => keys::ban(policy, ""),
+            Some(policy) => keys::ban_index(policy, ""),
             None => Bytes::copy_from_slice(&Kind::Ban.prefix()),
         };
         let (now, limit) = (now.max(read_clock(rows)?), (self.limit as usize).clamp(1, BANS_MAX));
@@ -51,13 +51,14 @@ impl BansQuery {
         let found = rows.scan(Table::State, &prefix, self.after.as_deref(), BANS_SEARCHED_MAX)?;
         let mut more_after = found.last().filter(|_| found.len() == BANS_SEARCHED_MAX).map(|(row, _)| row.clone());
         for (row, _) in &found {
-            let (policy, key) = keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "names no ban"))?;
+            let (policy, key) =
+                keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "names no ban"))?;
             if !texts.is_empty() && !texts.iter().any(|text| key.to_lowercase().contains(text)) {
                 continue;
             }
             let Some(ban) = active_ban(rows, &mut chains, (policy, key), now)? else { continue };
             if bans.len() == limit {
-                more_after = bans.last().map(ListedBan::row);
+                more_after = bans.last().map(ListedBan::row_key);
                 break;
             }
             bans.push(ban);
@@ -76,7 +77,7 @@ fn active_ban(
 ) -> Result<Option<ListedBan>, RowsError> {
     let Some(chain) = chains.get(rows, policy)? else { return Ok(None) };
     let spec = chain.spec();
-    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve(key, None) == EffectiveRule::Exempt {
+    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve_rule(key, None) == EffectiveRule::Exempt {
         return Ok(None);
     }
     let bucket: Option<Bucket> = read(rows, &keys::bucket(policy, key))?;
@@ -90,8 +91,8 @@ fn active_ban(
 }
 
 impl ListedBan {
-    fn row(&self) -> Bytes {
-        keys::ban(&self.policy, &self.key)
+    fn row_key(&self) -> Bytes {
+        keys::ban_index(&self.policy, &self.key)
     }
 }
 
@@ -101,11 +102,11 @@ impl BansPage {
     pub fn merged(pages: Vec<BansPage>, limit: usize) -> BansPage {
         let mut more_after = pages.iter().filter_map(|page| page.more_after.clone()).min();
         let mut bans = Vec::from_iter(pages.into_iter().flat_map(|page| page.bans));
-        bans.retain(|ban| more_after.as_ref().is_none_or(|last| ban.row() <= *last));
-        bans.sort_by_cached_key(ListedBan::row);
+        bans.retain(|ban| more_after.as_ref().is_none_or(|last| ban.row_key() <= *last));
+        bans.sort_by_cached_key(ListedBan::row_key);
         if bans.len() > limit {
             bans.truncate(limit);
-            more_after = bans.last().map(ListedBan::row);
+            more_after = bans.last().map(ListedBan::row_key);
         }
         BansPage { bans, more_after }
     }

@@ -9,9 +9,9 @@ use crate::{
     limits::{
         items::{CheckItem, HoldId},
         results::CheckReply,
-        tx::{LeaderBucketCache, LimitsView, PolicyChainCache, read_succession, synced_revision},
+        tx::{LeaderBucketCache, LimitsView, PolicyChainCache, read_leader_history, synced_revision},
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::{ReadRows, RowsError, read_clock},
     time::ShardTime,
 };
@@ -49,8 +49,8 @@ impl PeekQuery {
         if policies.synced_revision != synced_revision {
             *policies = DecodedPolicies { synced_revision, chains: PolicyChainCache::default() };
         }
-        let (now, succession) = (now.max(read_clock(rows)?), read_succession(rows)?);
-        let seat = memory.map_or_else(ShardPosition::default, LeaderBucketCache::seat);
+        let (now, succession) = (now.max(read_clock(rows)?), read_leader_history(rows)?);
+        let seat = memory.map_or_else(ShardIdAndCount::default, LeaderBucketCache::seat);
         let memory = memory.filter(|memory| memory.term() == succession.term);
         let view = LimitsView { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };
         if let Some(id) = self.hold {
@@ -63,7 +63,7 @@ impl PeekQuery {
         }
         match assess(view, &mut policies.chains, &self.items, self.request_id.as_deref()) {
             Ok(assessment) => Ok(assessment.reply_without_taking()),
-            Err(stop) => Ok(CheckReply::Refused(stop.refusal()?)),
+            Err(stop) => Ok(CheckReply::Refused(stop.into_refusal()?)),
         }
     }
 }

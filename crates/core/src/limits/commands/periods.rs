@@ -9,13 +9,13 @@ use crate::{
     codec::keys::{self, PeriodKey},
     limits::{
         bounds::PERIODS_MAX,
-        counter::{Counter, LimitSubject, PeriodTally, ShardDate},
+        counter::{Counter, KeyWithPolicy, PeriodTally, ShardDate},
         policy::{Day, PolicyChain, ZoneOffsets},
-        results::PeriodCount,
-        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_succession},
+        results::PeriodCharges,
+        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_leader_history},
     },
-    placement::ShardPosition,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
+    placement::ShardIdAndCount,
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read, read_clock},
     time::ShardTime,
 };
 
@@ -56,7 +56,7 @@ pub struct PeriodsPage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedPeriod {
     pub key: String,
-    pub count: PeriodCount,
+    pub count: PeriodCharges,
     pub is_final: bool,
 }
 
@@ -83,10 +83,16 @@ impl PeriodsQuery {
             live => live,
         };
         let Some(chain) = chain.filter(|chain| chain.revision() >= self.revision) else { return Ok(None) };
-        let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
-        let view =
-            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
-        let date_ms = ShardDate::of(rows)?.map_or(0, |date| date.now_ms(now));
+        let (now, succession) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
+        let view = LimitsView {
+            rows,
+            now,
+            seat: ShardIdAndCount::default(),
+            succession,
+            held: &BTreeMap::new(),
+            memory: None,
+        };
+        let date_ms = ShardDate::load(rows)?.map_or(0, |date| date.now_ms(now));
         let limit = (self.limit as usize).clamp(1, PERIODS_MAX);
         let reader = PeriodsReader { query: self, view, chain, is_deleted, date_ms, limit };
         Ok(Some(match self.which {
@@ -97,72 +103,74 @@ impl PeriodsQuery {
 }
 
 impl PeriodsReader<'_> {
-    fn subject<'s>(&'s self, key: &'s str) -> LimitSubject<'s> {
-        LimitSubject { chain: Arc::clone(&self.chain), policy: &self.query.policy, key }
+    fn key_with_policy<'s>(&'s self, key: &'s str) -> KeyWithPolicy<'s> {
+        KeyWithPolicy { chain: Arc::clone(&self.chain), policy: &self.query.policy, key }
     }
 
     fn tallies(&self, key: &str) -> Result<Vec<PeriodTally>, RowsError> {
-        Ok(match self.view.counter(&self.subject(key))?.value {
+        Ok(match self.view.counter(&self.key_with_policy(key))?.value {
             Counter::Quota(quota) => quota.accounting.tallies,
             Counter::Bucket(_) | Counter::Slots(_) => Vec::new(),
         })
     }
 
     /// Returns whether a period is still within the policy's retention. Its row may be removed only later.
-    fn is_kept(&self, period: &ListedPeriod) -> bool {
+    fn is_within_retention(&self, period: &ListedPeriod) -> bool {
         !period.is_final || period.count.kept_until_ms(self.chain.spec().keep_periods()) > self.date_ms
     }
 
     fn list_for_key(&self, key: &str) -> Result<PeriodsPage, RowsError> {
-        let (of, rows) = (self.subject(key), self.view.rows);
+        let (of, rows) = (self.key_with_policy(key), self.view.rows);
         let before = self.query.after.as_deref().and_then(keys::parse_epoch).unwrap_or(u64::MAX);
         let listed = |count, is_final| ListedPeriod { key: key.to_owned(), count, is_final };
         let open = self.tallies(key)?.into_iter().filter(|tally| tally.first_epoch < before);
         let mut found: Vec<_> = open.map(|tally| (tally.first_epoch, listed(tally.count(), false))).collect();
-        let prefix = keys::periods_of_key(of.policy, of.chain.created_revision, key);
-        let end = keys::period_of_key(of.policy, of.chain.created_revision, key, before);
+        let prefix = keys::periods_by_key_prefix(of.policy, of.chain.created_revision, key);
+        let end = keys::period_by_key(of.policy, of.chain.created_revision, key, before);
         for (row, last_day) in rows.scan_back(Table::State, &prefix, Some(&end), self.limit + 1)? {
-            let lost = || corrupt(Table::State, &row, "names no final period");
+            let lost = || corruption_error(Table::State, &row, "names no final period");
             let epoch = keys::parse_epoch(&row).ok_or_else(lost)?;
-            let count: Option<Option<PeriodCount>> = read(rows, &of.period_row(decode(&row, &last_day)?, epoch))?;
+            let count: Option<Option<PeriodCharges>> = read(rows, &of.period_row_key(decode(&row, &last_day)?, epoch))?;
             found.push((epoch, listed(count.flatten().ok_or_else(lost)?, true)));
         }
         found.sort_unstable_by_key(|(epoch, _)| Reverse(*epoch));
         let next = found.get(self.limit).map(|_| Bytes::copy_from_slice(&found[self.limit - 1].0.to_be_bytes()));
-        let periods = found.into_iter().take(self.limit).map(|(_, period)| period).filter(|it| self.is_kept(it));
+        let periods =
+            found.into_iter().take(self.limit).map(|(_, period)| period).filter(|it| self.is_within_retention(it));
         Ok(PeriodsPage { periods: periods.collect(), next, ..PeriodsPage::default() })
     }
 
     fn list_ending_in(&self, year: u16, month: u8, day: Option<u8>) -> Result<PeriodsPage, RowsError> {
         let (rows, policy) = (self.view.rows, &self.query.policy);
-        let prefix = keys::periods_in(policy, self.chain.created_revision, year, month, day);
+        let prefix = keys::periods_ending_in_prefix(policy, self.chain.created_revision, year, month, day);
         let after = self.query.after.as_ref().map(|rest| [&prefix[..], rest].concat());
         let found = rows.scan(Table::State, &prefix, after.as_deref(), self.limit + 1)?;
         let (mut periods, mut has_lost) = (Vec::new(), false);
         for (row, value) in found.iter().take(self.limit) {
             let PeriodKey { key, epoch, .. } =
-                keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
+                keys::parse_period(row).ok_or_else(|| corruption_error(Table::State, row, "not a period's key"))?;
             let (count, is_final) = match decode(row, value)? {
                 Some(count) => (Some(count), true),
                 None => (self.tallies(key)?.iter().find(|it| it.first_epoch == epoch).map(PeriodTally::count), false),
             };
             let period = count.map(|count| ListedPeriod { key: key.to_owned(), count, is_final });
-            let kept = period.filter(|period| self.is_kept(period));
+            let kept = period.filter(|period| self.is_within_retention(period));
             // An open period's row without a tally also counts as lost.
             has_lost |= kept.is_none();
             periods.extend(kept);
         }
-        let zone = self.chain.spec().kind.calendar().map(|it| read::<ZoneOffsets>(rows, &keys::zone(&it.time_zone)));
-        let (losses, span) = (self.view.losses(policy, &self.chain)?, CalendarSpan { year, month, day });
+        let zone =
+            self.chain.spec().kind.calendar().map(|it| read::<ZoneOffsets>(rows, &keys::time_zone(&it.time_zone)));
+        let (losses, span) = (self.view.period_losses(policy, &self.chain)?, CalendarSpan { year, month, day });
         has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.overlaps(span) };
         // Closing a period may start later ones that pay its debt, so a list can only be complete up to the closer's
         // progress.
         let date_ms = self.date_ms.min(self.view.closed_until_ms()?);
-        let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(date_ms)));
+        let today = zone.transpose()?.flatten().map(|zone| Day::from_local_s(zone.monotonic_local_s(date_ms)));
         let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });
         let review = match self.is_deleted {
-            true => keys::review_of_deleted(policy, self.chain.created_revision),
-            false => keys::review(policy),
+            true => keys::deleted_quota_refresh_scan(policy, self.chain.created_revision),
+            false => keys::quota_refresh_scan(policy),
         };
         let is_complete = is_over && !has_lost && rows.get(Table::State, &review)?.is_none();
         let next = found.get(self.limit).map(|_| found[self.limit - 1].0.slice(prefix.len()..));

@@ -25,17 +25,18 @@ impl PolicyDataSummary {
         let mut found = PolicyDataSummary::default();
         let Some(chain) = read_chain(rows, policy)? else { return Ok(found) };
         let own = |kind| keys::generation_key(kind, policy, chain.created_revision, &[]);
-        for prefix in [own(Kind::Assignment), own(Kind::Period), own(Kind::CreditsId), chain.quota_row(policy, "")] {
+        for prefix in [own(Kind::Assignment), own(Kind::Period), own(Kind::CreditsId), chain.quota_row_key(policy, "")]
+        {
             found.has_data |= !rows.scan(Table::State, &prefix, None, 1)?.is_empty();
         }
         if chain.spec().plans.is_empty() {
             return Ok(found);
         }
-        for prefix in [own(Kind::Assignment), chain.quota_row(policy, ""), keys::bucket(policy, "")] {
+        for prefix in [own(Kind::Assignment), chain.quota_row_key(policy, ""), keys::bucket(policy, "")] {
             let some = rows.scan(Table::State, &prefix, None, PLAN_SCAN_ROWS_MAX)?;
             found.is_partial |= some.len() == PLAN_SCAN_ROWS_MAX;
             for (row, value) in some {
-                found.plans.extend(match Kind::of(&row) {
+                found.plans.extend(match Kind::from_key(&row) {
                     Some(Kind::Assignment) => decode::<Assignment>(&row, &value)?.plan,
                     Some(Kind::Quota) => decode::<Quota>(&row, &value)?.plan,
                     _ => decode::<Bucket>(&row, &value)?.plan().map(str::to_owned),

@@ -9,11 +9,11 @@ use crate::{
     codec::keys,
     limits::{
         bounds::{PERIODS_MAX, PURCHASES_MAX},
-        counter::{Counter, LimitSubject, NEVER_MS, Quota},
+        counter::{Counter, KeyWithPolicy, NEVER_MS, Quota},
         results::CreditsRefusal,
-        tx::{LimitsView, Purchase, PurchaseOrder, read_chain, read_succession},
+        tx::{LimitsView, Purchase, PurchaseOrder, read_chain, read_leader_history},
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::{ReadRows, RowsError, Table, decode, read_clock},
     time::ShardTime,
 };
@@ -45,10 +45,10 @@ pub struct PurchasesPage {
 /// Returns all purchases of a key, newest first, or `None` if there are more than [`PURCHASES_MAX`].
 pub(super) fn read_purchases(
     rows: &dyn ReadRows,
-    of: &LimitSubject<'_>,
+    of: &KeyWithPolicy<'_>,
     quota: &Quota,
 ) -> Result<Option<Vec<ListedPurchase>>, RowsError> {
-    let (prefix, mut all) = (keys::credits_id(of.policy, of.chain.created_revision, of.key, ""), Vec::new());
+    let (prefix, mut all) = (keys::credit_purchase(of.policy, of.chain.created_revision, of.key, ""), Vec::new());
     for (row, value) in rows.scan(Table::State, &prefix, None, PURCHASES_MAX + 1)? {
         let id = String::from_utf8_lossy(&row[prefix.len()..]).into_owned();
         all.push(ListedPurchase { id, purchase: decode(&row, &value)?, left: 0 });
@@ -75,10 +75,16 @@ impl PurchasesQuery {
         now: ShardTime,
     ) -> Result<Result<PurchasesPage, CreditsRefusal>, RowsError> {
         let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Err(CreditsRefusal::NoQuota)) };
-        let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
-        let view =
-            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
-        let of = LimitSubject { chain, policy: &self.policy, key: &self.key };
+        let (now, succession) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
+        let view = LimitsView {
+            rows,
+            now,
+            seat: ShardIdAndCount::default(),
+            succession,
+            held: &BTreeMap::new(),
+            memory: None,
+        };
+        let of = KeyWithPolicy { chain, policy: &self.policy, key: &self.key };
         let Counter::Quota(quota) = view.counter(&of)?.value else { return Ok(Err(CreditsRefusal::NoQuota)) };
         let Some(all) = read_purchases(rows, &of, &quota)? else { return Ok(Err(CreditsRefusal::TooManyPurchases)) };
         let mut rest = all.into_iter();

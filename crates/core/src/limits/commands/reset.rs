@@ -31,7 +31,7 @@ pub enum ResetReply {
 
 impl ResetCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<ResetReply, RowsError> {
-        let of = &match tx.local_subject(&self.policy, &self.key).map_err(LimitsTxError::refusal) {
+        let of = &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
             Ok(of) => of,
             Err(Ok(LimitRefusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
             Err(other) => return other.map(|_| ResetReply::Misplaced),

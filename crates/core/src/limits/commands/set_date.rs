@@ -28,8 +28,8 @@ pub struct SetDate {
 
 impl SetDate {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        let (before, now) = (ShardDate::of(tx.rows)?, tx.now);
-        let is_guarded = !tx.view().format()?.has_unguarded_date();
+        let (before, now) = (ShardDate::load(tx.rows)?, tx.now);
+        let is_guarded = !tx.view().format()?.allows_any_date_jump();
         let SetDate { wall_ms, nonce, retention_us, is_ordered, .. } = *self;
         let (term, set_back) = (tx.succession.term, is_guarded.then(DateSetBack::default));
         let mut date = ShardDate { term, set_at: now, wall_ms, reached_ms: 0, nonce, retention_us, set_back };
@@ -46,8 +46,8 @@ impl SetDate {
         tx.put(keys::DATE.clone(), &date);
         for zone in &self.zones {
             // If the new date was rejected, use the offsets around it only for zones that have none yet.
-            if date.wall_ms == wall_ms || !tx.has_row(&keys::zone(&zone.name))? {
-                tx.put(keys::zone(&zone.name), zone);
+            if date.wall_ms == wall_ms || !tx.has_row(&keys::time_zone(&zone.name))? {
+                tx.put(keys::time_zone(&zone.name), zone);
             }
         }
         tx.reschedule_closer()

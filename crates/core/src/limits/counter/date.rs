@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::LimitSubject;
+use super::KeyWithPolicy;
 use crate::{
     codec::keys::{self, Kind},
     id::{CreationContext, Nonce},
@@ -43,30 +43,30 @@ pub(crate) struct DateSetBack {
 
 impl ShardDate {
     /// Reads the shard's date. Returns `None` if no quota has needed one yet.
-    pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardDate>, RowsError> {
+    pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardDate>, RowsError> {
         read(rows, &keys::DATE)
     }
 
     /// Returns the zones whose offsets the shard has.
-    pub fn zones(rows: &dyn ReadRows) -> Result<Vec<ZoneOffsets>, RowsError> {
+    pub fn load_zones(rows: &dyn ReadRows) -> Result<Vec<ZoneOffsets>, RowsError> {
         let found = rows.scan(Table::State, &Kind::Zone.prefix(), None, usize::MAX)?;
         found.iter().map(|(row, value)| decode(row, value)).collect()
     }
 
     /// Returns what the wall clocks should show now: their last reading plus the shard time since. A huge jump of the
     /// shard clock is ignored, which happens if all replicas restart with wrong wall clocks.
-    pub fn expected_ms(&self, now: ShardTime) -> u64 {
+    pub fn expected_wall_ms(&self, now: ShardTime) -> u64 {
         let passed_ms = now.since_us(self.set_at) / 1_000;
-        self.wall_ms.saturating_add(if self.is_leap(passed_ms) { 0 } else { passed_ms })
+        self.wall_ms.saturating_add(if self.is_excessive_jump(passed_ms) { 0 } else { passed_ms })
     }
 
     pub fn now_ms(&self, now: ShardTime) -> u64 {
-        self.expected_ms(now).max(self.reached_ms).min(DATE_MS_MAX)
+        self.expected_wall_ms(now).max(self.reached_ms).min(DATE_MS_MAX)
     }
 
     /// Returns whether the wall clocks are too far from the date to be followed without an operator's order.
     pub fn is_too_far_from(&self, wall_ms: u64, now: ShardTime) -> bool {
-        self.is_leap(wall_ms.abs_diff(self.now_ms(now)))
+        self.is_excessive_jump(wall_ms.abs_diff(self.now_ms(now)))
     }
 
     /// Returns whether the date is well ahead of the wall clocks.
@@ -75,12 +75,12 @@ impl ShardDate {
     }
 
     /// Builds an event for the operational endpoints, dated `wall_ms`.
-    pub(crate) fn notice(&self, wall_ms: u64, of: &LimitSubject<'_>, event: LimitEvent) -> LimitNotice {
+    pub(crate) fn build_limit_notice(&self, wall_ms: u64, of: &KeyWithPolicy<'_>, event: LimitEvent) -> LimitNotice {
         let (stamp, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
         LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }
     }
 
-    fn is_leap(&self, ms: u64) -> bool {
+    fn is_excessive_jump(&self, ms: u64) -> bool {
         self.set_back.is_some() && ms > DATE_LEAP_MS_MAX
     }
 }

@@ -62,19 +62,19 @@ impl Claim {
 
 impl Ledger {
     pub(crate) fn add(&mut self, claim: &Claim) {
-        self.list(claim.purpose).add(claim.ends_at, claim.cost);
+        self.amounts_for_purpose(claim.purpose).add(claim.ends_at, claim.cost);
     }
 
     /// Removes a claim, unless it has already expired.
     pub(crate) fn remove(&mut self, claim: &Claim) {
-        let list = self.list(claim.purpose);
+        let list = self.amounts_for_purpose(claim.purpose);
         let first = list
             .first_expiry()
             .filter(|_| claim.purpose == ClaimPurpose::Lease && faults::active(Fault::ReleaseAnySlot));
         list.remove(first.map_or(claim.ends_at, |first| first.max(claim.ends_at)), claim.cost);
     }
 
-    fn list(&mut self, purpose: ClaimPurpose) -> &mut ExpiringAmounts {
+    fn amounts_for_purpose(&mut self, purpose: ClaimPurpose) -> &mut ExpiringAmounts {
         match purpose {
             ClaimPurpose::Lease => &mut self.reserved,
             ClaimPurpose::Hold => &mut self.held,
@@ -98,7 +98,7 @@ impl Ledger {
     }
 
     /// Returns how many tokens would come back if all holds were aborted.
-    pub(crate) fn in_holds(&self) -> u64 {
+    pub(crate) fn tokens_in_holds(&self) -> u64 {
         self.held.total().saturating_add(self.held_reserved.total())
     }
 
@@ -110,7 +110,7 @@ impl Ledger {
 
 impl ExpiringAmounts {
     /// Returns the rounded expiry time for a reservation that starts `now` and lasts for at least `length_us`.
-    pub(crate) fn end(now: ShardTime, length_us: u64) -> ShardTime {
+    pub(crate) fn rounded_expiry(now: ShardTime, length_us: u64) -> ShardTime {
         let step = 1 << (length_us / EXPIRY_ROUNDING_DIVISOR).max(1).ilog2();
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
     }

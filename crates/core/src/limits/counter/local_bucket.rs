@@ -1,6 +1,6 @@
 //! A bucket that one process keeps by itself, such as a node's share of a limit while the shard has no quorum.
 
-use super::Fill;
+use super::FillLevel;
 use crate::limits::policy::EffectiveLimit;
 use crate::limits::results::ItemResult;
 use crate::time::ShardTime;
@@ -9,7 +9,7 @@ use crate::time::ShardTime;
 #[derive(Debug, Clone)]
 pub struct LocalBucket {
     share: EffectiveLimit,
-    fill: Fill,
+    fill: FillLevel,
     as_of: ShardTime,
 }
 
@@ -22,7 +22,7 @@ impl LocalBucket {
     /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
     pub fn full_minus(share: &EffectiveLimit, taken: u64, at_us: u64) -> LocalBucket {
         let as_of = ShardTime(at_us);
-        LocalBucket { share: *share, fill: Fill::full_minus(share, as_of, taken), as_of }
+        LocalBucket { share: *share, fill: FillLevel::full_minus(share, as_of, taken), as_of }
     }
 
     /// Returns the bucket's current level under its current limit, and takes nothing.
@@ -32,7 +32,7 @@ impl LocalBucket {
     }
 
     /// Changes the limit, and keeps the number of used tokens. So switching back and forth gains nothing.
-    pub fn switch(&mut self, share: &EffectiveLimit, now_us: u64) {
+    pub fn switch_limit(&mut self, share: &EffectiveLimit, now_us: u64) {
         if *share != self.share {
             self.level(now_us);
             self.fill.switch_plan(share, self.as_of, 0);
@@ -47,7 +47,7 @@ impl LocalBucket {
         if allowed {
             self.fill.take(share, self.as_of, cost);
         }
-        self.report(cost, allowed)
+        self.to_item_result(cost, allowed)
     }
 
     /// Returns whether `cost` would be admitted, with the current level, and takes nothing.
@@ -60,13 +60,13 @@ impl LocalBucket {
             self.fill.change_limit(share, now, 0);
             self.share = *share;
         }
-        self.report(cost, cost <= self.fill.left(share, now, 0))
+        self.to_item_result(cost, cost <= self.fill.remaining(share, now, 0))
     }
 
-    fn report(&self, cost: u64, allowed: bool) -> ItemResult {
+    fn to_item_result(&self, cost: u64, allowed: bool) -> ItemResult {
         let (share, now) = (&self.share, self.as_of);
         let wait_us = |tokens| self.fill.wait_us(share, now, tokens, 0);
-        let remaining = self.fill.left(share, now, 0).min(share.burst());
+        let remaining = self.fill.remaining(share, now, 0).min(share.burst());
         ItemResult {
             allowed,
             exempt: false,
@@ -74,7 +74,7 @@ impl LocalBucket {
             remaining,
             retry_after_us: if allowed { Some(0) } else { wait_us(cost) },
             reset_after_us: wait_us(share.burst()).unwrap_or(u64::MAX),
-            window_us: share.fill_us(),
+            window_us: share.time_to_fill_us(),
             more_after_us: wait_us(remaining + 1),
             ..ItemResult::default()
         }

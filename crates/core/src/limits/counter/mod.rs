@@ -20,7 +20,7 @@ use crate::limits::results::{CheckVerdict, ItemResult, LimitRefusal};
 use crate::{format::Format, time::ShardTime};
 
 /// A key together with the policy that limits it, which identifies one counter.
-pub(crate) struct LimitSubject<'a> {
+pub(crate) struct KeyWithPolicy<'a> {
     pub(crate) chain: Arc<PolicyChain>,
     pub(crate) policy: &'a str,
     pub(crate) key: &'a str,
@@ -34,7 +34,7 @@ pub(crate) enum Counter {
     Slots(Slots),
 }
 
-impl LimitSubject<'_> {
+impl KeyWithPolicy<'_> {
     pub(crate) fn spec(&self) -> &PolicySpec {
         self.chain.spec()
     }
@@ -46,7 +46,7 @@ impl LimitSubject<'_> {
     /// Returns the key's effective limit under this plan. A denied key has none of its own, so it gets the policy's
     /// default.
     pub(crate) fn effective_limit(&self, plan: Option<&str>) -> EffectiveLimit {
-        self.counter_rule(plan).effective_limit().unwrap_or_else(|| self.spec().effective_limit())
+        self.counter_rule(plan).effective_limit().unwrap_or_else(|| self.spec().default_limit())
     }
 }
 
@@ -82,44 +82,44 @@ impl Counter {
     }
 
     /// Reserves the cost of a new claim. The caller has checked that it fits.
-    pub(crate) fn reserve(&mut self, terms: &EffectiveLimit, claim: &Claim) {
+    pub(crate) fn reserve(&mut self, effective_limit: &EffectiveLimit, claim: &Claim) {
         match self {
-            Counter::Bucket(bucket) => bucket.reserve(terms, claim),
-            _ => self.take(terms, claim.tokens()),
+            Counter::Bucket(bucket) => bucket.reserve(effective_limit, claim),
+            _ => self.take(effective_limit, claim.tokens()),
         }
         self.add_claim(claim);
     }
 
     pub(crate) fn add_claim(&mut self, claim: &Claim) {
         self.ledger_for(claim).into_iter().for_each(|ledger| ledger.add(claim));
-        self.quota().into_iter().for_each(|quota| quota.keep_open_for_claim(claim));
+        self.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_claim(claim));
     }
 
     pub(crate) fn remove_claim(&mut self, claim: &Claim) {
         self.ledger_for(claim).into_iter().for_each(|ledger| ledger.remove(claim));
-        self.quota().into_iter().for_each(|quota| quota.end_claim(claim));
+        self.as_quota_mut().into_iter().for_each(|quota| quota.end_claim(claim));
     }
 
-    pub(crate) fn quota(&mut self) -> Option<&mut Quota> {
+    pub(crate) fn as_quota_mut(&mut self) -> Option<&mut Quota> {
         if let Counter::Quota(quota) = self { Some(quota) } else { None }
     }
 
     /// Settles a claim at its real `cost`: the unused part is given back, and any excess is charged.
-    pub(crate) fn settle(&mut self, terms: &EffectiveLimit, claim: &Claim, cost: u64) {
+    pub(crate) fn settle(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
         self.remove_claim(claim);
         match self {
-            Counter::Bucket(bucket) => bucket.settle(terms, claim, cost),
+            Counter::Bucket(bucket) => bucket.settle(effective_limit, claim, cost),
             Counter::Quota(quota) if cost < claim.cost => {
-                _ = quota.give_back((claim.epoch, claim.taken_at), claim.cost - cost)
+                _ = quota.refund((claim.epoch, claim.taken_at), claim.cost - cost)
             }
-            Counter::Quota(quota) => quota.charge(terms.limit(), cost - claim.cost),
+            Counter::Quota(quota) => quota.charge(effective_limit.limit(), cost - claim.cost),
             Counter::Slots(_) => {}
         }
     }
 
     /// Returns a `NoDate` refusal if this is a quota whose current period is not known.
-    pub(crate) fn require_current_period(&self, of: &LimitSubject<'_>) -> Result<(), LimitRefusal> {
+    pub(crate) fn require_current_period(&self, of: &KeyWithPolicy<'_>) -> Result<(), LimitRefusal> {
         match (self, of.spec().kind.calendar()) {
             (Counter::Quota(quota), Some(calendar)) if !quota.is_current() => {
                 Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() })
@@ -128,47 +128,50 @@ impl Counter {
         }
     }
 
-    pub(crate) fn left(&self, terms: &EffectiveLimit) -> u64 {
+    pub(crate) fn remaining(&self, effective_limit: &EffectiveLimit) -> u64 {
         match self {
-            Counter::Bucket(bucket) => bucket.left(terms),
-            Counter::Quota(quota) => quota.left(terms.limit()),
-            Counter::Slots(slots) => slots.left(terms.burst()),
+            Counter::Bucket(bucket) => bucket.remaining(effective_limit),
+            Counter::Quota(quota) => quota.remaining(effective_limit.limit()),
+            Counter::Slots(slots) => slots.remaining(effective_limit.burst()),
         }
     }
 
-    pub(crate) fn verdict(&self, terms: &EffectiveLimit, cost: u64) -> CheckVerdict {
+    pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> CheckVerdict {
         let fits_without_holds = match self {
-            Counter::Bucket(bucket) => return bucket.verdict(terms, cost),
-            _ if cost <= self.left(terms) => return CheckVerdict::Fits,
-            Counter::Quota(quota) => quota.fits_without(terms.limit(), cost, quota.ledger.in_holds()),
+            Counter::Bucket(bucket) => return bucket.verdict(effective_limit, cost),
+            _ if cost <= self.remaining(effective_limit) => return CheckVerdict::Fits,
+            Counter::Quota(quota) => {
+                quota.would_fit_after_refund(effective_limit.limit(), cost, quota.ledger.tokens_in_holds())
+            }
             Counter::Slots(Slots { ledger, .. }) => {
-                ledger.reserved.total().saturating_sub(ledger.in_holds()).saturating_add(cost) <= terms.burst()
+                ledger.reserved.total().saturating_sub(ledger.tokens_in_holds()).saturating_add(cost)
+                    <= effective_limit.burst()
             }
         };
         if fits_without_holds { CheckVerdict::AwaitsHolds } else { CheckVerdict::Denied }
     }
 
     /// Takes a cost that fits. It does nothing for slots, which are counted only by their leases.
-    pub(crate) fn take(&mut self, terms: &EffectiveLimit, cost: u64) {
+    pub(crate) fn take(&mut self, effective_limit: &EffectiveLimit, cost: u64) {
         match self {
-            Counter::Bucket(bucket) => bucket.take(terms, cost),
-            Counter::Quota(quota) => quota.charge(terms.limit(), cost),
+            Counter::Bucket(bucket) => bucket.take(effective_limit, cost),
+            Counter::Quota(quota) => quota.charge(effective_limit.limit(), cost),
             Counter::Slots(_) => {}
         }
     }
 
     /// Gives back a cost that was taken at `taken_at` in `epoch`, and returns how much of it reached the current count.
-    pub(crate) fn give_back(&mut self, epoch: u64, taken_at: ShardTime, cost: u64) -> u64 {
+    pub(crate) fn refund(&mut self, epoch: u64, taken_at: ShardTime, cost: u64) -> u64 {
         match self {
             Counter::Bucket(bucket) => bucket.refund(epoch, taken_at, cost),
-            Counter::Quota(quota) => quota.give_back((epoch, taken_at), cost),
+            Counter::Quota(quota) => quota.refund((epoch, taken_at), cost),
             Counter::Slots(_) => 0,
         }
     }
 
-    pub(crate) fn reset(&mut self, terms: EffectiveLimit, now: ShardTime) {
+    pub(crate) fn reset(&mut self, effective_limit: EffectiveLimit, now: ShardTime) {
         match self {
-            Counter::Bucket(bucket) => bucket.reset(terms),
+            Counter::Bucket(bucket) => bucket.reset(effective_limit),
             Counter::Quota(quota) => quota.reset(now),
             Counter::Slots(slots) => slots.reset(now),
         }
@@ -176,25 +179,25 @@ impl Counter {
 
     /// Returns when expiry should next check the row of a quota or of slots, or `None` if it can be deleted. Buckets
     /// have their own rules, and always return `None`.
-    pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
+    pub(crate) fn next_expiry_check(&self, now: ShardTime) -> Option<ShardTime> {
         match self {
             Counter::Bucket(_) => None,
-            Counter::Quota(quota) => quota.needed_for_us().map(|us| now.plus_us(us).plus_us(QUOTA_SLACK_US)),
+            Counter::Quota(quota) => quota.until_expiry_check_us().map(|us| now.plus_us(us).plus_us(QUOTA_SLACK_US)),
             Counter::Slots(slots) => slots.ledger.reserved.last_expiry().map(|end| end.plus_us(FULL_BUCKET_SLACK_US)),
         }
     }
 
-    pub(crate) fn report(
+    pub(crate) fn to_item_result(
         &self,
-        terms: &EffectiveLimit,
+        effective_limit: &EffectiveLimit,
         cost: u64,
         allowed: bool,
         at: (ShardTime, Format),
     ) -> ItemResult {
         match self {
-            Counter::Bucket(bucket) => bucket.report(terms, cost, allowed, at.1),
-            Counter::Quota(quota) => quota.report(terms.limit(), cost, allowed),
-            Counter::Slots(slots) => slots.report(terms.burst(), cost, allowed, at.0),
+            Counter::Bucket(bucket) => bucket.to_item_result(effective_limit, cost, allowed, at.1),
+            Counter::Quota(quota) => quota.to_item_result(effective_limit.limit(), cost, allowed),
+            Counter::Slots(slots) => slots.to_item_result(effective_limit.burst(), cost, allowed, at.0),
         }
     }
 }

@@ -25,13 +25,13 @@ impl Slots {
         (self.epoch, self.ledger) = (now.0.max(self.epoch.saturating_add(1)), Ledger::default());
     }
 
-    pub(crate) fn left(&self, limit: u64) -> u64 {
+    pub(crate) fn remaining(&self, limit: u64) -> u64 {
         limit.saturating_sub(self.ledger.reserved.total())
     }
 
     /// Builds a check's result. Most slots are freed long before their leases expire, so the retry delay is at most
     /// [`RESERVATION_RETRY_US`].
-    pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
+    pub(crate) fn to_item_result(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
         let leases = &self.ledger.reserved;
         let next_free_us = leases.first_expiry().map(|end| end.since_us(now).min(RESERVATION_RETRY_US));
         let usage =
@@ -39,7 +39,7 @@ impl Slots {
         ItemResult {
             allowed,
             limit,
-            remaining: self.left(limit),
+            remaining: self.remaining(limit),
             retry_after_us: if allowed { Some(0) } else { next_free_us.filter(|_| cost <= limit) },
             reset_after_us: leases.last_expiry().map_or(0, |end| end.since_us(now)),
             more_after_us: next_free_us,

@@ -13,7 +13,7 @@ use crate::time::ShardTime;
 
 /// The current leader's term, and the debits that earlier leaders have left by crashing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderSuccession {
+pub struct LeaderChangeHistory {
     /// The Raft term of the leader whose entries are being applied, or 0 before the first leader.
     pub(crate) term: u64,
     /// The time from which the previous leader can no longer answer from memory, or `None` if there was no previous
@@ -35,7 +35,7 @@ pub(super) struct Debits {
     forgotten: ShardTime,
 }
 
-impl LeaderSuccession {
+impl LeaderChangeHistory {
     /// Records that the first entry of a new leader is applied at `now`, and adds a debit if the shard was open. A
     /// majority has acknowledged that entry, so the previous leader can't renew its lease any more.
     pub(crate) fn record_new_leader(&mut self, term: u64, now: ShardTime) {
@@ -53,12 +53,12 @@ impl LeaderSuccession {
     }
 
     /// Opens the shard for answers from memory, unless it has had too many debits lately.
-    pub(crate) fn open(&mut self, now: ShardTime) {
-        let (first_term, may_open) = (self.term, now >= self.opens_at());
+    pub(crate) fn start_answering_ahead(&mut self, now: ShardTime) {
+        let (first_term, may_open) = (self.term, now >= self.earliest_open_time());
         self.debits.get_or_insert_with(|| Debits { first_term, ..Debits::default() }).is_open |= may_open;
     }
 
-    pub(crate) fn close(&mut self) {
+    pub(crate) fn stop_answering_ahead(&mut self) {
         if let Some(debits) = &mut self.debits {
             debits.is_open = false;
         }
@@ -73,7 +73,7 @@ impl LeaderSuccession {
     }
 
     /// Returns the earliest time at which the shard can be opened.
-    pub(crate) fn opens_at(&self) -> ShardTime {
+    pub(crate) fn earliest_open_time(&self) -> ShardTime {
         let debits = self.debits_after(ShardTime::ZERO);
         debits.iter().nth_back(RECENT_DEBITS_MAX - 1).map_or(ShardTime::ZERO, |due| due.plus_us(RECENT_DEBITS_US))
     }
@@ -89,13 +89,13 @@ impl LeaderSuccession {
     }
 
     /// Returns the latest forgotten debit, if it was due later than `at`.
-    pub(crate) fn forgotten_after(&self, at: ShardTime) -> Option<ShardTime> {
+    pub(crate) fn forgotten_debit_after(&self, at: ShardTime) -> Option<ShardTime> {
         self.debits.as_ref().map(|debits| debits.forgotten).filter(|&due| due > at)
     }
 
     /// Returns whether a debit may have been due after `from`, and no later than `until`.
     pub(crate) fn has_debit_within(&self, from: ShardTime, until: ShardTime) -> bool {
-        self.forgotten_after(from).is_some() || self.debits_after(from).first().is_some_and(|&due| due <= until)
+        self.forgotten_debit_after(from).is_some() || self.debits_after(from).first().is_some_and(|&due| due <= until)
     }
 
     /// Returns whether the previous leader may still be answering checks from its memory, by the policies that it

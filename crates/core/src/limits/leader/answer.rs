@@ -1,7 +1,7 @@
 //! Decides rate-limit checks from the leader's cache, without a log entry. A peek is a check that takes no tokens.
 
 use super::cached_bucket::{CachedBucket, FlushUrgency};
-use super::{LeaderBuckets, LeaderRows, LeadershipProof};
+use super::{AppliedRowsReader, LeaderBuckets, LeadershipProof};
 use crate::limits::items::{CheckItem, CheckMode};
 use crate::limits::results::{CheckReply, CheckVerdict, ItemResult};
 
@@ -27,13 +27,13 @@ impl LeaderBuckets {
         items: &[CheckItem],
         mode: CheckMode,
         leading: LeadershipProof,
-        rows: &dyn LeaderRows,
+        rows: &dyn AppliedRowsReader,
     ) -> Option<CheckReply> {
         let verdict = self.assess(items, mode, leading, rows)?;
         if mode != CheckMode::Peek && verdict == CheckVerdict::Fits {
-            self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| memory.take(index, cost));
+            self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| memory.take_cost(index, cost));
         }
-        Some(verdict.reply(self.results()))
+        Some(verdict.into_reply(self.assessed_results()))
     }
 
     /// Works out whether all items fit into their buckets, without taking any tokens. The details stay in
@@ -48,13 +48,13 @@ impl LeaderBuckets {
         items: &[CheckItem],
         mode: CheckMode,
         leading: LeadershipProof,
-        rows: &dyn LeaderRows,
+        rows: &dyn AppliedRowsReader,
     ) -> Option<CheckVerdict> {
         if leading.term != self.term || !self.is_caught_up() || self.is_closing {
             return None;
         }
         self.renewed = self.renewed.max(leading.renewed);
-        self.tick(leading.now);
+        self.advance_clock(leading.now);
         // Eviction changes the indexes of buckets, so it must happen before any are looked up.
         self.evict();
         self.assessed.clear();
@@ -63,7 +63,7 @@ impl LeaderBuckets {
             let assessed = match self.find_or_load(item, mode, rows)? {
                 Err(result) => Err(result),
                 Ok(index) => {
-                    let (cached, cost) = (&mut self.buckets[index], item.cost_among(items));
+                    let (cached, cost) = (&mut self.buckets[index], item.total_cost_on_counter(items));
                     cached.is_evicting = false;
                     cached.refresh(&self.succession, self.renewed, self.now);
                     // A cost above the bucket's capacity is left to the log, which either denies it or reports it as
@@ -98,7 +98,7 @@ impl LeaderBuckets {
     }
 
     /// Takes an admitted cost from a cached bucket, and schedules writing its level to the log if that is needed.
-    pub(super) fn take(&mut self, index: usize, cost: u64) {
+    pub(super) fn take_cost(&mut self, index: usize, cost: u64) {
         match self.buckets[index].take(cost) {
             FlushUrgency::No => {}
             FlushUrgency::Piggyback => self.queue_flush(index),
@@ -107,11 +107,11 @@ impl LeaderBuckets {
     }
 
     /// Returns a result for each item of the last assessed check, with the buckets' current levels.
-    pub(super) fn results(&self) -> Vec<ItemResult> {
+    pub(super) fn assessed_results(&self) -> Vec<ItemResult> {
         let result = |AssessedItem { index, cost, verdict, .. }| {
             let CachedBucket { bucket, effective_limit, chain, .. } = &self.buckets[index];
             bucket
-                .report(effective_limit, cost, verdict == CheckVerdict::Fits, self.format)
+                .to_item_result(effective_limit, cost, verdict == CheckVerdict::Fits, self.format)
                 .mark_if_shadow(chain.spec())
         };
         self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |item| result(*item))).collect()

@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 
 use super::cached_bucket::{CachedBucket, FLUSH_DELAY_US_MAX};
-use super::{LeaderBuckets, LeaderRows};
+use super::{AppliedRowsReader, LeaderBuckets};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::POLICIES_MAX;
-use crate::limits::counter::{Bucket, DEFAULT_KEY, LimitSubject, PlanState};
+use crate::limits::counter::{Bucket, DEFAULT_KEY, KeyWithPolicy, PlanState};
 use crate::limits::items::{CheckItem, CheckMode};
 use crate::limits::policy::{EffectiveRule, Escrow, PolicyChain};
 use crate::limits::results::ItemResult;
@@ -41,7 +41,7 @@ impl LeaderBuckets {
         &mut self,
         item: &CheckItem,
         mode: CheckMode,
-        rows: &dyn LeaderRows,
+        rows: &dyn AppliedRowsReader,
     ) -> Option<Result<usize, ItemResult>> {
         if self.changing.contains_key(&item.policy) {
             return None;
@@ -55,7 +55,7 @@ impl LeaderBuckets {
             }
             let spec = cached.chain.spec();
             return Some(if spec.exempt.contains(&item.key) {
-                Err(ItemResult::exempt(&spec.effective_limit()))
+                Err(ItemResult::exempt(&spec.default_limit()))
             } else {
                 Ok(index)
             });
@@ -64,7 +64,7 @@ impl LeaderBuckets {
             self.load_policy(&item.policy, rows);
         }
         let CachedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
-        let of = LimitSubject { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
+        let of = KeyWithPolicy { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
         let (spec, choice) = (chain.spec(), &item.options.plan);
         let is_elsewhere = || !self.seat.owns_bucket(chain.placement(), &item.policy, &item.key);
         if chain.unknown_plan(choice).is_some() || choice.needs_counter() {
@@ -76,10 +76,10 @@ impl LeaderBuckets {
             false => None,
         };
         let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
-        let plan = spec.plan(choice, assigned.as_deref());
+        let plan = spec.resolve_plan(choice, assigned.as_deref());
         // Two kinds of peeks are left to the stored rows: one under another plan, because caching its bucket would
         // switch the key's plan, and one that asks for the usage of a denied key.
-        let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == EffectiveRule::Deny;
+        let is_usage_of_denied = || item.cost == 0 && spec.resolve_rule(&item.key, plan) == EffectiveRule::Deny;
         if mode == CheckMode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
             return None;
         }
@@ -121,14 +121,14 @@ impl LeaderBuckets {
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.key_buffer), cached).0))
     }
 
-    fn load_policy(&mut self, name: &str, rows: &dyn LeaderRows) {
+    fn load_policy(&mut self, name: &str, rows: &dyn AppliedRowsReader) {
         if self.policies.len() >= CACHED_POLICIES_MAX {
             self.policies.clear();
         }
         // The error can be ignored: without the policy, the check goes through the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
-                let of = LimitSubject { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
+                let of = KeyWithPolicy { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
                 let mut defaults = BTreeMap::new();
                 for plan in chain.spec().plans_and_default() {
                     let default = read_default_bucket(rows, &of, plan)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::faults::{self, Fault};
-use crate::limits::counter::{Bucket, LeaderSuccession, LimitSubject};
+use crate::limits::counter::{Bucket, KeyWithPolicy, LeaderChangeHistory};
 use crate::limits::policy::{EffectiveLimit, EffectiveRule, PlanChoice, PolicyChain};
 use crate::time::ShardTime;
 
@@ -63,14 +63,15 @@ pub(super) enum FlushUrgency {
 impl CachedBucket {
     pub(super) fn new(
         bucket: Bucket,
-        of: LimitSubject<'_>,
+        of: KeyWithPolicy<'_>,
         effective_limit: EffectiveLimit,
         assigned: Option<String>,
     ) -> CachedBucket {
         // A successor may count the key under another plan, so the allowance for unlogged tokens must be safe for all
         // plans. A key with an override has the same limit under every plan, and needs no such cap.
         let has_override = of.spec().overrides.contains_key(of.key);
-        let advance = effective_limit.advance().min(if has_override { u64::MAX } else { of.spec().advance_max() });
+        let advance =
+            effective_limit.advance_tokens().min(if has_override { u64::MAX } else { of.spec().advance_max() });
         CachedBucket {
             advance,
             bucket,
@@ -95,7 +96,7 @@ impl CachedBucket {
     pub(super) fn has_plan(&self, choice: &PlanChoice) -> bool {
         self.chain.unknown_plan(choice).is_none()
             && !choice.needs_counter()
-            && self.chain.spec().plan(choice, self.assigned.as_deref()) == self.bucket.plan()
+            && self.chain.spec().resolve_plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 
     /// Refills the bucket until `now`, and stops counting tokens as unlogged once the refill has replaced them.
@@ -103,22 +104,23 @@ impl CachedBucket {
     /// For example, a full bucket that admits 3 tokens and refills again agrees with its stored row, so it needs no log
     /// entry. Only the refill until the leader lease was last `renewed` counts for this, because a new leader may be
     /// spending any later refill.
-    pub(super) fn refresh(&mut self, succession: &LeaderSuccession, renewed: ShardTime, now: ShardTime) {
+    pub(super) fn refresh(&mut self, succession: &LeaderChangeHistory, renewed: ShardTime, now: ShardTime) {
         let limit = EffectiveRule::Limit(self.effective_limit);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
         if self.unlogged > 0 && !self.is_in_flight && self.bucket.as_of <= certain {
-            self.bucket.elapse(limit, &self.chain, succession, certain);
+            self.bucket.refill_and_pay_debits(limit, &self.chain, succession, certain);
             self.unlogged = self.unlogged.min(self.bucket.deficit(&self.effective_limit));
         }
-        self.bucket.elapse(limit, &self.chain, succession, now);
+        self.bucket.refill_and_pay_debits(limit, &self.chain, succession, now);
     }
 
     /// Returns whether `cost` may be admitted from memory. It must keep the tokens that a crash could lose within the
     /// bucket's allowance, and leave enough for the commands that are already on their way through the log.
     pub(super) fn may_admit(&self, cost: u64) -> bool {
-        let at_risk = if faults::active(Fault::CountUntilSent) { self.unsent() } else { self.unlogged };
+        let at_risk = if faults::active(Fault::CountUntilSent) { self.unsent_tokens() } else { self.unlogged };
         at_risk + self.bucket.held + cost <= self.advance
-            && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.effective_limit))
+            && (self.undecided == 0
+                || self.undecided.saturating_add(cost) <= self.bucket.remaining(&self.effective_limit))
     }
 
     /// Takes an admitted cost, and returns how soon the bucket's level should be written to the log.
@@ -128,14 +130,14 @@ impl CachedBucket {
     /// own.
     pub(super) fn take(&mut self, cost: u64) -> FlushUrgency {
         let now = self.bucket.as_of;
-        if self.unsent() == 0 {
+        if self.unsent_tokens() == 0 {
             self.unsent_since = now;
         }
         // This may leave a debt: held tokens can be gone by the time they are committed, if a lease was settled above
         // its estimate.
         self.bucket.charge(&self.effective_limit, cost);
         self.unlogged += cost;
-        let unsent = self.unsent();
+        let unsent = self.unsent_tokens();
         if unsent <= (self.advance / 4).max(1) {
             return FlushUrgency::No;
         }
@@ -150,12 +152,12 @@ impl CachedBucket {
         }
     }
 
-    pub(super) fn unsent(&self) -> u64 {
+    pub(super) fn unsent_tokens(&self) -> u64 {
         self.unlogged.saturating_sub(self.sent)
     }
 
     /// Returns whether the replicated row is up to date, with no tokens admitted or held only in memory.
-    pub(super) fn is_drained(&self) -> bool {
+    pub(super) fn is_fully_logged(&self) -> bool {
         self.unlogged == 0 && self.bucket.held == 0
     }
 

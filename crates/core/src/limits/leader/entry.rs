@@ -9,16 +9,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::{LeaderBuckets, LeaderRows, cached_bucket::CachedBucket};
+use super::{AppliedRowsReader, LeaderBuckets, cached_bucket::CachedBucket};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::FLUSH_BATCH_MAX;
 use crate::limits::commands::{
-    AheadCommand, CheckCommand, CopyPolicies, DecideCommand, HoldCommand, LeaderFill, LeaseAction, PolicyChange,
+    AnswerAheadCommand, CachedFillLevel, CheckCommand, CopyPolicies, DecideCommand, HoldCommand, LeaseAction,
+    PolicyChange,
 };
 use crate::limits::items::{CheckItem, CheckMode};
 use crate::limits::policy::{EffectiveRule, PlanChoice, PolicyChain, PolicySpec};
-use crate::limits::tx::{AppliedLimits, Hold};
+use crate::limits::tx::{AppliedLimitChanges, Hold};
 use crate::{command::Command, time::ShardTime};
 
 /// When a policy change is postponed until its buckets' levels are logged and their holds have ended, the policy's
@@ -32,17 +33,21 @@ const IN_FLIGHT: ShardTime = ShardTime(u64::MAX);
 impl LeaderBuckets {
     /// Returns when the cache needs a log entry even if no command arrives: to write levels, or to open or close the
     /// shard for answers from memory.
-    pub fn entry_due(&self) -> Option<ShardTime> {
+    pub fn next_entry_deadline(&self) -> Option<ShardTime> {
         let closes_at =
             (self.is_closing && self.succession.is_open() && self.holds.is_empty()).then_some(ShardTime::ZERO);
-        [self.opens_at(), closes_at, self.flush_at].into_iter().flatten().min().map(|at| at.max(self.backoff_until))
+        [self.earliest_open_time(), closes_at, self.flush_at]
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| at.max(self.backoff_until))
     }
 
     /// Returns the earliest time at which the leader may log `Open`, which lets it admit checks from memory. Returns
     /// `None` if the shard is open already, is being handed over, or has a format without this feature.
-    fn opens_at(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.succession.is_open() && !self.format.never_opens();
-        wants.then(|| self.succession.opens_at())
+    fn earliest_open_time(&self) -> Option<ShardTime> {
+        let wants = !self.is_closing && !self.succession.is_open() && !self.format.lacks_answering_ahead();
+        wants.then(|| self.succession.earliest_open_time())
     }
 
     /// Queues a bucket's level for the next log entry. This asks for an entry only if the queue is full.
@@ -72,45 +77,45 @@ impl LeaderBuckets {
     /// It marks the buckets that `commands` may change, puts the cached levels before those commands, and adds `Open`
     /// or `Close` if admitting from memory should start or stop. It replaces policy changes that have to wait with
     /// empty commands. Until an entry of `term` has been applied, it leaves `commands` as they are.
-    pub fn begin_entry(
+    pub fn prepare_entry(
         &mut self,
         commands: &mut Vec<Command>,
         term: u64,
         now: ShardTime,
-        rows: &dyn LeaderRows,
+        rows: &dyn AppliedRowsReader,
     ) -> ShardTime {
         self.enter_term(term);
         if term != self.term || !self.is_caught_up() {
             return now;
         }
-        self.tick(now);
+        self.advance_clock(now);
         for command in &*commands {
             self.mark_in_flight(command, rows);
         }
-        let changes = self.drain_for_changes(commands);
+        let changes = self.flush_for_policy_changes(commands);
         let closes = self.is_closing && self.succession.is_open();
         if closes && !faults::active(Fault::CloseUndrained) {
-            self.drain(|_, _| true);
+            self.queue_unlogged_buckets(|_, _| true);
         }
         let fills = self.levels_to_flush();
-        self.send_or_defer(&changes, commands);
+        self.keep_or_defer_policy_changes(&changes, commands);
         let is_drained = self.holds.is_empty() && self.flush_queue.is_empty();
         if closes && (is_drained || faults::active(Fault::CloseUndrained)) {
             self.will_be_open = Some(false);
-            commands.push(Command::Ahead(AheadCommand::Close));
-        } else if self.opens_at().is_some_and(|at| at <= self.now) {
+            commands.push(Command::Ahead(AnswerAheadCommand::Close));
+        } else if self.earliest_open_time().is_some_and(|at| at <= self.now) {
             self.will_be_open = Some(true);
-            commands.push(Command::Ahead(AheadCommand::Open));
+            commands.push(Command::Ahead(AnswerAheadCommand::Open));
         }
         if !fills.is_empty() {
             let position = if faults::active(Fault::LogSpendsLast) { commands.len() } else { 0 };
-            commands.insert(position, Command::Ahead(AheadCommand::SetFills(fills)));
+            commands.insert(position, Command::Ahead(AnswerAheadCommand::SetFills(fills)));
         }
         self.now
     }
 
     /// Marks the buckets that a command in the next log entry may change.
-    fn mark_in_flight(&mut self, command: &Command, rows: &dyn LeaderRows) {
+    fn mark_in_flight(&mut self, command: &Command, rows: &dyn AppliedRowsReader) {
         match command {
             Command::Check(check) => {
                 for item in &check.items {
@@ -119,53 +124,58 @@ impl LeaderBuckets {
                     if check.request_id.is_none() {
                         self.find_or_load(item, CheckMode::Enforce, rows);
                     }
-                    self.mark_item(item, item.cost);
+                    self.mark_item_in_flight(item, item.cost);
                 }
             }
             Command::Hold(HoldCommand { items, .. })
             | Command::Decide(DecideCommand { check: CheckCommand { items, .. }, .. }) => {
-                items.iter().for_each(|item| self.mark_item(item, item.cost));
+                items.iter().for_each(|item| self.mark_item_in_flight(item, item.cost));
             }
             Command::EndHold(end) => {
                 let hold = cached_row::<Hold>(&keys::hold(end.id), rows);
-                hold.iter().flat_map(|hold| &hold.items).for_each(|item| self.mark_bucket(&item.policy, &item.key, 0));
+                hold.iter()
+                    .flat_map(|hold| &hold.items)
+                    .for_each(|item| self.mark_bucket_in_flight(&item.policy, &item.key, 0));
             }
-            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.mark_item(item, 0)),
+            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.mark_item_in_flight(item, 0)),
             Command::Lease(lease) => {
                 for item in &lease.items {
                     let cost = if let LeaseAction::Settle { cost: Some(cost) } = item.action { cost } else { 0 };
-                    self.mark_bucket(&item.policy, &item.key, cost);
+                    self.mark_bucket_in_flight(&item.policy, &item.key, cost);
                 }
             }
             Command::Assign(assign) => {
-                assign.changes.iter().for_each(|change| self.mark_row(&assign.policy, &change.key, 0, |_| true));
+                assign
+                    .changes
+                    .iter()
+                    .for_each(|change| self.mark_row_in_flight(&assign.policy, &change.key, 0, |_| true));
             }
-            Command::Refund(refund) => self.mark_bucket(&refund.policy, &refund.key, 0),
-            Command::GiveBack(gift) => self.mark_bucket(&gift.policy, &gift.key, 0),
-            Command::Ban(ban) => self.mark_bucket(&ban.policy, &ban.key, 0),
-            Command::Reset(reset) => self.mark_bucket(&reset.policy, &reset.key, 0),
-            other => self.mark_legacy_hold(other, rows),
+            Command::Refund(refund) => self.mark_bucket_in_flight(&refund.policy, &refund.key, 0),
+            Command::GiveBack(gift) => self.mark_bucket_in_flight(&gift.policy, &gift.key, 0),
+            Command::Ban(ban) => self.mark_bucket_in_flight(&ban.policy, &ban.key, 0),
+            Command::Reset(reset) => self.mark_bucket_in_flight(&reset.policy, &reset.key, 0),
+            other => self.mark_legacy_hold_in_flight(other, rows),
         }
     }
 
-    pub(super) fn mark_bucket(&mut self, policy: &str, key: &str, cost: u64) {
-        self.mark_row(policy, key, cost, |_| false);
+    pub(super) fn mark_bucket_in_flight(&mut self, policy: &str, key: &str, cost: u64) {
+        self.mark_row_in_flight(policy, key, cost, |_| false);
     }
 
-    pub(super) fn mark_item(&mut self, item: &CheckItem, cost: u64) {
-        self.mark_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
+    pub(super) fn mark_item_in_flight(&mut self, item: &CheckItem, cost: u64) {
+        self.mark_row_in_flight(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
     }
 
     /// Records that the next log entry may change this bucket and take `cost` from it. `switches` tells whether the
     /// entry may also move the key to another plan.
-    fn mark_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
+    fn mark_row_in_flight(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
         let row = keys::bucket(policy, key);
         if let Some(cached) = self.buckets.get_mut(&row) {
             cached.refresh(&self.succession, self.renewed, self.now);
             cached.is_in_flight = true;
             cached.is_switching |= switches(cached);
             cached.undecided = cached.undecided.saturating_add(cost);
-            if cached.bucket.held > 0 && cached.undecided > cached.bucket.left(&cached.effective_limit) {
+            if cached.bucket.held > 0 && cached.undecided > cached.bucket.remaining(&cached.effective_limit) {
                 cached.pause_holds();
             }
         }
@@ -174,7 +184,7 @@ impl LeaderBuckets {
 
     /// Returns the policy changes among `commands`, and queues the cached levels of the buckets that they affect. Those
     /// levels must reach the log under the old limits.
-    fn drain_for_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
+    fn flush_for_policy_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
         // While a previous leader may still be answering by the old policies, the state machine applies no policy
         // change. So there is nothing to prepare.
         let copies = commands.iter().filter(|_| !self.succession.previous_leader_may_answer(self.now));
@@ -183,7 +193,7 @@ impl LeaderBuckets {
             .cloned()
             .collect();
         if !changes.is_empty() && !faults::active(Fault::ChangeUndrained) {
-            self.drain(|row, cached| changes_effective_limit(&changes, row, cached));
+            self.queue_unlogged_buckets(|row, cached| changes_effective_limit(&changes, row, cached));
         }
         changes
     }
@@ -191,12 +201,12 @@ impl LeaderBuckets {
     /// Keeps the policy changes in the log entry if that entry carries all unlogged tokens of the affected buckets, and
     /// none of them has holds in memory. Otherwise it replaces the changes with empty commands, whose replies make the
     /// senders retry. Either way, checks of those policies stop using the cache for now.
-    fn send_or_defer(&mut self, changes: &[PolicyChange], commands: &mut [Command]) {
+    fn keep_or_defer_policy_changes(&mut self, changes: &[PolicyChange], commands: &mut [Command]) {
         if changes.is_empty() {
             return;
         }
         let is_in_the_way = |(row, cached): (&Bytes, &CachedBucket)| {
-            (cached.unsent() > 0 || cached.bucket.held > 0) && changes_effective_limit(changes, row, cached)
+            (cached.unsent_tokens() > 0 || cached.bucket.held > 0) && changes_effective_limit(changes, row, cached)
         };
         let waits = self.buckets.iter().any(is_in_the_way) && !faults::active(Fault::ChangeUndrained);
         let until = if waits { self.now.plus_us(DRAIN_US) } else { IN_FLIGHT };
@@ -207,7 +217,7 @@ impl LeaderBuckets {
     }
 
     /// Queues the levels of all selected buckets that have unlogged tokens, for an immediate log entry.
-    fn drain(&mut self, is_selected: impl Fn(&[u8], &CachedBucket) -> bool) {
+    fn queue_unlogged_buckets(&mut self, is_selected: impl Fn(&[u8], &CachedBucket) -> bool) {
         for index in 0..self.buckets.len() {
             let (row, cached) = self.buckets.get_index_mut(index).expect("the index is below the length");
             if cached.unlogged > 0 && is_selected(row, cached) {
@@ -221,7 +231,7 @@ impl LeaderBuckets {
 
     /// Returns the cached levels to put into the next log entry: those of the buckets that its commands may change, and
     /// a bounded number from the flush queue.
-    fn levels_to_flush(&mut self) -> Vec<LeaderFill> {
+    fn levels_to_flush(&mut self) -> Vec<CachedFillLevel> {
         for row in self.flush_queue.drain(..self.flush_queue.len().min(FLUSH_BATCH_MAX)) {
             if let Some(cached) = self.buckets.get_mut(&row) {
                 cached.refresh(&self.succession, self.renewed, self.now);
@@ -236,20 +246,20 @@ impl LeaderBuckets {
             // the state machine wouldn't know its plan, and couldn't notice a change.
             let cached = self.buckets.get_mut(row);
             let cached = cached.filter(|cached| {
-                !cached.is_drained() || cached.is_switching || !cached.has_plan(&PlanChoice::Assigned)
+                !cached.is_fully_logged() || cached.is_switching || !cached.has_plan(&PlanChoice::Assigned)
             })?;
             let (policy, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
             cached.sent = cached.unlogged;
             let held = if faults::active(Fault::LogIgnoresHolds) { 0 } else { cached.bucket.held };
             let (fill, plan) = (cached.bucket.fill.clone(), cached.bucket.accounting.plan.clone());
-            Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
+            Some(CachedFillLevel { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
         };
         self.in_flight.iter().filter_map(fill).collect()
     }
 
     /// Handles a proposed entry that Raft has definitely refused. The levels that it carried are queued for the next
     /// one.
-    pub fn entry_refused(&mut self, term: u64) {
+    pub fn on_entry_refused(&mut self, term: u64) {
         if term == self.term {
             self.backoff_until = self.now.plus_us(BACKOFF_US);
             self.finish_in_flight(faults::active(Fault::ForgetRefusedSpends));
@@ -258,7 +268,7 @@ impl LeaderBuckets {
 
     /// Updates the cache with the effects of an applied log entry. If this node leads in `term`, that is the entry it
     /// proposed last. Call this before replying to the entry's commands.
-    pub fn entry_applied(&mut self, term: u64, applied: AppliedLimits) {
+    pub fn on_entry_applied(&mut self, term: u64, applied: AppliedLimitChanges) {
         self.enter_term(term);
         let Some((succession, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
         (self.succession, self.now, self.format) = (succession, self.now.max(now), format);
@@ -296,7 +306,7 @@ impl LeaderBuckets {
             if is_logged {
                 cached.unlogged = cached.unlogged.saturating_sub(sent);
             }
-            if cached.is_evicting && cached.is_drained() {
+            if cached.is_evicting && cached.is_fully_logged() {
                 self.buckets.swap_remove_index(index);
             } else if sent > 0 && !is_logged {
                 self.flush_by(index, self.now);
@@ -311,7 +321,7 @@ impl LeaderBuckets {
         self.buckets.retain(|row, cached| {
             let Some((_, key)) = keys::parse_bucket(row).filter(|(policy, _)| *policy == name) else { return true };
             let keeps = |chain: &&Arc<PolicyChain>| cached.is_valid_under(chain.created_revision, chain.spec(), key);
-            let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_drained()) else { return false };
+            let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_fully_logged()) else { return false };
             cached.chain = Arc::clone(chain);
             cached.bucket.catch_up(chain, key, &self.succession, cached.bucket.as_of);
             true
@@ -340,6 +350,6 @@ fn changes_effective_limit(changes: &[PolicyChange], row: &[u8], cached: &Cached
 ///
 /// It is used to find the buckets of a hold that ends. A cache miss is harmless there: ending a hold takes no tokens,
 /// so the worst result is a cached level that is slightly too low.
-pub(super) fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
+pub(super) fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn AppliedRowsReader) -> Option<T> {
     codec::decode(&rows.get_cached(row)??).ok()
 }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaderBuckets, LeaderRows, LeadershipProof, answer::AssessedItem};
+use super::{AppliedRowsReader, LeaderBuckets, LeadershipProof, answer::AssessedItem};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US};
 use crate::limits::items::{CheckItem, CheckMode, HoldId};
@@ -48,22 +48,22 @@ pub enum OtherShardsStatus {
 }
 
 impl LeaderBuckets {
-    /// Reserves the cost of `items` in memory under `id`, until [`Self::settle`] ends the hold or it expires.
-    pub fn hold(
+    /// Reserves the cost of `items` in memory under `id`, until [`Self::settle_hold`] ends the hold or it expires.
+    pub fn reserve_hold(
         &mut self,
         id: HoldId,
         items: &[CheckItem],
         others: OtherShardsStatus,
         leading: LeadershipProof,
-        rows: &dyn LeaderRows,
+        rows: &dyn AppliedRowsReader,
     ) -> MemoryHoldReply {
         match self.assess(items, CheckMode::Enforce, leading, rows) {
             Some(CheckVerdict::Fits) => {}
             Some(CheckVerdict::Denied) => {
-                return MemoryHoldReply::Denied(Decision { allowed: false, results: self.results() });
+                return MemoryHoldReply::Denied(Decision { allowed: false, results: self.assessed_results() });
             }
             Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadRoom => {
-                return MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: self.results() });
+                return MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: self.assessed_results() });
             }
             Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::AskTheLog,
         }
@@ -74,20 +74,20 @@ impl LeaderBuckets {
         {
             return MemoryHoldReply::AskTheLog;
         }
-        let (untaken, mut costs) = (self.results(), Vec::with_capacity(items.len()));
+        let (untaken, mut costs) = (self.assessed_results(), Vec::with_capacity(items.len()));
         self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| {
             let (row, cached) = memory.buckets.get_index_mut(index).expect("the assessment has found it");
             cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
         self.holds.insert(id, MemoryHold { costs, expires_at: self.now.plus_us(HOLD_LEASE_US) });
-        MemoryHoldReply::Held { taken: self.results(), untaken }
+        MemoryHoldReply::Held { taken: self.assessed_results(), untaken }
     }
 
     /// Ends a reservation: it takes the tokens if `spent`, and releases them otherwise. Returns whether the reservation
     /// still existed. It admits nothing new, so it needs no leader lease.
-    pub fn settle(&mut self, id: HoldId, spent: bool, now: ShardTime) -> bool {
-        self.tick(now);
+    pub fn settle_hold(&mut self, id: HoldId, spent: bool, now: ShardTime) -> bool {
+        self.advance_clock(now);
         self.holds.swap_remove(&id).map(|hold| self.end_hold(hold, spent)).is_some()
     }
 
@@ -107,7 +107,7 @@ impl LeaderBuckets {
             cached.bucket.held = cached.bucket.held.saturating_sub(cost);
             if spent {
                 cached.refresh(&self.succession, self.renewed, self.now);
-                self.take(index, cost);
+                self.take_cost(index, cost);
             } else if faults::active(Fault::GiveBackAdds) {
                 cached.bucket.refund(cached.bucket.epoch, self.now, cost);
             }

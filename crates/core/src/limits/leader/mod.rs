@@ -69,12 +69,12 @@ use indexmap::{IndexMap, IndexSet};
 pub use self::holds::*;
 use self::{answer::AssessedItem, cache::CachedPolicy, cached_bucket::CachedBucket};
 use crate::limits::bounds::CACHED_BUCKETS_MAX;
-use crate::limits::counter::{Bucket, LeaderSuccession};
+use crate::limits::counter::{Bucket, LeaderChangeHistory};
 use crate::limits::items::HoldId;
 use crate::limits::results::ItemResult;
 use crate::limits::tx::LeaderBucketCache;
 use crate::rows::{ReadRows, RowsError};
-use crate::{format::Format, placement::ShardPosition, time::ShardTime};
+use crate::{format::Format, placement::ShardIdAndCount, time::ShardTime};
 
 /// Proof that this node was the shard's leader in `term` at the time `now`, because its leader lease was still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct LeadershipProof {
 }
 
 /// Read access to the shard's rows, as of the last applied log entry.
-pub trait LeaderRows {
+pub trait AppliedRowsReader {
     /// Looks a row up without touching the disk. Returns `Some(None)` if the row doesn't exist, and `None` on a cache
     /// miss.
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>>;
@@ -98,14 +98,14 @@ pub trait LeaderRows {
 /// The leader's cache of one shard's buckets. A new Raft term clears everything but the configuration and `is_closing`.
 #[derive(Debug, Default)]
 pub struct LeaderBuckets {
-    seat: ShardPosition,
+    seat: ShardIdAndCount,
     buckets_max: usize,
     /// Set while the node prepares to hand the shard to another leader. No check is answered from memory then.
     is_closing: bool,
     term: u64,
     /// The replicated record of the shard's leaders, and of the tokens charged for their crashes. It is current once
     /// its term equals `term`.
-    succession: Arc<LeaderSuccession>,
+    succession: Arc<LeaderChangeHistory>,
     format: Format,
     /// The latest shard time that any caller has passed in. No cached bucket has been refilled beyond it.
     now: ShardTime,
@@ -158,12 +158,12 @@ impl BuildHasher for KeyedHasher {
 
 impl LeaderBuckets {
     /// Creates an empty cache. `seed` keys its hash tables, so it must be random and secret.
-    pub fn new(seed: u128, seat: ShardPosition) -> LeaderBuckets {
+    pub fn new(seed: u128, seat: ShardIdAndCount) -> LeaderBuckets {
         LeaderBuckets::with_capacity(seed, seat, CACHED_BUCKETS_MAX)
     }
 
     /// Creates an empty cache that holds at most `buckets_max` buckets.
-    pub fn with_capacity(seed: u128, seat: ShardPosition, buckets_max: usize) -> LeaderBuckets {
+    pub fn with_capacity(seed: u128, seat: ShardIdAndCount, buckets_max: usize) -> LeaderBuckets {
         let seed = KeyedHasher(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
         LeaderBuckets {
@@ -197,12 +197,12 @@ impl LeaderBuckets {
     }
 
     /// Returns how many buckets are cached.
-    pub fn size(&self) -> usize {
+    pub fn bucket_count(&self) -> usize {
         self.buckets.len()
     }
 
     /// Returns whether any check was admitted from memory that the replicated rows don't show yet.
-    pub fn has_unlogged(&self) -> bool {
+    pub fn has_unlogged_tokens(&self) -> bool {
         self.buckets.values().any(|cached| cached.unlogged > 0)
     }
 
@@ -213,7 +213,7 @@ impl LeaderBuckets {
     }
 
     /// Moves the cache's clock forward to `now`, and expires the holds and policy pauses that have run out.
-    fn tick(&mut self, now: ShardTime) {
+    fn advance_clock(&mut self, now: ShardTime) {
         self.now = self.now.max(now);
         self.expire_holds();
         if !self.changing.is_empty() {
@@ -223,7 +223,7 @@ impl LeaderBuckets {
 }
 
 impl LeaderBucketCache for LeaderBuckets {
-    fn seat(&self) -> ShardPosition {
+    fn seat(&self) -> ShardIdAndCount {
         self.seat
     }
 

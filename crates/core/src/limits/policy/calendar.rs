@@ -74,7 +74,7 @@ pub struct Day {
 }
 
 impl Day {
-    pub(crate) fn at(local_s: i64) -> Day {
+    pub(crate) fn from_local_s(local_s: i64) -> Day {
         let at = UNIX_EPOCH_UTC + SignedDuration::from_secs(local_s.clamp(0, DATE_MS_MAX as i64 / 1_000));
         Day { year: at.year() as u16, month: at.month() as u8, day: at.day() as u8 }
     }
@@ -96,7 +96,7 @@ impl PeriodUnit {
         }
     }
 
-    fn most_days(self) -> i64 {
+    fn max_days(self) -> i64 {
         match self {
             PeriodUnit::Day => 1,
             PeriodUnit::Week => 7,
@@ -106,38 +106,42 @@ impl PeriodUnit {
 
     /// Returns an upper bound on a period's length, which allows for daylight saving changes.
     pub(crate) fn longest_ms(self) -> u64 {
-        (self.most_days() as u64 * 24 + 2) * 3_600_000
+        (self.max_days() as u64 * 24 + 2) * 3_600_000
     }
 
     /// Returns the period that contains this instant.
-    pub fn period(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, wall_ms: u64) -> Period {
+    pub fn period_containing(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, wall_ms: u64) -> Period {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
-        self.period_by_number(zone, anchor, self.search(anchor, now_s, |local_s| zone.instant_s(local_s)))
+        self.period_by_number(
+            zone,
+            anchor,
+            self.search_period_number(anchor, now_s, |local_s| zone.local_to_unix_s(local_s)),
+        )
     }
 
     pub(crate) fn period_by_number(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, number: i64) -> Period {
-        let ms = |number| zone.instant_s(self.local_start_s(anchor, number)).max(0) as u64 * 1_000;
+        let ms = |number| zone.local_to_unix_s(self.local_start_s(anchor, number)).max(0) as u64 * 1_000;
         Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
     }
 
     /// Clamps a period number to the years 1970 to 8999. A damaged row may have any number.
-    pub(crate) fn bounded(self, anchor: Option<PeriodAnchor>, number: i64) -> i64 {
-        number.clamp(self.number_at(anchor, i64::MIN), self.number_at(anchor, i64::MAX))
+    pub(crate) fn clamp_to_valid_range(self, anchor: Option<PeriodAnchor>, number: i64) -> i64 {
+        number.clamp(self.period_number_at(anchor, i64::MIN), self.period_number_at(anchor, i64::MAX))
     }
 
     pub(crate) fn last_day(self, anchor: Option<PeriodAnchor>, number: i64) -> Day {
-        Day::at(self.local_start_s(anchor, self.bounded(anchor, number) + 1) - 1)
+        Day::from_local_s(self.local_start_s(anchor, self.clamp_to_valid_range(anchor, number) + 1) - 1)
     }
 
     /// Returns the number of the period that contains this local time.
-    pub(crate) fn number_at(self, anchor: Option<PeriodAnchor>, local_s: i64) -> i64 {
-        self.search(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
+    pub(crate) fn period_number_at(self, anchor: Option<PeriodAnchor>, local_s: i64) -> i64 {
+        self.search_period_number(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
     }
 
     /// Returns the number of the last period whose start, after `convert`, is not later than `now_s`.
-    fn search(self, anchor: Option<PeriodAnchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
+    fn search_period_number(self, anchor: Option<PeriodAnchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
         let start_s = |number| convert(self.local_start_s(anchor, number));
-        let average_s = if self == PeriodUnit::Month { 2_629_746 } else { self.most_days() * DAY_S };
+        let average_s = if self == PeriodUnit::Month { 2_629_746 } else { self.max_days() * DAY_S };
         let mut number = (now_s - self.local_start_s(anchor, 0)).div_euclid(average_s);
         while start_s(number) > now_s {
             number -= 1;
@@ -153,7 +157,7 @@ impl PeriodUnit {
     fn local_start_s(self, anchor: Option<PeriodAnchor>, number: i64) -> i64 {
         let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         if self != PeriodUnit::Month {
-            return anchor_s + number * self.most_days() * DAY_S;
+            return anchor_s + number * self.max_days() * DAY_S;
         }
         let anchor = UNIX_EPOCH_UTC + SignedDuration::from_secs(anchor_s);
         // In a month that lacks the anchor's day, jiff takes the last day.
@@ -172,7 +176,7 @@ impl fmt::Display for PeriodUnit {
     }
 }
 
-fn bounded(offset_s: i32) -> i64 {
+fn clamp_to_valid_range(offset_s: i32) -> i64 {
     i64::from(offset_s).clamp(-DAY_S, DAY_S)
 }
 
@@ -184,25 +188,25 @@ impl ZoneOffsets {
 
     /// Returns the latest local time that the zone has reached by this instant. It never goes back, even when the
     /// clocks do.
-    pub(crate) fn reached_local_s(&self, wall_ms: u64) -> i64 {
+    pub(crate) fn monotonic_local_s(&self, wall_ms: u64) -> i64 {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
-        let (mut offset_s, mut reached_s) = (bounded(self.first_offset_s), i64::MIN);
+        let (mut offset_s, mut reached_s) = (clamp_to_valid_range(self.first_offset_s), i64::MIN);
         for &(at_s, next_s) in self.changes.iter().take_while(|(at_s, _)| *at_s <= now_s) {
             reached_s = reached_s.max(at_s.saturating_add(offset_s - 1));
-            offset_s = bounded(next_s);
+            offset_s = clamp_to_valid_range(next_s);
         }
         reached_s.max(now_s + offset_s)
     }
 
     /// Converts a local time to Unix time. A time that occurs twice means the first occurrence, and one that is skipped
     /// is moved forward by the gap.
-    fn instant_s(&self, local_s: i64) -> i64 {
-        let mut offset_s = bounded(self.first_offset_s);
+    fn local_to_unix_s(&self, local_s: i64) -> i64 {
+        let mut offset_s = clamp_to_valid_range(self.first_offset_s);
         for &(at_s, next_s) in &self.changes {
-            if local_s < at_s.saturating_add(offset_s.max(bounded(next_s))) {
+            if local_s < at_s.saturating_add(offset_s.max(clamp_to_valid_range(next_s))) {
                 break;
             }
-            offset_s = bounded(next_s);
+            offset_s = clamp_to_valid_range(next_s);
         }
         local_s - offset_s
     }

@@ -24,7 +24,7 @@ pub struct PolicyChain {
     pub created_revision: u64,
     newest: CurrentRevision,
     /// The history of the default limit, for keys without an override or a plan.
-    terms: Timeline<EffectiveLimit>,
+    effective_limits: Timeline<EffectiveLimit>,
     /// The history of the override of each key that has one, or had one recently. A value is `None` while there was no
     /// override.
     overrides: NamedTimelines,
@@ -115,7 +115,7 @@ impl PolicyChain {
         let (placement, plans) = (policy.placement, named(plan_rules(spec)));
         PolicyChain {
             created_revision: policy.created_revision,
-            terms: Timeline(vec![(at, spec.effective_limit())]),
+            effective_limits: Timeline(vec![(at, spec.default_limit())]),
             overrides: named(override_rules(spec)),
             newest: CurrentRevision { revision, spec: spec.clone() },
             forgotten: RevisionStart::default(),
@@ -129,7 +129,7 @@ impl PolicyChain {
     }
 
     /// Returns the row key of a key's quota. With an empty `key`, it is the prefix of all the policy's quota rows.
-    pub fn quota_row(&self, policy: &str, key: &str) -> Bytes {
+    pub fn quota_row_key(&self, policy: &str, key: &str) -> Bytes {
         match self.bucket_rules.is_apart {
             true => keys::quota_with_revision(policy, self.created_revision, key),
             false => keys::quota(policy, key),
@@ -165,11 +165,16 @@ impl PolicyChain {
 
     /// Returns the limit that a key had under a revision. For a key that was denied, it returns the policy's default
     /// limit.
-    pub(crate) fn limit_under(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
+    pub(crate) fn limit_at_revision(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
         let course = self.rule_history(key, plan, revision);
         match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
-            Some(EffectiveRule::Limit(terms)) => terms.limit(),
-            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.effective_limit()).limit(),
+            Some(EffectiveRule::Limit(effective_limits)) => effective_limits.limit(),
+            _ => self
+                .effective_limits
+                .value_at_revision(revision)
+                .copied()
+                .unwrap_or_else(|| self.newest.spec.default_limit())
+                .limit(),
         }
     }
 
@@ -180,7 +185,7 @@ impl PolicyChain {
     }
 
     /// Returns whether a change of the policy may have stored a default bucket, which keys without a row start from.
-    pub(crate) fn may_have_default(&self) -> bool {
+    pub(crate) fn may_have_default_bucket(&self) -> bool {
         self.bucket_rules.for_debits.is_some() && self.newest.revision != self.created_revision
     }
 
@@ -215,10 +220,16 @@ impl PolicyChain {
     pub(crate) fn push(&mut self, policy: &Policy, stamp: ShardTime) {
         let (revision, spec) = (policy.revision, &policy.spec);
         let at = RevisionStart { revision, stamp };
-        self.terms.push(at, spec.effective_limit(), LIMIT_CHANGES_MAX);
-        let overrides =
-            push_timelines(&mut self.overrides, at, &override_rules(spec), OVERRIDE_CHANGES_MAX, REMOVED_OVERRIDES_MAX);
-        let plans = push_timelines(&mut self.bucket_rules.plans, at, &plan_rules(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
+        self.effective_limits.push(at, spec.default_limit(), LIMIT_CHANGES_MAX);
+        let overrides = record_named_rules(
+            &mut self.overrides,
+            at,
+            &override_rules(spec),
+            OVERRIDE_CHANGES_MAX,
+            REMOVED_OVERRIDES_MAX,
+        );
+        let plans =
+            record_named_rules(&mut self.bucket_rules.plans, at, &plan_rules(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
         self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.bucket_rules.for_debits {
             known.escrow.push(at, spec.escrow_in_effect(), LIMIT_CHANGES_MAX);
@@ -232,17 +243,22 @@ impl PolicyChain {
         let named = [self.overrides.get(key), plan.and_then(|plan| plans.get(plan)), plans.get(NO_PLAN)];
         let named = || named.into_iter().flatten();
         let counted = |revision| {
-            let given = named().find_map(|changes| *changes.at(revision)?);
-            let default = || self.terms.at(revision).map(|&terms| EffectiveRule::Limit(terms));
+            let given = named().find_map(|changes| *changes.value_at_revision(revision)?);
+            let default = || {
+                self.effective_limits
+                    .value_at_revision(revision)
+                    .map(|&effective_limits| EffectiveRule::Limit(effective_limits))
+            };
             given.or_else(default).unwrap_or_else(|| self.spec().counter_rule(key, plan))
         };
-        let known_since =
-            named().map(Timeline::oldest_start).fold(self.forgotten.max(self.terms.oldest_start()), RevisionStart::max);
+        let known_since = named()
+            .map(Timeline::oldest_start)
+            .fold(self.forgotten.max(self.effective_limits.oldest_start()), RevisionStart::max);
         let is_known = known_since.revision <= revision;
         let after = revision.max(known_since.revision);
         let mut then: Vec<RevisionStart> = (!is_known).then_some(known_since).into_iter().collect();
-        then.extend(self.terms.after(after));
-        then.extend(named().flat_map(|changes| changes.after(after)));
+        then.extend(self.effective_limits.changes_after(after));
+        then.extend(named().flat_map(|changes| changes.changes_after(after)));
         then.sort_unstable();
         then.dedup();
         RuleHistory {
@@ -253,17 +269,17 @@ impl PolicyChain {
 }
 
 fn override_rules(spec: &PolicySpec) -> BTreeMap<&str, EffectiveRule> {
-    spec.overrides.iter().map(|(key, given)| (key.as_str(), spec.allowance(*given))).collect()
+    spec.overrides.iter().map(|(key, given)| (key.as_str(), spec.rule_from_override(*given))).collect()
 }
 
 fn plan_rules(spec: &PolicySpec) -> BTreeMap<&str, EffectiveRule> {
-    let plans = spec.plans.iter().map(|(plan, given)| (plan.as_str(), spec.allowance(*given)));
+    let plans = spec.plans.iter().map(|(plan, given)| (plan.as_str(), spec.rule_from_override(*given)));
     plans.chain(spec.denies_default.then_some((NO_PLAN, EffectiveRule::Deny))).collect()
 }
 
 /// Records the overrides or the plans of a new revision. It keeps the histories of at most `removed_max` removed ones
 /// and drops the oldest, and returns the latest change that it has dropped.
-fn push_timelines(
+fn record_named_rules(
     named: &mut NamedTimelines,
     at: RevisionStart,
     given: &BTreeMap<&str, EffectiveRule>,
@@ -308,12 +324,12 @@ impl<T: PartialEq> Timeline<T> {
     }
 
     /// Returns the value that applied under a revision.
-    fn at(&self, revision: u64) -> Option<&T> {
+    fn value_at_revision(&self, revision: u64) -> Option<&T> {
         let above = self.0.partition_point(|(at, _)| at.revision <= revision);
         above.checked_sub(1).map(|last| &self.0[last].1)
     }
 
-    fn after(&self, revision: u64) -> impl Iterator<Item = RevisionStart> {
+    fn changes_after(&self, revision: u64) -> impl Iterator<Item = RevisionStart> {
         self.0.iter().map(|&(at, _)| at).filter(move |at| at.revision > revision)
     }
 }

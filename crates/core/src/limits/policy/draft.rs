@@ -74,13 +74,14 @@ type LimitFields<'a> = (Option<&'a str>, Option<u64>, Option<u64>);
 
 impl PolicyDraft {
     /// Validates the draft, and returns the specification or all errors.
-    pub fn check(self) -> Result<PolicySpec, Vec<FieldError>> {
+    pub fn validate(self) -> Result<PolicySpec, Vec<FieldError>> {
         use PolicyKind::{Quota, SlidingWindow, Slots, TokenBucket};
         let mut reader = DraftValidator { errors: Vec::new(), kind: TokenBucket, unit: None };
         let kinds = [TokenBucket, SlidingWindow, Quota(Calendar::monthly_utc().into()), Slots];
-        reader.kind = reader.choice("algorithm", self.algorithm.as_deref(), &kinds.map(|kind| (kind.name(), kind)));
+        reader.kind =
+            reader.parse_choice("algorithm", self.algorithm.as_deref(), &kinds.map(|kind| (kind.name(), kind)));
         let denies_default = self.default.is_some();
-        reader.choice("default", self.default.as_deref(), &[("deny", ())]);
+        reader.parse_choice("default", self.default.as_deref(), &[("deny", ())]);
         let own = (self.rate.as_deref(), self.burst, self.limit);
         let limit = if denies_default { None } else { reader.limit("", own) };
         let (local, allow, deny) =
@@ -91,31 +92,32 @@ impl PolicyDraft {
             Quota(_) => (&[deny, allow, local], &[off]),
             Slots => (&[deny, allow], &[off]),
         };
-        let on_unavailable = reader.choice("on_unavailable", self.on_unavailable.as_deref(), modes);
-        let escrow = reader.choice("escrow", self.escrow.as_deref(), escrows);
+        let on_unavailable = reader.parse_choice("on_unavailable", self.on_unavailable.as_deref(), modes);
+        let escrow = reader.parse_choice("escrow", self.escrow.as_deref(), escrows);
         let timeout_ms = reader.timeout_ms(self.timeout_ms);
-        let (is_shadow, ban_ms) = reader.enforcement(self.shadow, self.ban_ms.unwrap_or(0));
-        let exempt = reader.exemptions(self.exempt);
+        let (is_shadow, ban_ms) = reader.parse_shadow_and_ban(self.shadow, self.ban_ms.unwrap_or(0));
+        let exempt = reader.parse_exemptions(self.exempt);
         let billing = BillingSettings {
             keep_periods: reader.keep_periods(self.keep_periods),
             overage: reader.overage("overage", self.overage),
-            overage_of_plans: reader.overages("plans", &self.plans),
-            overage_of_keys: reader.overages("overrides", &self.overrides),
+            overage_of_plans: reader.parse_overages("plans", &self.plans),
+            overage_of_keys: reader.parse_overages("overrides", &self.overrides),
             notify_below: reader.notify_below(self.notify_below),
         };
         if denies_default && billing.overage > 0 {
-            reader.add("overage", "is for keys without a plan, and those are denied: write it in a plan");
+            reader.add_error("overage", "is for keys without a plan, and those are denied: write it in a plan");
         }
-        let overrides =
-            reader.named_limits("overrides", self.overrides, OVERRIDES_MAX, |key| key_length_error("a key", key));
+        let overrides = reader
+            .parse_overrides_or_plans("overrides", self.overrides, OVERRIDES_MAX, |key| key_length_error("a key", key));
         let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Text(_)));
         if denies_default && (own != (None, None, None) || !has_plan) {
-            reader.add("default", "stands instead of rate, burst and limit, and needs a plan that is not \"deny\"");
+            reader
+                .add_error("default", "stands instead of rate, burst and limit, and needs a plan that is not \"deny\"");
         }
         let name_error = |name: &str| PolicyName::parse(name).err().map(|error| format!("the name {error}"));
-        let plans = reader.named_limits("plans", self.plans, PLANS_MAX, name_error);
+        let plans = reader.parse_overrides_or_plans("plans", self.plans, PLANS_MAX, name_error);
         reader.require_same_window(limit.map(|(rate, _)| rate), &plans);
-        reader.calendar(self.time_zone, self.notify_at, billing);
+        reader.apply_calendar_settings(self.time_zone, self.notify_at, billing);
         let limit = limit.or_else(|| plan_limits(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
         let Some((rate, burst)) = limit.filter(|_| reader.errors.is_empty()) else { return Err(reader.errors) };
 
@@ -143,25 +145,25 @@ impl PolicyDraft {
 }
 
 impl DraftValidator {
-    fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
+    fn add_error(&mut self, field: impl Into<String>, message: impl Into<String>) {
         self.errors.push(FieldError { field: field.into(), message: message.into() });
     }
 
     /// Parses a field that must be one of a few words. The first choice is the default.
-    fn choice<T: Clone>(&mut self, field: &str, given: Option<&str>, choices: &[(&str, T)]) -> T {
+    fn parse_choice<T: Clone>(&mut self, field: &str, given: Option<&str>, choices: &[(&str, T)]) -> T {
         let at = choices.iter().position(|(word, _)| Some(*word) == given);
         if let (Some(given), None) = (given, at) {
             let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-            self.add(field, format!("{} is not one of {}", quoted(given), words.join(", ")));
+            self.add_error(field, format!("{} is not one of {}", quoted(given), words.join(", ")));
         }
         choices[at.unwrap_or(0)].1.clone()
     }
 
     /// Returns the entries of a list. If there are more than `max`, it records an error and returns none.
-    fn at_most<I: ExactSizeIterator>(&mut self, field: &str, entries: I, max: usize) -> Take<I> {
+    fn check_max_entries<I: ExactSizeIterator>(&mut self, field: &str, entries: I, max: usize) -> Take<I> {
         let is_too_long = entries.len() > max;
         if is_too_long {
-            self.add(field, format!("has {} entries, {max} are allowed", entries.len()));
+            self.add_error(field, format!("has {} entries, {max} are allowed", entries.len()));
         }
         entries.take(if is_too_long { 0 } else { max })
     }
@@ -169,34 +171,34 @@ impl DraftValidator {
     fn timeout_ms(&mut self, given: Option<u64>) -> u32 {
         let ms = given.unwrap_or(TIMEOUT_MS_DEFAULT.into());
         if !(TIMEOUT_MS_MIN.into()..=TIMEOUT_MS_MAX.into()).contains(&ms) {
-            self.add("timeout_ms", format!("is {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}, not {ms}"));
+            self.add_error("timeout_ms", format!("is {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}, not {ms}"));
         }
         ms as u32
     }
 
-    fn enforcement(&mut self, is_shadow: bool, ban_ms: u64) -> (bool, u64) {
+    fn parse_shadow_and_ban(&mut self, is_shadow: bool, ban_ms: u64) -> (bool, u64) {
         for (field, is_given) in [("shadow", is_shadow), ("ban_ms", ban_ms > 0)] {
             if is_given && !self.kind.is_rate() {
-                self.add(field, "is only for the algorithms token_bucket and sliding_window");
+                self.add_error(field, "is only for the algorithms token_bucket and sliding_window");
             }
         }
         if ban_ms > 0 && !(BAN_MS_MIN..=BAN_MS_MAX).contains(&ban_ms) {
-            self.add("ban_ms", format!("is {BAN_MS_MIN} to {BAN_MS_MAX}, or 0 for no bans, not {ban_ms}"));
+            self.add_error("ban_ms", format!("is {BAN_MS_MIN} to {BAN_MS_MAX}, or 0 for no bans, not {ban_ms}"));
         }
         (is_shadow, ban_ms)
     }
 
-    fn exemptions(&mut self, patterns: Vec<String>) -> Exemptions {
-        for (index, pattern) in self.at_most("exempt", patterns.iter(), EXEMPT_MAX).enumerate() {
+    fn parse_exemptions(&mut self, patterns: Vec<String>) -> Exemptions {
+        for (index, pattern) in self.check_max_entries("exempt", patterns.iter(), EXEMPT_MAX).enumerate() {
             key_length_error("a key or prefix", pattern)
                 .into_iter()
-                .for_each(|it| self.add(format!("exempt[{index}]"), it));
+                .for_each(|it| self.add_error(format!("exempt[{index}]"), it));
         }
         Exemptions::from(patterns)
     }
 
     /// Validates the overrides or the plans.
-    fn named_limits(
+    fn parse_overrides_or_plans(
         &mut self,
         field: &str,
         drafts: BTreeMap<String, OverrideDraft>,
@@ -204,21 +206,21 @@ impl DraftValidator {
         name_error: impl Fn(&str) -> Option<String>,
     ) -> BTreeMap<String, Override> {
         let mut checked = BTreeMap::new();
-        for (name, draft) in self.at_most(field, drafts.into_iter(), max) {
+        for (name, draft) in self.check_max_entries(field, drafts.into_iter(), max) {
             let at = format!("{field}[{}]", quoted(&name));
-            name_error(&name).into_iter().for_each(|fault| self.add(&at, fault));
-            checked.extend(self.given(&at, &draft).map(|given| (name, given)));
+            name_error(&name).into_iter().for_each(|fault| self.add_error(&at, fault));
+            checked.extend(self.parse_override_or_plan(&at, &draft).map(|given| (name, given)));
         }
         checked
     }
 
     /// Validates one override or plan, whose field path is `at`.
-    fn given(&mut self, at: &str, draft: &OverrideDraft) -> Option<Override> {
+    fn parse_override_or_plan(&mut self, at: &str, draft: &OverrideDraft) -> Option<Override> {
         let fields = match draft {
             OverrideDraft::Text(word) if word == "deny" => return Some(Override::Deny),
             OverrideDraft::Text(word) => {
                 let allowed = "else it is an object with rate and burst, or with limit";
-                self.add(at, format!("{} is not \"deny\"; {allowed}", quoted(word)));
+                self.add_error(at, format!("{} is not \"deny\"; {allowed}", quoted(word)));
                 return None;
             }
             OverrideDraft::Limit { rate, burst, .. } => (rate.as_deref(), *burst, None),
@@ -232,16 +234,16 @@ impl DraftValidator {
     fn limit(&mut self, at: &str, (rate, burst, slots): LimitFields<'_>) -> Option<(Rate, u64)> {
         let mut fault = |field: &str, message| self.errors.push(FieldError { field: format!("{at}{field}"), message });
         match self.kind {
-            PolicyKind::Slots => slots_limit((rate, burst, slots), fault),
+            PolicyKind::Slots => parse_slots_limit((rate, burst, slots), fault),
             _ if slots.is_some() => {
                 fault("limit", "is only for the algorithm concurrency: give a rate instead".to_owned());
                 None
             }
             PolicyKind::Quota(_) => {
                 burst.iter().for_each(|_| fault("burst", format!("is not for a calendar, {HAS_NO_BURST}")));
-                quota_limit(rate, &mut self.unit).map_err(|message| fault("rate", message)).ok()
+                parse_quota_limit(rate, &mut self.unit).map_err(|message| fault("rate", message)).ok()
             }
-            _ => bucket_limit(self.kind == PolicyKind::SlidingWindow, rate, burst, fault),
+            _ => parse_bucket_limit(self.kind == PolicyKind::SlidingWindow, rate, burst, fault),
         }
     }
 
@@ -251,13 +253,16 @@ impl DraftValidator {
         for (name, (rate, _)) in plan_limits(plans) {
             let first = *first.get_or_insert(rate);
             if self.kind == PolicyKind::SlidingWindow && first.window_us() != rate.window_us() {
-                self.add(format!("plans[{}].rate", quoted(name)), format!("must have the same window as {first}"));
+                self.add_error(
+                    format!("plans[{}].rate", quoted(name)),
+                    format!("must have the same window as {first}"),
+                );
             }
         }
     }
 
     /// Validates a numeric field that only quotas may have. A missing one is 0.
-    fn quota_number(
+    fn parse_quota_only_number(
         &mut self,
         field: &str,
         given: Option<u64>,
@@ -265,27 +270,32 @@ impl DraftValidator {
         allowed: &str,
     ) -> u64 {
         match given {
-            Some(_) if self.kind.calendar().is_none() => self.add(field, "is only for the algorithm calendar"),
-            Some(number) if !is_allowed(number) => self.add(field, format!("is {allowed}, not {number}")),
+            Some(_) if self.kind.calendar().is_none() => self.add_error(field, "is only for the algorithm calendar"),
+            Some(number) if !is_allowed(number) => self.add_error(field, format!("is {allowed}, not {number}")),
             _ => {}
         }
         given.unwrap_or(0)
     }
 
     fn keep_periods(&mut self, given: Option<u64>) -> u16 {
-        self.quota_number("keep_periods", given, |it| it <= PERIODS_MAX as u64, &format!("0 to {PERIODS_MAX}")) as u16
+        self.parse_quota_only_number(
+            "keep_periods",
+            given,
+            |it| it <= PERIODS_MAX as u64,
+            &format!("0 to {PERIODS_MAX}"),
+        ) as u16
     }
 
     fn notify_below(&mut self, given: Option<u64>) -> u64 {
-        self.quota_number("notify_below", given, |it| it <= BURST_MAX, &format!("0 to {BURST_MAX}"))
+        self.parse_quota_only_number("notify_below", given, |it| it <= BURST_MAX, &format!("0 to {BURST_MAX}"))
     }
 
     fn overage(&mut self, field: &str, given: Option<u64>) -> u64 {
         let is_allowed = |units| units <= BURST_MAX || units == UNLIMITED;
-        self.quota_number(field, given, is_allowed, &format!("0 to {BURST_MAX} or \"unlimited\""))
+        self.parse_quota_only_number(field, given, is_allowed, &format!("0 to {BURST_MAX} or \"unlimited\""))
     }
 
-    fn overages(&mut self, field: &str, drafts: &BTreeMap<String, OverrideDraft>) -> BTreeMap<String, u64> {
+    fn parse_overages(&mut self, field: &str, drafts: &BTreeMap<String, OverrideDraft>) -> BTreeMap<String, u64> {
         let of_draft = |(name, draft): (&String, &OverrideDraft)| {
             let OverrideDraft::Limit { overage, .. } = draft else { return None };
             let units = self.overage(&format!("{field}[{}].overage", quoted(name)), *overage);
@@ -294,10 +304,18 @@ impl DraftValidator {
         drafts.iter().filter_map(of_draft).collect()
     }
 
-    fn calendar(&mut self, time_zone: Option<String>, mut notify_at: Vec<u64>, billing: BillingSettings) {
+    fn apply_calendar_settings(
+        &mut self,
+        time_zone: Option<String>,
+        mut notify_at: Vec<u64>,
+        billing: BillingSettings,
+    ) {
         let PolicyKind::Quota(calendar) = &mut self.kind else {
             let given = [("time_zone", time_zone.is_some()), ("notify_at", !notify_at.is_empty())];
-            return given.iter().filter(|it| it.1).for_each(|it| self.add(it.0, "is only for the algorithm calendar"));
+            return given
+                .iter()
+                .filter(|it| it.1)
+                .for_each(|it| self.add_error(it.0, "is only for the algorithm calendar"));
         };
         notify_at.sort_unstable();
         notify_at.dedup();
@@ -306,7 +324,7 @@ impl DraftValidator {
         calendar.time_zone = time_zone.unwrap_or_else(|| calendar.time_zone.clone());
         calendar.notify_at = notify_at.iter().map(|&percent| percent as u8).collect();
         if notify_at.len() > THRESHOLDS_MAX || notify_at.iter().any(|percent| !(1..=100).contains(percent)) {
-            self.add("notify_at", format!("is a list of at most {THRESHOLDS_MAX} percentages from 1 to 100"));
+            self.add_error("notify_at", format!("is a list of at most {THRESHOLDS_MAX} percentages from 1 to 100"));
         }
     }
 }
@@ -316,7 +334,7 @@ fn key_length_error(what: &str, key: &str) -> Option<String> {
     is_wrong.then(|| format!("{what} is 1 to {KEY_BYTES_MAX} bytes, this one has {}", key.len()))
 }
 
-fn bucket_limit(
+fn parse_bucket_limit(
     is_window: bool,
     rate: Option<&str>,
     burst: Option<u64>,
@@ -336,7 +354,7 @@ fn bucket_limit(
     rate.map(|rate| (rate, burst.unwrap_or(rate.amount)))
 }
 
-fn quota_limit(rate: Option<&str>, first_unit: &mut Option<PeriodUnit>) -> Result<(Rate, u64), String> {
+fn parse_quota_limit(rate: Option<&str>, first_unit: &mut Option<PeriodUnit>) -> Result<(Rate, u64), String> {
     let text = rate.ok_or("is required: write it like 1000/day, 5000/week or 100000/month")?;
     match PeriodUnit::parse_quota(text).map_err(|error| error.to_string())? {
         (rate, _) if rate.amount > BURST_MAX => Err(format!("a quota is at most {BURST_MAX}")),
@@ -347,7 +365,10 @@ fn quota_limit(rate: Option<&str>, first_unit: &mut Option<PeriodUnit>) -> Resul
     }
 }
 
-fn slots_limit((rate, burst, slots): LimitFields<'_>, mut fault: impl FnMut(&str, String)) -> Option<(Rate, u64)> {
+fn parse_slots_limit(
+    (rate, burst, slots): LimitFields<'_>,
+    mut fault: impl FnMut(&str, String),
+) -> Option<(Rate, u64)> {
     for (field, _) in [("rate", rate.is_some()), ("burst", burst.is_some())].into_iter().filter(|it| it.1) {
         fault(field, "is not for concurrency, which has a limit: leave it out".to_owned());
     }

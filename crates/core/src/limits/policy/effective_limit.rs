@@ -87,7 +87,7 @@ impl EffectiveLimit {
 
     /// Returns the share that each of `nodes` nodes may admit on its own: the rate and the burst divided by `nodes`,
     /// with a burst of at least 1. A sliding window keeps its length, and has the limit max(1, limit/nodes).
-    pub fn share(&self, nodes: u16) -> EffectiveLimit {
+    pub fn per_node_share(&self, nodes: u16) -> EffectiveLimit {
         let nodes = u64::from(nodes.max(1));
         let burst = (self.burst / nodes).max(1);
         match self.algorithm {
@@ -99,29 +99,29 @@ impl EffectiveLimit {
 
     /// Returns how many tokens a leader may admit from memory before they are in the log, unless `escrow` is off. This
     /// is what a crash costs a key, so it is a small part of the capacity, and it soon comes back.
-    pub fn advance(&self) -> u64 {
+    pub fn advance_tokens(&self) -> u64 {
         let share = match self.algorithm {
             Algorithm::TokenBucket => (self.burst / 8).max((self.burst >= 5).into()),
             Algorithm::SlidingWindow if self.window_us > ADVANCE_WINDOW_US_MAX => 0,
             Algorithm::SlidingWindow => self.burst / 16,
         };
-        share.min(self.refilled_in(ADVANCE_REFILL_US))
+        share.min(self.tokens_refilled_in(ADVANCE_REFILL_US))
     }
 
     /// Returns the time after which the debit for a crashed leader no longer affects an idle bucket.
-    pub(crate) fn debit_lasts_us(&self) -> u64 {
+    pub(crate) fn debit_recovery_us(&self) -> u64 {
         match self.algorithm {
             Algorithm::TokenBucket => RECENT_DEBITS_US,
             Algorithm::SlidingWindow => 2 * self.window_us,
         }
     }
 
-    pub(crate) fn refilled_in(&self, us: u64) -> u64 {
+    pub(crate) fn tokens_refilled_in(&self, us: u64) -> u64 {
         u64::try_from(u128::from(self.amount) * u128::from(us) / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 
     /// Returns how long an empty bucket takes to fill, rounded up. For a sliding window, it is the window's length.
-    pub fn fill_us(&self) -> u64 {
+    pub fn time_to_fill_us(&self) -> u64 {
         match self.algorithm {
             Algorithm::TokenBucket if self.amount == 0 => u64::MAX,
             Algorithm::TokenBucket => {

@@ -104,7 +104,7 @@ impl From<PolicySpec> for StoredSpec {
 
 impl PolicyChain {
     /// Returns whether a bucket keeps its debt when its algorithm or its window changes. Before format 4, it doesn't.
-    pub(crate) fn carries_debts(&self) -> bool {
+    pub(crate) fn keeps_debt_on_limit_change(&self) -> bool {
         self.bucket_rules.quota_edits.is_some()
     }
 }

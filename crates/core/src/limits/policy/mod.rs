@@ -77,19 +77,22 @@ impl Policy {
     /// Returns the implicit policy that a name like `=100/min` stands for: a sliding window with this rate, and
     /// defaults for all else. Such policies are never stored, because their names are not valid [`PolicyName`]s.
     /// Returns `None` for any other name.
-    pub fn from_rate_name(name: &str) -> Option<Policy> {
-        let text = Policy::rate_in_name(name)?;
+    pub fn from_implicit_name(name: &str) -> Option<Policy> {
+        let text = Policy::rate_from_implicit_name(name)?;
         let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {
             None => (text.parse::<Rate>().ok()?, PolicyKind::SlidingWindow, Escrow::Auto),
             Some(amount) => {
                 let quota = PolicyKind::Quota(Calendar::monthly_utc().into());
-                (Policy::from_rate_name(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
+                (Policy::from_implicit_name(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
             }
         };
         // Only the canonical spelling of a rate is a valid name. Replicas of other releases must agree on that, even if
         // they parse more spellings.
-        let spelling =
-            if kind.is_rate() { Policy::name_of_rate(rate) } else { Policy::name_of_calendar_month(rate.amount) };
+        let spelling = if kind.is_rate() {
+            Policy::implicit_name_for_rate(rate)
+        } else {
+            Policy::implicit_name_for_monthly_quota(rate.amount)
+        };
         let spec = PolicySpec {
             kind,
             rate,
@@ -111,17 +114,17 @@ impl Policy {
 
     /// Returns the name of the implicit policy for a quota of `amount` per calendar month in UTC. It is valid from
     /// format 3 on.
-    pub fn name_of_calendar_month(amount: u64) -> String {
+    pub fn implicit_name_for_monthly_quota(amount: u64) -> String {
         format!("={amount}{CALENDAR_MONTH}")
     }
 
-    /// Returns the name of the implicit policy for a rate, which [`Policy::from_rate_name`] parses.
-    pub fn name_of_rate(rate: Rate) -> String {
+    /// Returns the name of the implicit policy for a rate, which [`Policy::from_implicit_name`] parses.
+    pub fn implicit_name_for_rate(rate: Rate) -> String {
         format!("={rate}")
     }
 
     /// Returns the rate's text in the name of an implicit policy, or `None` for the name of a stored policy.
-    pub fn rate_in_name(name: &str) -> Option<&str> {
+    pub fn rate_from_implicit_name(name: &str) -> Option<&str> {
         name.strip_prefix('=')
     }
 }

@@ -83,7 +83,7 @@ impl PolicySpec {
 
     /// Returns the rule for a key with this plan. A `deny` override takes precedence over an exemption, and an
     /// exemption over everything else.
-    pub fn resolve(&self, key: &str, plan: Option<&str>) -> EffectiveRule {
+    pub fn resolve_rule(&self, key: &str, plan: Option<&str>) -> EffectiveRule {
         match self.exempt.contains(key) && self.overrides.get(key) != Some(&Override::Deny) {
             true => EffectiveRule::Exempt,
             false => self.counter_rule(key, plan),
@@ -94,13 +94,13 @@ impl PolicySpec {
     /// isn't charged.
     pub(crate) fn counter_rule(&self, key: &str, plan: Option<&str>) -> EffectiveRule {
         match self.overrides.get(key).or_else(|| self.plans.get(plan?)) {
-            Some(given) => self.allowance(*given),
+            Some(given) => self.rule_from_override(*given),
             None if self.denies_default => EffectiveRule::Deny,
-            None => EffectiveRule::Limit(self.effective_limit()),
+            None => EffectiveRule::Limit(self.default_limit()),
         }
     }
 
-    pub(crate) fn allowance(&self, given: Override) -> EffectiveRule {
+    pub(crate) fn rule_from_override(&self, given: Override) -> EffectiveRule {
         match given {
             Override::Deny => EffectiveRule::Deny,
             Override::Limit { rate, burst } => {
@@ -111,11 +111,11 @@ impl PolicySpec {
 
     /// Returns the likely rule for an item, for a node that doesn't know the key's assigned plan. If keys without a
     /// plan are denied, it assumes the smallest plan.
-    pub fn resolve_without_assignment(&self, key: &str, choice: &PlanChoice) -> EffectiveRule {
-        let plan = self.plan(choice, None);
-        match self.resolve(key, plan) {
+    pub fn resolve_rule_without_assignment(&self, key: &str, choice: &PlanChoice) -> EffectiveRule {
+        let plan = self.resolve_plan(choice, None);
+        match self.resolve_rule(key, plan) {
             EffectiveRule::Deny if plan.is_none() && !self.overrides.contains_key(key) => {
-                EffectiveRule::Limit(self.effective_limit())
+                EffectiveRule::Limit(self.default_limit())
             }
             allowance => allowance,
         }
@@ -127,16 +127,16 @@ impl PolicySpec {
         let all = self
             .plans
             .values()
-            .filter_map(|given| self.allowance(*given).effective_limit())
-            .chain([self.effective_limit()]);
+            .filter_map(|given| self.rule_from_override(*given).effective_limit())
+            .chain([self.default_limit()]);
         let (burst, left) =
-            all.fold((0, 0), |(burst, left), it| (it.burst().max(burst), (it.burst() - it.advance()).max(left)));
+            all.fold((0, 0), |(burst, left), it| (it.burst().max(burst), (it.burst() - it.advance_tokens()).max(left)));
         burst - left
     }
 
     /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
     /// billing, where a cost that is too high for one key is normal for another.
-    pub fn never_admits(&self, terms: &EffectiveLimit, cost: u64) -> bool {
+    pub fn cost_exceeds_capacity(&self, terms: &EffectiveLimit, cost: u64) -> bool {
         cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 
@@ -152,7 +152,7 @@ impl PolicySpec {
 
     /// Returns the plan that applies: the chosen one if the policy has it, or else the assigned one if the policy has
     /// that.
-    pub(crate) fn plan(&self, choice: &PlanChoice, assigned: Option<&str>) -> Option<&str> {
+    pub(crate) fn resolve_plan(&self, choice: &PlanChoice, assigned: Option<&str>) -> Option<&str> {
         self.known_plan(choice.name()).or_else(|| self.known_plan(assigned))
     }
 
@@ -162,7 +162,7 @@ impl PolicySpec {
     }
 
     /// Returns the default limit, for a key that has no plan, override or exemption.
-    pub fn effective_limit(&self) -> EffectiveLimit {
+    pub fn default_limit(&self) -> EffectiveLimit {
         EffectiveLimit::new(self.kind.algorithm(), self.rate, self.burst)
     }
 }

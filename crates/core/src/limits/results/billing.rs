@@ -19,7 +19,7 @@ pub struct QuotaBreakdown {
 
 /// What a key was charged in one period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeriodCount {
+pub struct PeriodCharges {
     pub start_ms: u64,
     pub end_ms: u64,
     pub unit: PeriodUnit,
@@ -36,7 +36,7 @@ pub struct PeriodCount {
     pub carried_debt: u64,
 }
 
-impl PeriodCount {
+impl PeriodCharges {
     /// Returns the date until which the period is retained, when `keep_periods` further periods are certain to have
     /// ended.
     pub(crate) fn kept_until_ms(&self, keep_periods: u16) -> u64 {

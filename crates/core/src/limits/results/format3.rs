@@ -2,11 +2,11 @@
 
 use serde::{Serialize, Serializer, ser::SerializeTuple};
 
-use super::{EnforcementMark, ItemResult};
+use super::{BanOrShadowStatus, ItemResult};
 
 impl Serialize for ItemResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_given = [self.more_after_us.is_some(), self.usage.is_some(), self.mark != EnforcementMark::None];
+        let is_given = [self.more_after_us.is_some(), self.usage.is_some(), self.mark != BanOrShadowStatus::None];
         let length = is_given.iter().rposition(|is_given| *is_given).map_or(7, |last| 8 + last);
         let mut fields = serializer.serialize_tuple(length)?;
         fields.serialize_element(&self.allowed)?;

@@ -28,7 +28,7 @@ pub(crate) enum CheckVerdict {
 }
 
 impl CheckVerdict {
-    pub(crate) fn reply(self, results: Vec<ItemResult>) -> CheckReply {
+    pub(crate) fn into_reply(self, results: Vec<ItemResult>) -> CheckReply {
         let decision = Decision { allowed: self == CheckVerdict::Fits, results };
         if self == CheckVerdict::AwaitsHolds {
             CheckReply::AwaitsHolds(decision)
@@ -70,12 +70,12 @@ pub struct ItemResult {
     #[serde(default)]
     pub usage: Option<Box<Usage>>,
     #[serde(default)]
-    pub mark: EnforcementMark,
+    pub mark: BanOrShadowStatus,
 }
 
 /// The ban or shadow status of a result, from format 7 on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EnforcementMark {
+pub enum BanOrShadowStatus {
     #[default]
     None,
     /// The cost is denied, and a node that enforces the denial has to send a [`super::BanCommand`] before it responds.
@@ -98,12 +98,12 @@ impl ItemResult {
         key: &str,
         plan: Option<&str>,
     ) -> Result<EffectiveLimit, ItemResult> {
-        match spec.resolve(key, plan) {
+        match spec.resolve_rule(key, plan) {
             EffectiveRule::Limit(effective_limit) => Ok(effective_limit),
-            EffectiveRule::Exempt => Err(ItemResult::exempt(&spec.effective_limit())),
+            EffectiveRule::Exempt => Err(ItemResult::exempt(&spec.default_limit())),
             EffectiveRule::Deny => {
                 let usage = plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() }));
-                Err(ItemResult { window_us: spec.effective_limit().fill_us(), usage, ..ItemResult::default() }
+                Err(ItemResult { window_us: spec.default_limit().time_to_fill_us(), usage, ..ItemResult::default() }
                     .mark_if_shadow(spec))
             }
         }
@@ -115,7 +115,7 @@ impl ItemResult {
         ItemResult {
             limit: effective_limit.burst(),
             remaining: effective_limit.burst(),
-            window_us: effective_limit.fill_us(),
+            window_us: effective_limit.time_to_fill_us(),
             ..allowed
         }
     }
@@ -124,26 +124,26 @@ impl ItemResult {
     /// shadow.
     pub(crate) fn mark_if_shadow(mut self, spec: &PolicySpec) -> ItemResult {
         if spec.is_shadow && !self.allowed {
-            self.mark = EnforcementMark::Shadow { would_refuse: Some(true) };
+            self.mark = BanOrShadowStatus::Shadow { would_refuse: Some(true) };
         }
         self
     }
 
     /// Adjusts the result for a key that is banned for another `left_us`: nothing remains, and no wait is shorter than
     /// the ban.
-    pub fn banned_for(self, left_us: u64) -> ItemResult {
+    pub fn with_ban(self, left_us: u64) -> ItemResult {
         ItemResult {
             remaining: 0,
             retry_after_us: self.retry_after_us.map(|us| if self.allowed { us } else { us.max(left_us) }),
             reset_after_us: self.reset_after_us.max(left_us),
             more_after_us: Some(self.more_after_us.filter(|_| self.remaining == 0).unwrap_or(0).max(left_us)),
-            mark: EnforcementMark::Banned { left_us },
+            mark: BanOrShadowStatus::Banned { left_us },
             ..self
         }
     }
 
     pub fn is_shadow_result(&self) -> bool {
-        matches!(self.mark, EnforcementMark::Shadow { .. })
+        matches!(self.mark, BanOrShadowStatus::Shadow { .. })
     }
 
     pub(crate) fn verdict(&self) -> CheckVerdict {
@@ -159,7 +159,7 @@ impl ItemResult {
     pub fn reason(&self) -> Option<DenialReason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
             _ if self.is_denied_by_policy() => DenialReason::NoPlan,
-            _ if matches!(self.mark, EnforcementMark::Banned { .. }) => DenialReason::Banned,
+            _ if matches!(self.mark, BanOrShadowStatus::Banned { .. }) => DenialReason::Banned,
             None | Some(UsageKind::Rate) => DenialReason::Rate,
             Some(UsageKind::Quota(_)) => DenialReason::Quota,
             Some(UsageKind::Slots) => DenialReason::Slots,
@@ -174,7 +174,7 @@ impl ItemResult {
 
     /// Returns the wait until more tokens are left, or 0 if the bucket is full. Without `more_after_us` it may be too
     /// long, but it is never too short.
-    pub fn until_more_us(&self) -> u64 {
+    pub fn until_next_token_us(&self) -> u64 {
         let refused_us = self.retry_after_us.filter(|_| !self.allowed);
         [self.more_after_us, refused_us].into_iter().flatten().fold(self.reset_after_us, u64::min)
     }

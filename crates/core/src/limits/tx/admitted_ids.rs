@@ -6,7 +6,7 @@ use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::ADMITTED_ID_US;
-use crate::limits::counter::LimitSubject;
+use crate::limits::counter::KeyWithPolicy;
 use crate::limits::items::CheckItem;
 use crate::limits::policy::PolicyChain;
 use crate::limits::results::ItemResult;
@@ -36,7 +36,7 @@ pub(crate) struct RefundRecord {
 
 impl AdmittedId {
     /// Returns whether the record is still valid. An expired row may not have been removed yet.
-    pub(crate) fn is_remembered(&self, chain: &PolicyChain, now: ShardTime) -> bool {
+    pub(crate) fn is_valid(&self, chain: &PolicyChain, now: ShardTime) -> bool {
         self.created_revision == chain.created_revision && now.since_us(self.admitted_at) < ADMITTED_ID_US
     }
 
@@ -44,22 +44,22 @@ impl AdmittedId {
     /// partial one, because the id would otherwise be admitted again for tokens that were given back.
     pub(crate) fn is_admitted(&self, chain: &PolicyChain, now: ShardTime) -> bool {
         let is_refunded = self.refund.is_some() && !faults::active(Fault::PassRefunded);
-        self.is_remembered(chain, now) && !is_refunded
+        self.is_valid(chain, now) && !is_refunded
     }
 
-    pub(crate) fn due(&self) -> ShardTime {
+    pub(crate) fn expires_at(&self) -> ShardTime {
         self.admitted_at.plus_us(ADMITTED_ID_US)
     }
 }
 
 impl LimitsView<'_> {
     pub(crate) fn admitted_id(&self, item: &CheckItem, id: &str) -> Result<LoadedRow<Option<AdmittedId>>, RowsError> {
-        self.found(keys::admitted_id(&item.policy, &item.key, id))
+        self.load_row(keys::admitted_request_id(&item.policy, &item.key, id))
     }
 }
 
 impl LimitsTx<'_> {
-    pub(crate) fn guard_admitted_id(&mut self, item: &CheckItem, id: &str) -> Result<(), RowsError> {
+    pub(crate) fn protect_admitted_id_from_tenant(&mut self, item: &CheckItem, id: &str) -> Result<(), RowsError> {
         let found = self.view().admitted_id(item, id)?;
         if let Some(admitted) = found.value.filter(|admitted| !admitted.is_guarded) {
             self.put(found.row, &AdmittedId { is_guarded: true, ..admitted });
@@ -71,13 +71,13 @@ impl LimitsTx<'_> {
     pub(crate) fn record_admission(
         &mut self,
         found: LoadedRow<Option<AdmittedId>>,
-        (of, item): (&LimitSubject<'_>, &CheckItem),
+        (of, item): (&KeyWithPolicy<'_>, &CheckItem),
         (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {
         let (created_revision, is_guarded) = (of.chain.created_revision, item.options.is_guarded);
         let new = AdmittedId { created_revision, epoch, admitted_at: self.now, cost, result, refund: None, is_guarded };
-        let due = new.due();
+        let due = new.expires_at();
         self.put_expiring(found.map(|_| new), due);
     }
 }

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::{LimitsTx, LimitsView, read_chain};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::ASSIGNMENTS_MAX;
-use crate::limits::counter::LimitSubject;
+use crate::limits::counter::KeyWithPolicy;
 use crate::limits::policy::{PeriodAnchor, PolicyChain};
-use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
+use crate::rows::{ReadRows, RowsError, Table, corruption_error, decode, read};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
@@ -35,7 +35,7 @@ pub enum AssignmentSelector {
 }
 
 impl LimitsView<'_> {
-    pub(crate) fn assignment(&self, of: &LimitSubject<'_>) -> Result<Assignment, RowsError> {
+    pub(crate) fn assignment(&self, of: &KeyWithPolicy<'_>) -> Result<Assignment, RowsError> {
         if !of.chain.may_have_assignments() {
             return Ok(Assignment::default());
         }
@@ -68,7 +68,7 @@ impl LimitsTx<'_> {
         for kind in Kind::DELETED_WITH_POLICY {
             let prefix = keys::generation_key(kind, policy, chain.created_revision, &[]);
             if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {
-                self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), &prefix), Bytes::new());
+                self.rows.put(Table::Expiry, keys::expiry_entry(self.now.plus_us(1), &prefix), Bytes::new());
             }
         }
         Ok(())
@@ -77,10 +77,11 @@ impl LimitsTx<'_> {
     /// Removes the next batch of a purged policy's rows after the row `after`, and schedules the following batch.
     /// Returns how many it removed.
     pub(crate) fn purge_batch(&mut self, after: &Bytes) -> Result<usize, RowsError> {
-        let prefix = keys::generation_prefix(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
+        let prefix =
+            keys::generation_prefix(after).ok_or_else(|| corruption_error(Table::Expiry, after, "names no policy"))?;
         let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;
         if let Some((last, _)) = found.last() {
-            self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), last), Bytes::new());
+            self.rows.put(Table::Expiry, keys::expiry_entry(self.now.plus_us(1), last), Bytes::new());
         }
         found.iter().for_each(|(row, _)| self.rows.delete(Table::State, row.clone()));
         Ok(found.len())

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::limits::bounds::{BUCKET_RECHECK_US, FROZEN_BUCKET_RECHECK_US, FULL_BUCKET_SLACK_US};
-use crate::limits::counter::{Bucket, LimitSubject, PlanState};
+use crate::limits::counter::{Bucket, KeyWithPolicy, PlanState};
 use crate::limits::policy::{EffectiveRule, PolicyChain};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, time::ShardTime};
@@ -12,22 +12,23 @@ use crate::{codec::keys, time::ShardTime};
 /// Reads the stored default bucket of a policy or a plan, which keys without a row start from.
 pub(crate) fn read_default_bucket(
     rows: &dyn ReadRows,
-    of: &LimitSubject<'_>,
+    of: &KeyWithPolicy<'_>,
     plan: Option<&str>,
 ) -> Result<Option<Bucket>, RowsError> {
-    let stored = if of.chain.may_have_default() { read(rows, &keys::default_bucket(of.policy, plan))? } else { None };
+    let stored =
+        if of.chain.may_have_default_bucket() { read(rows, &keys::default_bucket(of.policy, plan))? } else { None };
     Ok(stored.filter(|bucket: &Bucket| bucket.created_revision == of.chain.created_revision))
 }
 
 impl LimitsView<'_> {
-    pub(crate) fn bucket_without_row(&self, of: &LimitSubject<'_>, plan: Option<&str>) -> Result<Bucket, RowsError> {
+    pub(crate) fn bucket_without_row(&self, of: &KeyWithPolicy<'_>, plan: Option<&str>) -> Result<Bucket, RowsError> {
         Ok(Bucket::without_row(of, plan, read_default_bucket(self.rows, of, plan)?, self.succession, self.now))
     }
 
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under `plan`.
     pub(crate) fn bucket_with_plan(
         &self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         plan: Option<&str>,
     ) -> Result<LoadedRow<Bucket>, RowsError> {
         let row = keys::bucket(of.policy, of.key);
@@ -60,11 +61,11 @@ impl LimitsTx<'_> {
         self.state.applied.switched.push(row.clone());
     }
 
-    pub(crate) fn put_bucket(&mut self, of: &LimitSubject<'_>, mut found: LoadedRow<Bucket>) {
+    pub(crate) fn put_bucket(&mut self, of: &KeyWithPolicy<'_>, mut found: LoadedRow<Bucket>) {
         let allowance = of.counter_rule(found.value.plan());
         self.prepare_bucket_write(&mut found.value, &of.chain, allowance);
         self.state.applied.buckets.push((found.row.clone(), found.value.clone()));
-        let due = if found.exists { self.now } else { self.bucket_due(&found.value, allowance) };
+        let due = if found.exists { self.now } else { self.next_bucket_expiry_check(&found.value, allowance) };
         self.put_expiring(found, due);
     }
 
@@ -79,7 +80,7 @@ impl LimitsTx<'_> {
     }
 
     /// Returns when expiry should next check whether a bucket's row can be deleted.
-    pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: EffectiveRule) -> ShardTime {
+    pub(crate) fn next_bucket_expiry_check(&self, bucket: &Bucket, allowance: EffectiveRule) -> ShardTime {
         match allowance {
             EffectiveRule::Limit(effective_limit) => {
                 let needed_for_us = bucket.full_after_us(&effective_limit).max(bucket.ban_left_us().unwrap_or(0));

@@ -2,14 +2,14 @@
 
 use super::{Assignment, LimitsTx, LimitsView, LoadedRow};
 use crate::limits::bounds::FULL_BUCKET_SLACK_US;
-use crate::limits::counter::{Counter, LimitSubject, PeriodContext, Quota, Slots};
+use crate::limits::counter::{Counter, KeyWithPolicy, PeriodContext, Quota, Slots};
 use crate::limits::policy::{EffectiveRule, PeriodAnchor, PolicyKind};
 use crate::{codec::keys, rows::RowsError};
 
 impl LimitsView<'_> {
     /// Loads a key's counter and brings it up to date, under the plan that it was last counted under. A new counter
     /// gets the assigned plan.
-    pub(crate) fn counter(&self, of: &LimitSubject<'_>) -> Result<LoadedRow<Counter>, RowsError> {
+    pub(crate) fn counter(&self, of: &KeyWithPolicy<'_>) -> Result<LoadedRow<Counter>, RowsError> {
         let Assignment { plan, anchor } = self.assignment(of)?;
         self.counter_with_plan(of, of.spec().known_plan(plan.as_deref()), anchor)
     }
@@ -17,7 +17,7 @@ impl LimitsView<'_> {
     /// Works like [`LimitsView::counter`], but a new counter gets this plan.
     pub(crate) fn counter_with_plan(
         &self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         plan: Option<&str>,
         anchor: Option<PeriodAnchor>,
     ) -> Result<LoadedRow<Counter>, RowsError> {
@@ -29,14 +29,14 @@ impl LimitsView<'_> {
             }
             PolicyKind::Quota(_) => {
                 let own = |it: Option<Quota>| it.filter(|it| it.created_revision == created);
-                let found = self.found(of.chain.quota_row(of.policy, of.key))?;
+                let found = self.load_row(of.chain.quota_row_key(of.policy, of.key))?;
                 let mut found = found.map(|it| own(it).unwrap_or_else(|| Quota::new(created, plan)));
                 self.catch_up_quota(of, &mut found.value, anchor, false)?;
                 found.map(Counter::Quota)
             }
             PolicyKind::Slots => {
                 let own = |it: Option<Slots>| it.filter(|it| it.created_revision == created);
-                let found = self.found(keys::slots(of.policy, of.key))?;
+                let found = self.load_row(keys::slots(of.policy, of.key))?;
                 let mut found = found.map(|it| own(it).unwrap_or_else(|| Slots::new(created, plan, self.now)));
                 found.value.ledger.expire(self.now);
                 found.map(Counter::Slots)
@@ -48,7 +48,7 @@ impl LimitsView<'_> {
     /// caught up under the previous one.
     pub(crate) fn catch_up_quota(
         &self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         quota: &mut Quota,
         anchor: Option<PeriodAnchor>,
         is_new: bool,
@@ -60,7 +60,7 @@ impl LimitsView<'_> {
     /// Moves a counter to another plan. The units already used stay used.
     pub(crate) fn switch_plan(
         &self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         counter: &mut Counter,
         plan: Option<&str>,
     ) -> Result<(), RowsError> {
@@ -80,16 +80,16 @@ impl LimitsTx<'_> {
     /// rows.
     pub(crate) fn put_counter(
         &mut self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         mut found: LoadedRow<Counter>,
     ) -> Result<(), RowsError> {
-        if let Some(quota) = found.value.quota() {
+        if let Some(quota) = found.value.as_quota_mut() {
             self.queue_quota_events(of, quota, None);
-            self.revise_purchases(of, quota)?;
+            self.update_revoked_amounts(of, quota)?;
             self.sync_period_rows(of, quota)?;
         }
         let (LoadedRow { row, exists, value }, now) = (found, self.now);
-        let due = value.kept_until(now).unwrap_or(now.plus_us(FULL_BUCKET_SLACK_US));
+        let due = value.next_expiry_check(now).unwrap_or(now.plus_us(FULL_BUCKET_SLACK_US));
         match value {
             Counter::Bucket(value) => self.put_bucket(of, LoadedRow { row, exists, value }),
             Counter::Quota(value) => self.put_expiring(LoadedRow { row, exists, value }, due),
@@ -100,7 +100,7 @@ impl LimitsTx<'_> {
 
     /// Loads a key's quota, and writes back whatever the date and the policy's edits have changed in its row and its
     /// periods.
-    pub(super) fn refresh_quota(&mut self, of: &LimitSubject<'_>) -> Result<Option<Quota>, RowsError> {
+    pub(super) fn refresh_quota(&mut self, of: &KeyWithPolicy<'_>) -> Result<Option<Quota>, RowsError> {
         let LoadedRow { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
             return Ok(None);
         };
@@ -116,7 +116,7 @@ impl LimitsTx<'_> {
 
     /// Queues the threshold and shortage events that are due for a quota. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn queue_quota_events(&mut self, of: &LimitSubject<'_>, quota: &mut Quota, refused: Option<u64>) {
+    pub(crate) fn queue_quota_events(&mut self, of: &KeyWithPolicy<'_>, quota: &mut Quota, refused: Option<u64>) {
         if let EffectiveRule::Limit(effective_limit) = of.counter_rule(quota.plan.as_deref()) {
             self.state.notices.extend(quota.take_threshold_events(of, effective_limit.limit(), refused));
         }

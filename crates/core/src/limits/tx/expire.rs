@@ -7,45 +7,45 @@ use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
 use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState, Quota};
 use crate::limits::policy::PolicyKind;
-use crate::rows::{RowsError, Table, corrupt, read};
+use crate::rows::{RowsError, Table, corruption_error, read};
 use crate::{expire::ExpiryAction, time::ShardTime};
 
 impl LimitsTx<'_> {
     /// Handles a row that has become due in the expiry table, and returns whether to remove or reschedule it.
     pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
-        let until = match Kind::of(row) {
+        let until = match Kind::from_key(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
-            Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
-            Some(Kind::LapsingHold) => read::<LegacyHoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.expires_at()),
+            Some(Kind::LapsingHold) => read::<LegacyHoldRow>(self.rows, row)?.map(|hold| hold.next_expiry_check()),
             Some(Kind::Hold | Kind::Outcome) => return self.process_due_hold_or_outcome(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
             Some(Kind::BanBackfill) => self.backfill_bans()?,
             Some(Kind::Closer) => self.close_period_batch()?,
             Some(Kind::Leases) => self.process_due_leases(row)?,
-            _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
+            _ => return Err(corruption_error(Table::Expiry, row, "filed for a row that doesn't expire")),
         };
         Ok(until.filter(|&until| until > self.now).map_or(ExpiryAction::Remove, ExpiryAction::RecheckAt))
     }
 
     fn counter_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let (policy, key) =
-            keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
-        let quota: Option<Quota> = if Kind::of(row) == Some(Kind::Quota) { read(self.rows, row)? } else { None };
+            keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "not a counter's key"))?;
+        let quota: Option<Quota> = if Kind::from_key(row) == Some(Kind::Quota) { read(self.rows, row)? } else { None };
         let of = match &quota {
-            Some(quota) => self.subject_for_generation((policy, quota.created_revision), key)?,
-            None => self.subject(policy, key)?,
+            Some(quota) => self.key_with_policy_generation((policy, quota.created_revision), key)?,
+            None => self.key_with_policy(policy, key)?,
         };
         let Some(of) = of else { return Ok(None) };
         // The policy may have been changed to another kind since the row was written.
-        match (Kind::of(row), &of.spec().kind) {
+        match (Kind::from_key(row), &of.spec().kind) {
             (Some(Kind::Quota), PolicyKind::Quota(_)) => {
                 let Some(quota) = self.refresh_quota(&of)? else { return Ok(None) };
                 // Keep the row until the clock has passed its last epoch. A new row takes its epoch from the clock, and
                 // skipped periods may have just used later ones.
                 let guards_epochs = of.spec().keep_periods() > 0 && !self.view().reuses_epochs()?;
                 let last_epoch = guards_epochs.then(|| ShardTime(quota.last_epoch()));
-                Ok(Counter::Quota(quota).kept_until(self.now).max(last_epoch))
+                Ok(Counter::Quota(quota).next_expiry_check(self.now).max(last_epoch))
             }
             (Some(Kind::Quota), _) => {
                 let books = quota.map(|quota| quota.accounting).unwrap_or_default();
@@ -57,15 +57,15 @@ impl LimitsTx<'_> {
                 })?;
                 Ok(None)
             }
-            (_, PolicyKind::Slots) => Ok(self.view().counter(&of)?.value.kept_until(self.now)),
+            (_, PolicyKind::Slots) => Ok(self.view().counter(&of)?.value.next_expiry_check(self.now)),
             _ => Ok(None),
         }
     }
 
     fn bucket_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let named = keys::parse_bucket(row).or_else(|| Some((keys::parse_default_bucket(row)?, DEFAULT_KEY)));
-        let (policy, key) = named.ok_or_else(|| corrupt(Table::State, row, "not a bucket's key"))?;
-        let Some(chain) = self.chain(policy)? else { return Ok(None) };
+        let (policy, key) = named.ok_or_else(|| corruption_error(Table::State, row, "not a bucket's key"))?;
+        let Some(chain) = self.policy_chain(policy)? else { return Ok(None) };
         let stored: Option<Bucket> = read(self.rows, row)?;
         let Some(mut bucket) = stored.filter(|bucket| bucket.created_revision == chain.created_revision) else {
             return Ok(None);
@@ -84,13 +84,13 @@ impl LimitsTx<'_> {
                 self.prepare_bucket_write(&mut bucket, &chain, counted);
                 self.put(row.clone(), &bucket);
             }
-            return Ok(Some(self.bucket_due(&bucket, counted)));
+            return Ok(Some(self.next_bucket_expiry_check(&bucket, counted)));
         }
         // Keep a row that the leader has just logged, because the commands of this entry must find its plan there.
         if written_at == self.now && chain.may_have_assignments() {
-            return Ok(Some(self.bucket_due(&bucket, counted)));
+            return Ok(Some(self.next_bucket_expiry_check(&bucket, counted)));
         }
-        if let Some(until) = bucket.advance_used_until(written_at).filter(|until| *until > self.now) {
+        if let Some(until) = bucket.advance_valid_until(written_at).filter(|until| *until > self.now) {
             return Ok(Some(until));
         }
         // Keep a reset bucket while earlier `request_id`s are remembered, so that their refunds see the changed epoch.

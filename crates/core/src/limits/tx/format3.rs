@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{LimitsView, LoadedRow};
-use crate::limits::counter::{Bucket, Claim, ClaimPurpose, LimitSubject};
+use crate::limits::counter::{Bucket, Claim, ClaimPurpose, KeyWithPolicy};
 use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::{Decision, LimitRefusal};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
@@ -67,22 +67,22 @@ impl TentativeCharge {
 }
 
 impl LegacyHoldRow {
-    pub(crate) fn due(&self) -> ShardTime {
+    pub(crate) fn next_expiry_check(&self) -> ShardTime {
         self.held.as_ref().map_or(self.remembered_until, |held| held.ends_at.max(self.remembered_until))
     }
 
     /// Returns the hold, unless it has expired.
-    pub(crate) fn live(&self, now: ShardTime) -> Option<&OpenLegacyHold> {
+    pub(crate) fn unexpired_hold(&self, now: ShardTime) -> Option<&OpenLegacyHold> {
         self.held.as_ref().filter(|held| held.ends_at > now)
     }
 
     /// Removes and returns the hold if a commit by this attempt ends it.
-    pub(crate) fn take_spent(&mut self, attempt: u128, now: ShardTime) -> Option<OpenLegacyHold> {
+    pub(crate) fn take_if_committed(&mut self, attempt: u128, now: ShardTime) -> Option<OpenLegacyHold> {
         self.held.take_if(|held| held.ends_at > now && held.is_held_by(attempt))
     }
 
     /// Removes and returns the hold if all attempts that share it have aborted.
-    pub(crate) fn take_aborted(&mut self, now: ShardTime) -> Option<OpenLegacyHold> {
+    pub(crate) fn take_if_all_aborted(&mut self, now: ShardTime) -> Option<OpenLegacyHold> {
         let aborted = &self.aborted;
         self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
     }
@@ -111,7 +111,7 @@ impl OpenLegacyHold {
         self.holders().any(|holder| holder == attempt)
     }
 
-    pub(crate) fn share_with(&mut self, attempt: u128) {
+    pub(crate) fn add_holder(&mut self, attempt: u128) {
         let earlier = std::mem::replace(&mut self.attempt, attempt);
         if self.earlier.len() < ABORTED_ATTEMPTS_MAX {
             self.earlier.push(earlier);
@@ -132,7 +132,7 @@ impl OpenLegacyHold {
     }
 
     /// Returns whether the hold took anything for the item at this index.
-    pub(crate) fn took_for(&self, item_index: usize) -> bool {
+    pub(crate) fn has_charged_item(&self, item_index: usize) -> bool {
         !self.untaken.iter().any(|&untaken| untaken as usize == item_index)
     }
 
@@ -146,7 +146,7 @@ impl OpenLegacyHold {
 
 impl LimitsView<'_> {
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
-    pub(crate) fn bucket(&self, of: &LimitSubject<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
+    pub(crate) fn bucket(&self, of: &KeyWithPolicy<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
         self.bucket_with_plan(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
     }
 
@@ -158,13 +158,13 @@ impl LimitsView<'_> {
         request_id: Option<&str>,
     ) -> Result<Option<Decision>, RowsError> {
         let row = self.legacy_hold(id)?.value.unwrap_or_default();
-        let Some(held) = row.live(self.now).filter(|held| held.matches_check(items, request_id)) else {
+        let Some(held) = row.unexpired_hold(self.now).filter(|held| held.matches_check(items, request_id)) else {
             return Ok(None);
         };
         Ok((!held.relies_on_refunded_admission(*self)?).then(|| held.decision.clone()))
     }
 
     pub(crate) fn legacy_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LegacyHoldRow>>, RowsError> {
-        self.found(keys::legacy_hold(id))
+        self.load_row(keys::legacy_hold(id))
     }
 }

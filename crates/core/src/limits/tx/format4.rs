@@ -7,16 +7,16 @@ impl LimitsView<'_> {
     /// Returns whether the format predates exact billing: periods may overlap, and a list of periods doesn't report
     /// that some are lost.
     pub(crate) fn has_inexact_billing(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::ExactBills))
+        Ok(!self.format()?.supports(Capability::ExactBills))
     }
 
     pub(crate) fn has_undated_purchases(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::Purchases))
+        Ok(!self.format()?.supports(Capability::Purchases))
     }
 
     /// Returns whether the format predates expiry costs, so that every expired lease costs its estimate and needs no
     /// action.
     pub(super) fn lacks_expiry_costs(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::FailedCalls))
+        Ok(!self.format()?.supports(Capability::FailedCalls))
     }
 }

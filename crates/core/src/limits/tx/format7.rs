@@ -19,18 +19,18 @@ impl LimitsView<'_> {
     /// Returns whether the older rule applies that the closer deletes the row of every open period that it visits. Only
     /// reindexing the tally restores the row, so a period that the same batch has just reindexed has no row until it is
     /// due again.
-    pub(super) fn loses_open_periods(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::KeptPeriods))
+    pub(super) fn closer_deletes_open_period_rows(&self) -> Result<bool, RowsError> {
+        Ok(!self.format()?.supports(Capability::KeptPeriods))
     }
 
     pub(super) fn lacks_ban_index(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::ListedBans))
+        Ok(!self.format()?.supports(Capability::ListedBans))
     }
 
     /// Returns whether the older rule applies that a quota's row may be deleted before the clock has passed its epochs,
     /// so that a new row may reuse them.
     pub(super) fn reuses_epochs(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.has(Capability::KeptPeriods))
+        Ok(!self.format()?.supports(Capability::KeptPeriods))
     }
 }
 
@@ -38,8 +38,8 @@ impl LimitsTx<'_> {
     /// Upgrades the shard's format. If the shard supported bans but had no ban index, this starts the index's backfill.
     pub(crate) fn upgrade_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
         let (before, after) = (self.view().format()?, command.apply(self.rows)?);
-        let gets_index = !before.has(Capability::ListedBans) && after.has(Capability::ListedBans);
-        if gets_index && before.has(Capability::Bans) {
+        let gets_index = !before.supports(Capability::ListedBans) && after.supports(Capability::ListedBans);
+        if gets_index && before.supports(Capability::Bans) {
             let start = LoadedRow { row: keys::BAN_BACKFILL.clone(), exists: false, value: None::<Bytes> };
             self.put_expiring(start, self.now.plus_us(1));
         }

@@ -15,7 +15,7 @@ use crate::limits::bounds::{FENCE_US, OVERDUE_US};
 use crate::limits::counter::Claim;
 use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::Decision;
-use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
+use crate::rows::{ReadRows, RowsError, Table, corruption_error, decode, read};
 use crate::{cluster::ShardId, expire::ExpiryAction, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl Hold {
 
 impl OverdueCheck {
     /// Returns at most `limit` overdue holds and admissions after the index row `after`, each with its index row.
-    pub fn page(
+    pub fn list_page(
         rows: &dyn ReadRows,
         after: Option<&[u8]>,
         limit: usize,
@@ -75,9 +75,9 @@ impl OverdueCheck {
         let mut page = Vec::new();
         for (listed, _) in rows.scan(Table::State, &Kind::Overdue.prefix(), after, limit)? {
             let row = listed.slice(1..);
-            let gone = || corrupt(Table::State, &listed, "lists no hold and no admission");
-            let number = keys::parse_number(&row).ok_or_else(gone)?;
-            let overdue = if Kind::of(&row) == Some(Kind::Hold) {
+            let gone = || corruption_error(Table::State, &listed, "lists no hold and no admission");
+            let number = keys::parse_hold_or_attempt_id(&row).ok_or_else(gone)?;
+            let overdue = if Kind::from_key(&row) == Some(Kind::Hold) {
                 let Hold { attempts, decider, .. } = read(rows, &row)?.ok_or_else(gone)?;
                 // Skip recent attempts: each coordinator gets as much time to finish as the first one did.
                 let old = attempts.into_iter().filter(|(_, at)| now.since_us(*at) >= OVERDUE_US);
@@ -95,7 +95,7 @@ impl OverdueCheck {
 }
 
 /// Returns the attempts that have a hold on this shard.
-pub fn holding_attempts(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError> {
+pub fn attempts_with_holds(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError> {
     let mut attempts = BTreeSet::new();
     for (row, value) in rows.scan(Table::State, &Kind::Hold.prefix(), None, usize::MAX)? {
         attempts.extend(decode::<Hold>(&row, &value)?.attempts.iter().map(|(attempt, _)| attempt));
@@ -105,19 +105,19 @@ pub fn holding_attempts(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError
 
 impl LimitsView<'_> {
     pub(crate) fn hold(&self, id: HoldId) -> Result<LoadedRow<Option<Hold>>, RowsError> {
-        self.found(keys::hold(id))
+        self.load_row(keys::hold(id))
     }
 
-    pub(crate) fn outcome(&self, attempt: u128) -> Result<LoadedRow<Option<CheckAttemptOutcome>>, RowsError> {
-        self.found(keys::outcome(attempt))
+    pub(crate) fn check_outcome(&self, attempt: u128) -> Result<LoadedRow<Option<CheckAttemptOutcome>>, RowsError> {
+        self.load_row(keys::check_outcome(attempt))
     }
 }
 
 impl LimitsTx<'_> {
     /// Removes a hold or an outcome.
     pub(crate) fn delete_hold_or_outcome(&mut self, row: Bytes) -> Result<(), RowsError> {
-        if self.has_row(&keys::overdue(&row))? {
-            self.rows.delete(Table::State, keys::overdue(&row));
+        if self.has_row(&keys::overdue_index(&row))? {
+            self.rows.delete(Table::State, keys::overdue_index(&row));
         }
         self.rows.delete(Table::State, row);
         Ok(())
@@ -126,7 +126,7 @@ impl LimitsTx<'_> {
     /// Handles a hold or an outcome that has become due in the expiry table: it is rescheduled, indexed as overdue, or
     /// removed if it is an expired fence.
     pub(super) fn process_due_hold_or_outcome(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
-        let since = match Kind::of(row) {
+        let since = match Kind::from_key(row) {
             Some(Kind::Hold) => read::<Hold>(self.rows, row)?.and_then(|hold| Some(hold.attempts.first()?.1)),
             _ => match read(self.rows, row)? {
                 Some(CheckAttemptOutcome::Fenced { at }) if at.plus_us(FENCE_US) > self.now => {
@@ -139,7 +139,7 @@ impl LimitsTx<'_> {
         };
         match since.map(|since| since.plus_us(OVERDUE_US)) {
             Some(due) if due > self.now => return Ok(ExpiryAction::RecheckAt(due)),
-            Some(_) => self.rows.put(Table::State, keys::overdue(row), Bytes::new()),
+            Some(_) => self.rows.put(Table::State, keys::overdue_index(row), Bytes::new()),
             None => {}
         }
         Ok(ExpiryAction::Leave)

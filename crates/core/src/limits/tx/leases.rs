@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::codec::keys;
 use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
-use crate::limits::counter::{Claim, ClaimPurpose, Counter, LimitSubject};
+use crate::limits::counter::{Claim, ClaimPurpose, Counter, KeyWithPolicy};
 use crate::limits::items::CheckItem;
 use crate::limits::results::ItemResult;
-use crate::rows::{RowsError, Table, corrupt, read};
+use crate::rows::{RowsError, Table, corruption_error, read};
 use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub(crate) enum LeaseKind {
 
 impl Lease {
     pub(crate) fn new(
-        (of, item): (&LimitSubject<'_>, &CheckItem),
+        (of, item): (&KeyWithPolicy<'_>, &CheckItem),
         claim: Claim,
         is_held: bool,
         check_result: &ItemResult,
@@ -98,7 +98,7 @@ impl Lease {
         if let (Some(LeaseExpiryCost::Costs(cost)), None) = (self.expiry, self.settled) { Some(cost) } else { None }
     }
 
-    fn forgotten_at(&self) -> ShardTime {
+    fn retained_until(&self) -> ShardTime {
         if self.kind == LeaseKind::Held {
             return ShardTime(u64::MAX);
         }
@@ -127,14 +127,14 @@ impl Lease {
 }
 
 impl Leases {
-    pub(crate) fn position(&self, of: &LimitSubject<'_>) -> Option<usize> {
+    pub(crate) fn index_for_policy(&self, of: &KeyWithPolicy<'_>) -> Option<usize> {
         self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
     }
 
     /// Returns when expiry should next check the row, or `None` if it can be deleted. It checks early, because most
     /// leases are settled long before they would expire.
-    pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
-        let forgotten_at = self.0.iter().map(Lease::forgotten_at).max()?;
+    pub(crate) fn next_expiry_check(&self, now: ShardTime) -> Option<ShardTime> {
+        let forgotten_at = self.0.iter().map(Lease::retained_until).max()?;
         let age_us = self.0.iter().map(|lease| now.since_us(lease.taken_at)).min()?;
         let expiries = self.0.iter().filter(|lease| lease.expiry_cost().is_some()).map(|lease| lease.ends_at);
         expiries.chain([forgotten_at, now.plus_us(age_us.max(2 * ADMITTED_ID_US))]).min()
@@ -144,15 +144,15 @@ impl Leases {
 impl LimitsView<'_> {
     /// Loads the leases of a key and a `request_id`, without those that are too old to be remembered.
     pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<LoadedRow<Leases>, RowsError> {
-        let mut found = self.found::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
-        found.value.0.retain(|lease| lease.forgotten_at() > self.now);
+        let mut found = self.load_row::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
+        found.value.0.retain(|lease| lease.retained_until() > self.now);
         Ok(found)
     }
 }
 
 impl LimitsTx<'_> {
     pub(crate) fn put_leases(&mut self, found: LoadedRow<Leases>) {
-        let due = found.value.kept_until(self.now).unwrap_or(self.now.plus_us(1));
+        let due = found.value.next_expiry_check(self.now).unwrap_or(self.now.plus_us(1));
         self.put_expiring(found, due);
     }
 
@@ -162,14 +162,17 @@ impl LimitsTx<'_> {
         let mut has_changed = false;
         for lease in &mut leases.0 {
             let Some(cost) = lease.expiry_cost().filter(|_| lease.ends_at <= self.now) else { continue };
-            let key = keys::parse_leases(row).ok_or_else(|| corrupt(Table::State, row, "not a key of leases"))?;
+            let key =
+                keys::parse_leases(row).ok_or_else(|| corruption_error(Table::State, row, "not a key of leases"))?;
             let estimate = lease.claim();
             (lease.expiry, has_changed) = (Some(LeaseExpiryCost::HasCost(cost)), true);
-            let Some(of) = self.subject_for_generation((&lease.policy, lease.created_revision), key)? else { continue };
+            let Some(of) = self.key_with_policy_generation((&lease.policy, lease.created_revision), key)? else {
+                continue;
+            };
             let mut found = self.view().counter(&of)?;
-            let Some(quota) = found.value.quota() else { continue };
+            let Some(quota) = found.value.as_quota_mut() else { continue };
             quota.end_claim(&estimate);
-            quota.give_back((estimate.epoch, estimate.taken_at), estimate.cost.saturating_sub(cost));
+            quota.refund((estimate.epoch, estimate.taken_at), estimate.cost.saturating_sub(cost));
             quota.keep_open_for_claim(&lease.claim());
             self.put_counter(&of, found)?;
         }
@@ -179,14 +182,18 @@ impl LimitsTx<'_> {
         // Check again soon enough for a lease that is added to the row later, whose expiry cost must be applied before
         // it is forgotten.
         let latest = (!self.view().lacks_expiry_costs()?).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
-        Ok(leases.kept_until(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
+        Ok(leases.next_expiry_check(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
     }
 
     /// Protects an existing lease from changes by its tenant, and drops the expiry cost that the tenant named. Returns
     /// whether the lease has changed.
-    pub(crate) fn guard_lease(&mut self, of: &LimitSubject<'_>, request_id: &str) -> Result<bool, RowsError> {
+    pub(crate) fn protect_lease_from_tenant(
+        &mut self,
+        of: &KeyWithPolicy<'_>,
+        request_id: &str,
+    ) -> Result<bool, RowsError> {
         let mut leases = self.view().leases(of.key, request_id)?;
-        let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
+        let lease = leases.value.index_for_policy(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|it| !it.is_guarded && it.kind != LeaseKind::Listed) else { return Ok(false) };
         (lease.is_guarded, lease.expiry) = (true, None);
         self.put_leases(leases);

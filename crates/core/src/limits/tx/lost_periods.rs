@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{LimitsTx, LimitsView};
 use crate::codec::keys::{self, Kind};
 use crate::limits::policy::{Day, Policy, PolicyChain};
-use crate::rows::{RowsError, Table, corrupt, read};
+use crate::rows::{RowsError, Table, corruption_error, read};
 
 /// A month, or one of its days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,17 +61,18 @@ impl PeriodLosses {
 }
 
 impl LimitsView<'_> {
-    pub(crate) fn losses(&self, policy: &str, chain: &PolicyChain) -> Result<PeriodLosses, RowsError> {
-        match read(self.rows, &keys::losses(policy, chain.created_revision))? {
+    pub(crate) fn period_losses(&self, policy: &str, chain: &PolicyChain) -> Result<PeriodLosses, RowsError> {
+        match read(self.rows, &keys::period_losses(policy, chain.created_revision))? {
             Some(losses) => Ok(losses),
-            None => {
-                Ok(PeriodLosses { unknown_until: self.estimate_lost_until(policy, chain)?, ..PeriodLosses::default() })
-            }
+            None => Ok(PeriodLosses {
+                unknown_until: self.estimate_last_lost_day(policy, chain)?,
+                ..PeriodLosses::default()
+            }),
         }
     }
 
     /// Returns the last days of the periods that the purged policies of this name had.
-    pub(crate) fn purged(&self, policy: &str) -> Result<PeriodLosses, RowsError> {
+    pub(crate) fn purged_policy_periods(&self, policy: &str) -> Result<PeriodLosses, RowsError> {
         Ok(read(self.rows, &keys::purged_periods(policy))?.unwrap_or_default())
     }
 }
@@ -83,12 +84,12 @@ impl LimitsTx<'_> {
         (policy, chain): (&str, &PolicyChain),
         change: impl FnOnce(&mut PeriodLosses),
     ) -> Result<(), RowsError> {
-        if Policy::rate_in_name(policy).is_some() || self.view().lacks_loss_records()? {
+        if Policy::rate_from_implicit_name(policy).is_some() || self.view().lacks_loss_records()? {
             return Ok(());
         }
-        let row = keys::losses(policy, chain.created_revision);
+        let row = keys::period_losses(policy, chain.created_revision);
         let stored: Option<PeriodLosses> = read(self.rows, &row)?;
-        let mut losses = stored.clone().map_or_else(|| self.view().losses(policy, chain), Ok)?;
+        let mut losses = stored.clone().map_or_else(|| self.view().period_losses(policy, chain), Ok)?;
         change(&mut losses);
         if stored.as_ref() != Some(&losses) {
             self.put(row, &losses);
@@ -101,17 +102,19 @@ impl LimitsTx<'_> {
         if self.view().lacks_loss_records()? {
             return Ok(());
         }
-        let (own, mut purged) = (self.view().losses(policy, chain)?, self.view().purged(policy)?);
+        let (own, mut purged) = (self.view().period_losses(policy, chain)?, self.view().purged_policy_periods(policy)?);
         [&own.lost, &own.unlisted].into_iter().for_each(|days| purged.lost.add_all(days));
         purged.unknown_until = purged.unknown_until.max(own.unknown_until);
         let prefix = keys::generation_key(Kind::Period, policy, chain.created_revision, &[]);
         let mut after = None;
         while let Some((row, _)) = self.rows.scan(Table::State, &prefix, after.as_deref(), 1)?.pop() {
-            let day =
-                keys::parse_period(&row).ok_or_else(|| corrupt(Table::State, &row, "not a period's key"))?.last_day;
+            let day = keys::parse_period(&row)
+                .ok_or_else(|| corruption_error(Table::State, &row, "not a period's key"))?
+                .last_day;
             purged.lost.add(day);
             let Some(next) = day.day.checked_add(1) else { break };
-            after = Some(keys::periods_in(policy, chain.created_revision, day.year, day.month, Some(next)));
+            after =
+                Some(keys::periods_ending_in_prefix(policy, chain.created_revision, day.year, day.month, Some(next)));
         }
         if purged != PeriodLosses::default() {
             self.put(keys::purged_periods(policy), &purged);

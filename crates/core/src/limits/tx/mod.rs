@@ -30,11 +30,11 @@ use crate::{
     format::Format,
     limits::{
         LimitNotice,
-        counter::{Bucket, LeaderSuccession},
+        counter::{Bucket, LeaderChangeHistory},
         policy::PolicyChain,
         results::LimitRefusal,
     },
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
 };
@@ -43,20 +43,20 @@ use crate::{
 /// applied.
 #[derive(Debug, Default)]
 pub(crate) struct LimitsState {
-    pub(crate) seat: ShardPosition,
+    pub(crate) seat: ShardIdAndCount,
     pub(crate) chains: PolicyChainCache,
     /// The cached record of the shard's leaders. It is `None` until the first entry has loaded it.
-    succession: Option<Arc<LeaderSuccession>>,
+    succession: Option<Arc<LeaderChangeHistory>>,
     /// The tokens held in the leader's memory, by the row key of their bucket. They apply only to the current entry.
     pub(crate) held: BTreeMap<Bytes, u64>,
-    pub(crate) applied: AppliedLimits,
+    pub(crate) applied: AppliedLimitChanges,
     /// The events that the current command has produced. The state machine publishes them to the operational endpoints.
     pub(crate) notices: Vec<LimitNotice>,
 }
 
 /// The changes that one log entry made to limits, from which the leader updates its cache.
 #[derive(Debug, Default)]
-pub struct AppliedLimits {
+pub struct AppliedLimitChanges {
     /// The row keys of the buckets whose plans or assignments have changed.
     pub(crate) switched: Vec<Bytes>,
     /// The buckets that commands wrote, in order.
@@ -64,7 +64,7 @@ pub struct AppliedLimits {
     /// The policies that changed, in order. `None` stands for a deletion.
     pub(crate) changes: Vec<(String, Option<Arc<PolicyChain>>)>,
     /// The shard's leader record, time and format after the entry. It is `None` on the system shard.
-    pub(crate) shard: Option<(Arc<LeaderSuccession>, ShardTime, Format)>,
+    pub(crate) shard: Option<(Arc<LeaderChangeHistory>, ShardTime, Format)>,
     /// The tokens that were deducted from rows for what a previous leader may have admitted without logging.
     pub taken_by_debits: u64,
 }
@@ -74,8 +74,8 @@ pub struct AppliedLimits {
 pub(crate) struct LimitsView<'a> {
     pub(crate) rows: &'a dyn ReadRows,
     pub(crate) now: ShardTime,
-    pub(crate) seat: ShardPosition,
-    pub(crate) succession: &'a LeaderSuccession,
+    pub(crate) seat: ShardIdAndCount,
+    pub(crate) succession: &'a LeaderChangeHistory,
     pub(crate) held: &'a BTreeMap<Bytes, u64>,
     /// The leader's bucket cache, which has the admissions that the rows don't show yet.
     pub(crate) memory: Option<&'a dyn LeaderBucketCache>,
@@ -83,7 +83,7 @@ pub(crate) struct LimitsView<'a> {
 
 /// Read access to the buckets in a leader's cache.
 pub trait LeaderBucketCache {
-    fn seat(&self) -> ShardPosition;
+    fn seat(&self) -> ShardIdAndCount;
 
     fn term(&self) -> u64;
 
@@ -95,7 +95,7 @@ pub trait LeaderBucketCache {
 pub(crate) struct LimitsTx<'a> {
     pub(crate) rows: &'a mut dyn Rows,
     pub(crate) now: ShardTime,
-    pub(crate) succession: Arc<LeaderSuccession>,
+    pub(crate) succession: Arc<LeaderChangeHistory>,
     pub(crate) state: &'a mut LimitsState,
 }
 
@@ -127,7 +127,7 @@ impl From<LimitRefusal> for LimitsTxError {
 }
 
 impl LimitsTxError {
-    pub(crate) fn refusal(self) -> Result<LimitRefusal, RowsError> {
+    pub(crate) fn into_refusal(self) -> Result<LimitRefusal, RowsError> {
         match self {
             LimitsTxError::Refused(refusal) => Ok(refusal),
             LimitsTxError::Rows(error) => Err(error),
@@ -146,11 +146,11 @@ impl LimitsState {
     pub(crate) fn begin_entry(&mut self, rows: &mut dyn Rows, term: u64, now: ShardTime) -> Result<(), RowsError> {
         self.held.clear();
         if self.succession.is_none() {
-            self.succession = Some(Arc::new(read_succession(rows)?));
+            self.succession = Some(Arc::new(read_leader_history(rows)?));
         }
         let mut tx = LimitsTx::new(rows, self, now);
         if term > tx.succession.term {
-            tx.change_succession(|succession| succession.record_new_leader(term, now));
+            tx.update_leader_history(|succession| succession.record_new_leader(term, now));
         }
         Ok(())
     }
@@ -161,16 +161,16 @@ impl LimitsState {
     }
 }
 
-pub(crate) fn read_succession(rows: &(impl ReadRows + ?Sized)) -> Result<LeaderSuccession, RowsError> {
+pub(crate) fn read_leader_history(rows: &(impl ReadRows + ?Sized)) -> Result<LeaderChangeHistory, RowsError> {
     Ok(read(rows, &keys::SUCCESSION)?.unwrap_or_default())
 }
 
 impl LimitsView<'_> {
     pub(crate) fn format(&self) -> Result<Format, RowsError> {
-        Format::of(self.rows)
+        Format::load(self.rows)
     }
 
-    pub(crate) fn found<T: DeserializeOwned>(&self, row: Bytes) -> Result<LoadedRow<Option<T>>, RowsError> {
+    pub(crate) fn load_row<T: DeserializeOwned>(&self, row: Bytes) -> Result<LoadedRow<Option<T>>, RowsError> {
         let value: Option<T> = read(self.rows, &row)?;
         Ok(LoadedRow { row, exists: value.is_some(), value })
     }
@@ -181,7 +181,7 @@ impl<'a> LimitsTx<'a> {
         LimitsTx { rows, now, succession: state.succession.clone().unwrap_or_default(), state }
     }
 
-    pub(crate) fn change_succession(&mut self, change: impl FnOnce(&mut LeaderSuccession)) {
+    pub(crate) fn update_leader_history(&mut self, change: impl FnOnce(&mut LeaderChangeHistory)) {
         change(Arc::make_mut(&mut self.succession));
         self.put(keys::SUCCESSION.clone(), &*Arc::clone(&self.succession));
         self.state.succession = Some(Arc::clone(&self.succession));
@@ -204,7 +204,7 @@ impl<'a> LimitsTx<'a> {
     /// time, at which `Expire` checks the row and reschedules it.
     pub(crate) fn put_expiring<T: Serialize>(&mut self, found: LoadedRow<T>, due: ShardTime) {
         if !found.exists {
-            self.rows.put(Table::Expiry, keys::due(due, &found.row), Bytes::new());
+            self.rows.put(Table::Expiry, keys::expiry_entry(due, &found.row), Bytes::new());
         }
         self.put(found.row, &found.value);
     }

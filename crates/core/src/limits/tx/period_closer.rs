@@ -14,11 +14,11 @@ use crate::{
     limits::{
         LimitEvent,
         bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
-        counter::{LimitSubject, PeriodTally, Quota, ShardDate},
+        counter::{KeyWithPolicy, PeriodTally, Quota, ShardDate},
         policy::{Day, PolicyChain},
-        results::PeriodCount,
+        results::PeriodCharges,
     },
-    rows::{RowsError, Table, corrupt, decode, read},
+    rows::{RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
 };
 
@@ -31,8 +31,8 @@ struct PeriodCloser {
     after: Bytes,
 }
 
-impl LimitSubject<'_> {
-    pub(crate) fn period_row(&self, last_day: Day, epoch: u64) -> Bytes {
+impl KeyWithPolicy<'_> {
+    pub(crate) fn period_row_key(&self, last_day: Day, epoch: u64) -> Bytes {
         keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
     }
 }
@@ -48,9 +48,9 @@ impl LimitsView<'_> {
     /// Returns the next entries of the index of due periods, each as its index key, its due date and the period's row
     /// key.
     fn due_periods_after(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
-        let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
-            Some((due_ms, row)) => Ok((filed, due_ms, row)),
-            None => Err(corrupt(Table::State, &filed, "has no date")),
+        let parse = |(scheduled, _): (Bytes, Bytes)| match keys::parse_due_period(&scheduled) {
+            Some((due_ms, row)) => Ok((scheduled, due_ms, row)),
+            None => Err(corruption_error(Table::State, &scheduled, "has no date")),
         };
         self.rows.scan(Table::State, &Kind::DuePeriod.prefix(), Some(after), limit)?.into_iter().map(parse).collect()
     }
@@ -59,7 +59,7 @@ impl LimitsView<'_> {
 impl LimitsTx<'_> {
     /// Updates the period rows of a quota from its tallies, and closes the periods that have become final. Returns
     /// whether that has changed the quota.
-    pub(super) fn sync_period_rows(&mut self, of: &LimitSubject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
+    pub(super) fn sync_period_rows(&mut self, of: &KeyWithPolicy<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
         let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
             return Ok(false);
         };
@@ -75,74 +75,83 @@ impl LimitsTx<'_> {
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
         for tally in &mut quota.accounting.tallies {
-            if keep_periods > 0 && tally.filed.is_none() && !self.view().has_inexact_billing()? {
-                tally.begin_after(earlier_end_ms.max(self.last_final_end_ms(of)?), date_ms, shortest_ms);
+            if keep_periods > 0 && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
+                tally.clamp_start_to_previous_end(
+                    earlier_end_ms.max(self.last_final_end_ms(of)?),
+                    date_ms,
+                    shortest_ms,
+                );
             }
             earlier_end_ms = tally.end_ms();
-            let filed = (keep_periods > 0 && !is_final(tally)).then(|| (tally.last_day, tally.due_ms(now, date_ms)));
-            has_changed |= is_final(tally) || filed != tally.filed;
-            self.reindex_period(of, tally, filed)?;
+            let scheduled = (keep_periods > 0 && !is_final(tally))
+                .then(|| (tally.last_day, tally.next_close_check_ms(now, date_ms)));
+            has_changed |= is_final(tally) || scheduled != tally.scheduled;
+            self.reindex_period(of, tally, scheduled)?;
             if keep_periods > 0 && is_final(tally) {
-                let (row, count) = (of.period_row(tally.last_day, tally.first_epoch), tally.count());
-                let of_key = keys::period_of_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
+                let (row, count) = (of.period_row_key(tally.last_day, tally.first_epoch), tally.count());
+                let of_key = keys::period_by_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
                 self.put(of_key, &tally.last_day);
                 self.put(row.clone(), &Some(&count));
-                self.schedule(count.kept_until_ms(keep_periods), &row)?;
+                self.schedule_period_close(count.kept_until_ms(keep_periods), &row)?;
                 let policy_id = (!self.view().ignores_earlier_generations()?).then_some(of.chain.created_revision);
-                self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count, policy_id)));
+                self.state.notices.push(date.build_limit_notice(
+                    date_ms,
+                    of,
+                    LimitEvent::PeriodClosed(count, policy_id),
+                ));
             }
         }
         quota.accounting.tallies.retain(|tally| !is_final(tally));
         Ok(has_changed)
     }
 
-    fn last_final_end_ms(&self, of: &LimitSubject<'_>) -> Result<u64, RowsError> {
-        let prefix = keys::periods_of_key(of.policy, of.chain.created_revision, of.key);
+    fn last_final_end_ms(&self, of: &KeyWithPolicy<'_>) -> Result<u64, RowsError> {
+        let prefix = keys::periods_by_key_prefix(of.policy, of.chain.created_revision, of.key);
         let Some((row, last_day)) = self.rows.scan_back(Table::State, &prefix, None, 1)?.pop() else { return Ok(0) };
-        let period = of.period_row(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
-        Ok(read::<Option<PeriodCount>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
+        let period = of.period_row_key(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
+        Ok(read::<Option<PeriodCharges>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
     }
 
     fn reindex_period(
         &mut self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         tally: &mut PeriodTally,
-        filed: Option<(Day, u64)>,
+        scheduled: Option<(Day, u64)>,
     ) -> Result<(), RowsError> {
-        let before = std::mem::replace(&mut tally.filed, filed);
-        if let Some((day, due_ms)) = before.filter(|_| before != filed) {
-            let row = of.period_row(day, tally.first_epoch);
+        let before = std::mem::replace(&mut tally.scheduled, scheduled);
+        if let Some((day, due_ms)) = before.filter(|_| before != scheduled) {
+            let row = of.period_row_key(day, tally.first_epoch);
             self.rows.delete(Table::State, keys::due_period(due_ms, &row));
             self.rows.delete(Table::State, row);
         }
-        let Some((day, due_ms)) = filed.filter(|_| before != filed) else { return Ok(()) };
-        let row = of.period_row(day, tally.first_epoch);
-        self.put(row.clone(), &None::<PeriodCount>);
-        self.schedule(due_ms, &row)
+        let Some((day, due_ms)) = scheduled.filter(|_| before != scheduled) else { return Ok(()) };
+        let row = of.period_row_key(day, tally.first_epoch);
+        self.put(row.clone(), &None::<PeriodCharges>);
+        self.schedule_period_close(due_ms, &row)
     }
 
-    fn schedule(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
-        let filed = keys::due_period(due_ms, row);
-        self.rows.put(Table::State, filed.clone(), Bytes::new());
-        self.wake_closer(self.shard_time_at_date(due_ms)?, Some(just_before(&filed)))
+    fn schedule_period_close(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
+        let scheduled = keys::due_period(due_ms, row);
+        self.rows.put(Table::State, scheduled.clone(), Bytes::new());
+        self.schedule_closer_by(self.shard_time_at_date(due_ms)?, Some(cursor_before_key(&scheduled)))
     }
 
     /// Returns the shard time at which the date `date_ms` will be reached, but at most a day from now.
     fn shard_time_at_date(&self, date_ms: u64) -> Result<ShardTime, RowsError> {
-        let now_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
+        let now_ms = ShardDate::load(self.rows)?.map_or(0, |date| date.now_ms(self.now));
         Ok(self.now.plus_us(date_ms.saturating_sub(now_ms).saturating_mul(1_000).clamp(1, BUCKET_RECHECK_US)))
     }
 
     /// Schedules the closer to run no later than `due`, and moves its cursor back to `after` if that is earlier.
-    fn wake_closer(&mut self, due: ShardTime, after: Option<Bytes>) -> Result<(), RowsError> {
+    fn schedule_closer_by(&mut self, due: ShardTime, after: Option<Bytes>) -> Result<(), RowsError> {
         let after = after.unwrap_or_else(|| keys::due_period(u64::MAX, &[]));
         let before: Option<PeriodCloser> = read(self.rows, &keys::CLOSER)?;
         if before.as_ref().is_some_and(|it| it.due <= due && it.after <= after) {
             return Ok(());
         }
         if before.as_ref().is_none_or(|it| due < it.due) {
-            before.iter().for_each(|it| self.rows.delete(Table::Expiry, keys::due(it.due, &keys::CLOSER)));
-            self.rows.put(Table::Expiry, keys::due(due, &keys::CLOSER), Bytes::new());
+            before.iter().for_each(|it| self.rows.delete(Table::Expiry, keys::expiry_entry(it.due, &keys::CLOSER)));
+            self.rows.put(Table::Expiry, keys::expiry_entry(due, &keys::CLOSER), Bytes::new());
         }
         let (due, after) = before.map_or((due, after.clone()), |it| (it.due.min(due), it.after.min(after)));
         self.put(keys::CLOSER.clone(), &PeriodCloser { due, after });
@@ -153,45 +162,49 @@ impl LimitsTx<'_> {
     pub(crate) fn reschedule_closer(&mut self) -> Result<(), RowsError> {
         let Some(PeriodCloser { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(()) };
         let Some((due_ms, _)) = keys::parse_due_period(&after) else { return Ok(()) };
-        self.wake_closer(self.shard_time_at_date(due_ms)?, None)
+        self.schedule_closer_by(self.shard_time_at_date(due_ms)?, None)
     }
 
     /// Starts a background scan that refreshes all rows of a quota, also called a review. It follows an edit that
     /// changes which periods are kept, when they end, or how they pay off a debt.
-    pub(crate) fn begin_review(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
-        self.put(keys::review(policy), &chain.quota_row(policy, ""));
-        self.wake_closer(self.now.plus_us(1), None)
+    pub(crate) fn start_quota_refresh_scan(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+        self.put(keys::quota_refresh_scan(policy), &chain.quota_row_key(policy, ""));
+        self.schedule_closer_by(self.now.plus_us(1), None)
     }
 
     /// Moves the refresh scan of a policy that is being deleted to a key of its own, so that the scan continues.
-    pub(super) fn move_review_to_deleted(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+    pub(super) fn move_refresh_scan_to_deleted_policy(
+        &mut self,
+        policy: &str,
+        chain: &PolicyChain,
+    ) -> Result<(), RowsError> {
         if !self.view().ignores_earlier_generations()?
-            && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
+            && let Some(after) = self.rows.get(Table::State, &keys::quota_refresh_scan(policy))?
         {
-            self.rows.delete(Table::State, keys::review(policy));
-            self.rows.put(Table::State, keys::review_of_deleted(policy, chain.created_revision), after);
+            self.rows.delete(Table::State, keys::quota_refresh_scan(policy));
+            self.rows.put(Table::State, keys::deleted_quota_refresh_scan(policy, chain.created_revision), after);
         }
         Ok(())
     }
 
     /// Runs the closer on one batch of due periods. Returns when it should run again, or `None` if nothing is left.
     pub(super) fn close_period_batch(&mut self) -> Result<Option<ShardTime>, RowsError> {
-        let is_reviewing = self.review_batch()?;
+        let is_reviewing = self.refresh_next_quota_batch()?;
         let Some(PeriodCloser { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
-        let date_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
+        let date_ms = ShardDate::load(self.rows)?.map_or(0, |date| date.now_ms(self.now));
         let mut batch = self.view().due_periods_after(&after, CLOSING_BATCH_MAX)?;
         batch.retain(|(_, due_ms, _)| *due_ms <= date_ms);
         if let Some((last, ..)) = batch.last() {
             self.put(keys::CLOSER.clone(), &PeriodCloser { due, after: last.clone() });
         }
-        for (filed, _, row) in batch {
-            self.rows.delete(Table::State, filed);
+        for (scheduled, _, row) in batch {
+            self.rows.delete(Table::State, scheduled);
             self.process_due_period(&row, date_ms)?;
         }
         // Reload the cursor, because handling these periods may have indexed new entries before it.
         let after = read::<PeriodCloser>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
         let (due, after) = match self.view().due_periods_after(&after, 1)?.pop() {
-            Some((filed, due_ms, _)) => (Some(self.shard_time_at_date(due_ms)?), just_before(&filed)),
+            Some((scheduled, due_ms, _)) => (Some(self.shard_time_at_date(due_ms)?), cursor_before_key(&scheduled)),
             None => (None, keys::due_period(u64::MAX, &[])),
         };
         let due = if is_reviewing { Some(self.now.plus_us(1)) } else { due };
@@ -200,22 +213,22 @@ impl LimitsTx<'_> {
 
     fn process_due_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
-            keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
+            keys::parse_period(row).ok_or_else(|| corruption_error(Table::State, row, "not a period's key"))?;
         // The periods of a purged policy are removed together with its assignments.
-        let Some(of) = self.subject_for_generation((policy, created_revision), key)? else {
+        let Some(of) = self.key_with_policy_generation((policy, created_revision), key)? else {
             return Ok(());
         };
-        match read::<Option<PeriodCount>>(self.rows, row)?.flatten() {
+        match read::<Option<PeriodCharges>>(self.rows, row)?.flatten() {
             Some(count) if count.kept_until_ms(of.spec().keep_periods()) > date_ms => {
-                self.schedule(count.kept_until_ms(of.spec().keep_periods()), row)?;
+                self.schedule_period_close(count.kept_until_ms(of.spec().keep_periods()), row)?;
             }
             Some(_) => {
                 self.rows.delete(Table::State, row.clone());
-                self.rows.delete(Table::State, keys::period_of_key(policy, created_revision, key, epoch));
-                self.record_lost_until(policy, created_revision, Some(last_day))?;
+                self.rows.delete(Table::State, keys::period_by_key(policy, created_revision, key, epoch));
+                self.record_last_lost_day(policy, created_revision, Some(last_day))?;
                 self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
             }
-            None if self.view().loses_open_periods()? => {
+            None if self.view().closer_deletes_open_period_rows()? => {
                 self.rows.delete(Table::State, row.clone());
                 self.refresh_quota(&of)?;
             }
@@ -224,7 +237,7 @@ impl LimitsTx<'_> {
             None => {
                 let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.accounting.tallies);
                 let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
-                if !is_open && !self.has_row(&keys::period_of_key(policy, created_revision, key, epoch))? {
+                if !is_open && !self.has_row(&keys::period_by_key(policy, created_revision, key, epoch))? {
                     self.rows.delete(Table::State, row.clone());
                     self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
                 }
@@ -234,22 +247,24 @@ impl LimitsTx<'_> {
     }
 
     /// Refreshes the next batch of rows in a quota's refresh scan. Returns false if no scan is pending.
-    fn review_batch(&mut self) -> Result<bool, RowsError> {
+    fn refresh_next_quota_batch(&mut self) -> Result<bool, RowsError> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
             return Ok(false);
         };
-        let (policy, deleted) =
-            keys::parse_review(&review).ok_or_else(|| corrupt(Table::State, &review, "has no name"))?;
+        let (policy, deleted) = keys::parse_quota_refresh_scan(&review)
+            .ok_or_else(|| corruption_error(Table::State, &review, "has no name"))?;
         let chain = match deleted {
-            Some(created_revision) => self.subject_for_generation((policy, created_revision), "")?.map(|of| of.chain),
-            None => self.chain(policy)?,
+            Some(created_revision) => {
+                self.key_with_policy_generation((policy, created_revision), "")?.map(|of| of.chain)
+            }
+            None => self.policy_chain(policy)?,
         };
-        let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row(policy, ""));
+        let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row_key(policy, ""));
         let after = Some(decode::<Bytes>(&review, &after)?).filter(|after| after.starts_with(&prefix));
         let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_BATCH_MAX)?;
         for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
             if let Some(chain) = chain.clone() {
-                self.refresh_quota(&LimitSubject { chain, policy, key })?;
+                self.refresh_quota(&KeyWithPolicy { chain, policy, key })?;
             }
         }
         match found.get(CLOSING_BATCH_MAX - 1) {
@@ -260,6 +275,6 @@ impl LimitsTx<'_> {
     }
 }
 
-fn just_before(row: &Bytes) -> Bytes {
+fn cursor_before_key(row: &Bytes) -> Bytes {
     row.slice(..row.len() - 1)
 }

@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{LimitsTx, LimitsTxError, LimitsView};
 use crate::limits::bounds::POLICY_NAME_BYTES_MAX;
-use crate::limits::counter::LimitSubject;
+use crate::limits::counter::KeyWithPolicy;
 use crate::limits::policy::{Policy, PolicyChain};
 use crate::limits::results::LimitRefusal;
 use crate::rows::{ReadRows, RowsError, Table, decode, read};
 use crate::{
     codec::keys::{self, Kind},
-    placement::ShardPosition,
+    placement::ShardIdAndCount,
     time::ShardTime,
 };
 
@@ -25,21 +25,21 @@ impl PolicyChainCache {
         }
         let chain = read_chain(rows, policy)?;
         // Don't cache implicit policies like `=5/min`: callers choose those names, so their number is unbounded.
-        if let Some(chain) = chain.as_ref().filter(|_| Policy::rate_in_name(policy).is_none()) {
+        if let Some(chain) = chain.as_ref().filter(|_| Policy::rate_from_implicit_name(policy).is_none()) {
             self.0.insert(policy.to_owned(), Arc::clone(chain));
         }
         Ok(chain)
     }
 
-    pub(crate) fn local_subject<'s>(
+    pub(crate) fn local_key_with_policy<'s>(
         &mut self,
         rows: &dyn ReadRows,
-        seat: ShardPosition,
+        seat: ShardIdAndCount,
         policy: &'s str,
         key: &'s str,
-    ) -> Result<LimitSubject<'s>, LimitsTxError> {
+    ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
         match self.get(rows, policy)? {
-            Some(chain) if seat.owns_bucket(chain.placement(), policy, key) => Ok(LimitSubject { chain, policy, key }),
+            Some(chain) if seat.owns_bucket(chain.placement(), policy, key) => Ok(KeyWithPolicy { chain, policy, key }),
             Some(_) => Err(LimitRefusal::Misplaced { policy: policy.to_owned() }.into()),
             None => Err(LimitRefusal::PolicyNotFound { policy: policy.to_owned() }.into()),
         }
@@ -50,7 +50,7 @@ pub(crate) fn read_chain(rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc
     if policy.len() > POLICY_NAME_BYTES_MAX {
         return Ok(None);
     }
-    let chain = match Policy::from_rate_name(policy) {
+    let chain = match Policy::from_implicit_name(policy) {
         Some(policy) => Some(PolicyChain::new(&policy, ShardTime::ZERO)),
         None => read(rows, &keys::policy_chain(policy))?,
     };
@@ -67,23 +67,27 @@ pub(crate) fn read_deleted_chains(rows: &dyn ReadRows, policy: &str) -> Result<V
 }
 
 impl LimitsTx<'_> {
-    pub(crate) fn chain(&mut self, policy: &str) -> Result<Option<Arc<PolicyChain>>, RowsError> {
+    pub(crate) fn policy_chain(&mut self, policy: &str) -> Result<Option<Arc<PolicyChain>>, RowsError> {
         self.state.chains.get(&*self.rows, policy)
     }
 
     /// Pairs a key with its policy. Returns `None` if the policy doesn't exist.
-    pub(crate) fn subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Option<LimitSubject<'s>>, RowsError> {
-        Ok(self.chain(policy)?.map(|chain| LimitSubject { chain, policy, key }))
+    pub(crate) fn key_with_policy<'s>(
+        &mut self,
+        policy: &'s str,
+        key: &'s str,
+    ) -> Result<Option<KeyWithPolicy<'s>>, RowsError> {
+        Ok(self.policy_chain(policy)?.map(|chain| KeyWithPolicy { chain, policy, key }))
     }
 
     /// Pairs a key with its policy, or returns a refusal if the policy doesn't exist or the key's counter belongs on
     /// another shard.
-    pub(crate) fn local_subject<'s>(
+    pub(crate) fn local_key_with_policy<'s>(
         &mut self,
         policy: &'s str,
         key: &'s str,
-    ) -> Result<LimitSubject<'s>, LimitsTxError> {
-        self.state.chains.local_subject(&*self.rows, self.state.seat, policy, key)
+    ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
+        self.state.chains.local_key_with_policy(&*self.rows, self.state.seat, policy, key)
     }
 
     pub(crate) fn put_chain(&mut self, policy: &str, chain: PolicyChain) {
@@ -93,29 +97,30 @@ impl LimitsTx<'_> {
         self.state.chains.0.insert(policy.to_owned(), chain);
     }
 
-    /// Works like [`LimitsTx::subject`] for the policy that `created_revision` created. It also finds a deleted quota
+    /// Works like [`LimitsTx::key_with_policy`] for the policy that `created_revision` created. It also finds a deleted quota
     /// that can be restored, because its holds, leases and periods still have to end.
-    pub(crate) fn subject_for_generation<'s>(
+    pub(crate) fn key_with_policy_generation<'s>(
         &mut self,
         (policy, created_revision): (&'s str, u64),
         key: &'s str,
-    ) -> Result<Option<LimitSubject<'s>>, RowsError> {
-        if let Some(of) = self.subject(policy, key)?.filter(|of| of.chain.created_revision == created_revision) {
+    ) -> Result<Option<KeyWithPolicy<'s>>, RowsError> {
+        if let Some(of) = self.key_with_policy(policy, key)?.filter(|of| of.chain.created_revision == created_revision)
+        {
             return Ok(Some(of));
         }
-        let deleted: Option<PolicyChain> = read(self.rows, &keys::deleted_chain(policy, created_revision))?;
+        let deleted: Option<PolicyChain> = read(self.rows, &keys::deleted_policy_chain(policy, created_revision))?;
         let quota = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
-        Ok(quota.map(|chain| LimitSubject { chain: Arc::new(chain), policy, key }))
+        Ok(quota.map(|chain| KeyWithPolicy { chain: Arc::new(chain), policy, key }))
     }
 
     /// Finds the policy for a settlement or a refund. That is the live policy, unless a deleted quota of the same name
     /// admitted the call instead.
-    pub(crate) fn subject_that_admitted<'s>(
+    pub(crate) fn key_with_admitting_policy<'s>(
         &mut self,
         (policy, key): (&'s str, &'s str),
-        has_admitted: impl Fn(LimitsView<'_>, &LimitSubject<'_>) -> Result<bool, RowsError>,
-    ) -> Result<LimitSubject<'s>, LimitsTxError> {
-        let live = match self.local_subject(policy, key) {
+        has_admitted: impl Fn(LimitsView<'_>, &KeyWithPolicy<'_>) -> Result<bool, RowsError>,
+    ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
+        let live = match self.local_key_with_policy(policy, key) {
             Ok(of) if has_admitted(self.view(), &of)? => return Ok(of),
             Err(LimitsTxError::Rows(error)) => return Err(error.into()),
             live if self.view().ignores_earlier_generations()? => return live,
@@ -123,7 +128,7 @@ impl LimitsTx<'_> {
         };
         let deleted = read_deleted_chains(self.rows, policy)?.into_iter();
         let quotas = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
-        for of in quotas.map(|chain| LimitSubject { chain, policy, key }) {
+        for of in quotas.map(|chain| KeyWithPolicy { chain, policy, key }) {
             if has_admitted(self.view(), &of)? {
                 return Ok(of);
             }
@@ -142,20 +147,23 @@ impl LimitsTx<'_> {
         if policy.len() > POLICY_NAME_BYTES_MAX {
             return Ok(None);
         }
-        let mut chains = Vec::from_iter(self.chain(policy)?.filter(|chain| Some(chain.created_revision) != live));
+        let mut chains =
+            Vec::from_iter(self.policy_chain(policy)?.filter(|chain| Some(chain.created_revision) != live));
         if let Some(chain) = chains.first().filter(|chain| restorable.contains(&chain.created_revision)) {
             self.update_losses((policy, chain), |_| {})?;
-            self.move_review_to_deleted(policy, chain)?;
+            self.move_refresh_scan_to_deleted_policy(policy, chain)?;
         }
         for chain in read_deleted_chains(self.rows, policy)? {
-            self.rows.delete(Table::State, keys::deleted_chain(policy, chain.created_revision));
+            self.rows.delete(Table::State, keys::deleted_policy_chain(policy, chain.created_revision));
             chains.push(chain);
         }
         let mut restored = None;
         for chain in chains {
             match chain.created_revision {
                 created if Some(created) == live => restored = Some(chain),
-                created if restorable.contains(&created) => self.put(keys::deleted_chain(policy, created), &*chain),
+                created if restorable.contains(&created) => {
+                    self.put(keys::deleted_policy_chain(policy, created), &*chain)
+                }
                 _ => self.schedule_policy_purge(policy, &chain)?,
             }
         }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LimitsTx;
 use crate::codec::{self, keys};
-use crate::limits::counter::{LimitSubject, Quota};
+use crate::limits::counter::{KeyWithPolicy, Quota};
 use crate::rows::{RowsError, read};
 use crate::time::ShardTime;
 
@@ -45,9 +45,13 @@ impl Purchase {
 
 impl LimitsTx<'_> {
     /// Updates the revoked amounts of a key's purchases, which grow when earlier estimates are lowered.
-    pub(super) fn revise_purchases(&mut self, of: &LimitSubject<'_>, quota: &mut Quota) -> Result<(), RowsError> {
+    pub(super) fn update_revoked_amounts(
+        &mut self,
+        of: &KeyWithPolicy<'_>,
+        quota: &mut Quota,
+    ) -> Result<(), RowsError> {
         for revocation in quota.take_revised_revocations() {
-            let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &revocation.id);
+            let row = keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &revocation.id);
             let Some(mut purchase) = read::<Purchase>(self.rows, &row)? else { continue };
             purchase.life.revoked = Some(revocation.revoked);
             self.put(row, &purchase);

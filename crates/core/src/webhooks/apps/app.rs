@@ -92,7 +92,7 @@ impl CreateApp {
                 false => Err(WebhookRefusal::Taken.into()),
             };
         }
-        created(create(tx, stamp, self.uid.clone(), self.spec.clone())?)
+        created_reply(create(tx, stamp, self.uid.clone(), self.spec.clone())?)
     }
 }
 
@@ -102,11 +102,11 @@ impl PutApp {
             return match (&self.app, &self.uid) {
                 (AppRef::Uid(uid), Some(given)) if given != uid => Err(WebhookRefusal::UidFixed.into()),
                 (AppRef::Uid(uid), _) if Name::parse_app_uid(uid.as_str()).is_ok() => {
-                    created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                    created_reply(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
                 // A name in the path that looks like an id is taken as a uid only if the body gives the same uid.
                 (AppRef::Id(id), Some(uid)) if AppId::parse(uid.as_str()) == Some(*id) => {
-                    created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                    created_reply(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
                 _ => Err(WebhookRefusal::NoApp.into()),
             };
@@ -172,7 +172,7 @@ pub(crate) fn create(
     Ok(StoredApp { id, row })
 }
 
-fn created(app: StoredApp) -> ActionResult {
+fn created_reply(app: StoredApp) -> ActionResult {
     Ok(WebhookReply::App { app: app.view(), created: true })
 }
 

@@ -8,13 +8,13 @@ use crate::{
     id::CreationContext,
     names::Name,
     paging::CountingReader,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     webhooks::{
         bounds::{EVENT_TYPES_MAX, PAGE_BYTES_MAX},
         command::{ActionResult, WebhookRefusal, WebhookReply},
         endpoints::removable,
         queries::query::ListPage,
-        rows::{EventTypeRow, EventTypesRow},
+        rows::{EventTypeRow, EventTypeTotalsRow},
         transaction::WebhookTx,
     },
 };
@@ -98,8 +98,8 @@ impl EventTypeChange {
                 let before = find(tx.rows, name)?.ok_or(WebhookRefusal::NoEventType)?;
                 if *expunge {
                     tx.delete(keys::event_type(name.as_str()));
-                    let all = totals(tx.rows)?;
-                    store_with_next_revision(tx, EventTypesRow { number: all.number.saturating_sub(1), ..all });
+                    let all = read_totals(tx.rows)?;
+                    store_with_next_revision(tx, EventTypeTotalsRow { number: all.number.saturating_sub(1), ..all });
                 } else {
                     let spec = EventTypeSpec { archived: true, ..before.spec.clone() };
                     store(tx, stamp, name, Some(before), spec, false)?;
@@ -128,16 +128,16 @@ fn find(rows: &(impl ReadRows + ?Sized), name: &Name) -> Result<Option<EventType
     read(rows, &keys::event_type(name.as_str()))
 }
 
-fn totals(rows: &(impl ReadRows + ?Sized)) -> Result<EventTypesRow, RowsError> {
+fn read_totals(rows: &(impl ReadRows + ?Sized)) -> Result<EventTypeTotalsRow, RowsError> {
     Ok(read(rows, &keys::EVENT_TYPES)?.unwrap_or_default())
 }
 
-fn store_with_next_revision(tx: &mut WebhookTx<'_>, all: EventTypesRow) {
-    tx.put(keys::EVENT_TYPES.clone(), &EventTypesRow { revision: all.revision.saturating_add(1), ..all });
+fn store_with_next_revision(tx: &mut WebhookTx<'_>, all: EventTypeTotalsRow) {
+    tx.put(keys::EVENT_TYPES.clone(), &EventTypeTotalsRow { revision: all.revision.saturating_add(1), ..all });
 }
 
 /// Returns those of `names` that are not in the catalogue. Archived event types count as present.
-pub(crate) fn unknown(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, RowsError> {
+pub(crate) fn find_unknown_names(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, RowsError> {
     let mut unknown = Vec::new();
     for name in names {
         if rows.get(Table::State, &keys::event_type(name.as_str()))?.is_none() {
@@ -149,7 +149,7 @@ pub(crate) fn unknown(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, 
 
 /// The event types whose messages must match a schema.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ValidatedTypes {
+pub struct EventTypesWithSchema {
     /// The catalogue's revision, which increases with every change to an event type.
     pub revision: u64,
     /// The name of each event type, with its [`EventTypeSpec::schemas`].
@@ -158,8 +158,11 @@ pub struct ValidatedTypes {
 
 /// Reads from the system shard the event types whose messages must match a schema. Returns `None` if nothing has
 /// changed since the revision `known`.
-pub fn validated_types(rows: &dyn ReadRows, known: Option<u64>) -> Result<Option<ValidatedTypes>, RowsError> {
-    let EventTypesRow { revision, .. } = totals(rows)?;
+pub fn read_types_with_schema_if_changed(
+    rows: &dyn ReadRows,
+    known: Option<u64>,
+) -> Result<Option<EventTypesWithSchema>, RowsError> {
+    let EventTypeTotalsRow { revision, .. } = read_totals(rows)?;
     if known == Some(revision) {
         return Ok(None);
     }
@@ -170,19 +173,19 @@ pub fn validated_types(rows: &dyn ReadRows, known: Option<u64>) -> Result<Option
         for (key, value) in chunk {
             let row: EventTypeRow = decode(&key, &value)?;
             if let Some(schemas) = row.spec.schemas.filter(|_| row.spec.validates) {
-                types.push((name_of(&key)?, schemas));
+                types.push((name_from_row_key(&key)?, schemas));
             }
             from = Some(key);
         }
         if is_end {
-            return Ok(Some(ValidatedTypes { revision, types }));
+            return Ok(Some(EventTypesWithSchema { revision, types }));
         }
     }
 }
 
-fn name_of(key: &[u8]) -> Result<Name, RowsError> {
+fn name_from_row_key(key: &[u8]) -> Result<Name, RowsError> {
     let name = key.get(1..).and_then(|name| str::from_utf8(name).ok()).and_then(|name| Name::parse(name).ok());
-    name.ok_or_else(|| corrupt(Table::State, key, "not an event type's key"))
+    name.ok_or_else(|| corruption_error(Table::State, key, "not an event type's key"))
 }
 
 fn store(
@@ -193,12 +196,12 @@ fn store(
     spec: EventTypeSpec,
     created: bool,
 ) -> ActionResult {
-    let all = totals(tx.rows)?;
+    let all = read_totals(tx.rows)?;
     let number = all.number.saturating_add(u64::from(before.is_none()));
     if number > EVENT_TYPES_MAX {
         return Err(WebhookRefusal::TooMany { max: EVENT_TYPES_MAX }.into());
     }
-    store_with_next_revision(tx, EventTypesRow { number, ..all });
+    store_with_next_revision(tx, EventTypeTotalsRow { number, ..all });
     let created_wall_ms = before.map_or(stamp.wall_ms, |before| before.created_wall_ms);
     let row = EventTypeRow { spec, created_wall_ms, updated_wall_ms: stamp.wall_ms };
     tx.put(keys::event_type(name.as_str()), &row);
@@ -241,7 +244,7 @@ pub(crate) fn list(
         done = chunk.len() < CHUNK_ROWS;
         for (key, value) in chunk {
             let row: EventTypeRow = decode(&key, &value)?;
-            let name = name_of(&key)?;
+            let name = name_from_row_key(&key)?;
             if include_archived || !row.spec.archived {
                 bytes += value.len();
                 if items.len() >= limit as usize || (bytes > PAGE_BYTES_MAX && !items.is_empty()) {

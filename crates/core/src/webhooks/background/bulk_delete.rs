@@ -7,7 +7,7 @@ use super::scheduler::{TaskProgress, app_id_from_key};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
-    rows::{RowsError, Table, corrupt, decode},
+    rows::{RowsError, Table, corruption_error, decode},
     webhooks::{
         deliveries::{counts::PreviousStatus, dispatch::EndpointKey, outcome::DeliveryStatus},
         rows::{AttemptRow, DeletionCursor, DeliveryRow},
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The work budget of one batch, in the units of [`WebhookTx::work`]. A batch of a redelivery job does about as much.
+/// The work budget of one batch, in the units of [`WebhookTx::work_done`]. A batch of a redelivery job does about as much.
 pub(crate) const BATCH_WORK_MAX: usize = 256;
 /// The number of rows that one scan reads. That is at most half a megabyte, as each attempt contains the receiver's
 /// response.
@@ -57,13 +57,13 @@ const KINDS_OF_ENDPOINT: [Kind; 7] = [
 impl WebhookTx<'_> {
     /// Starts the bulk deletion of a deleted application's rows.
     pub(crate) fn start_app_deletion(&mut self, app: AppId) -> Result<(), RowsError> {
-        self.start_bulk_delete(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
+        self.start_bulk_delete(keys::app_deletion_task(app), keys::app_rows_prefix(Kind::Endpoint, app))
     }
 
     /// Starts the bulk deletion of a deleted endpoint's pending deliveries and indexes.
     pub(crate) fn start_endpoint_deletion(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
-        let first = keys::rows_of_endpoint(KINDS_OF_ENDPOINT[0], endpoint);
-        self.start_bulk_delete(keys::clearing_endpoint(endpoint), first)
+        let first = keys::endpoint_rows_prefix(KINDS_OF_ENDPOINT[0], endpoint);
+        self.start_bulk_delete(keys::endpoint_deletion_task(endpoint), first)
     }
 
     fn start_bulk_delete(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
@@ -78,13 +78,13 @@ impl WebhookTx<'_> {
         row: &Bytes,
         cursor: DeletionCursor,
     ) -> Result<TaskProgress, RowsError> {
-        let prefixes = prefixes(row)?;
+        let prefixes = prefixes_to_delete(row)?;
         let DeletionCursor(mut last) = cursor;
         let first = match &last {
             Some(last) => prefixes.iter().position(|prefix| last.starts_with(prefix)),
             None => Some(0),
         };
-        let first = first.ok_or_else(|| corrupt(Table::State, row, "cleared to a row of something else"))?;
+        let first = first.ok_or_else(|| corruption_error(Table::State, row, "cleared to a row of something else"))?;
         for prefix in &prefixes[first..] {
             if !self.remove_rows(prefix, &mut last, BATCH_WORK_MAX)? {
                 self.put(row.clone(), &DeletionCursor(last));
@@ -103,7 +103,7 @@ impl WebhookTx<'_> {
         last: &mut Option<Bytes>,
         work_max: usize,
     ) -> Result<bool, RowsError> {
-        while self.work() < work_max {
+        while self.work_done() < work_max {
             let behind = last.as_deref().filter(|last| last.starts_with(prefix));
             let found = self.rows.scan(Table::State, prefix, behind, CHUNK_ROWS)?;
             let is_end = found.len() < CHUNK_ROWS;
@@ -121,26 +121,30 @@ impl WebhookTx<'_> {
     /// Removes a row, together with the payload or index row that depends on it.
     fn remove_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), RowsError> {
         self.count_read(value);
-        match Kind::of(key) {
-            Some(Kind::Message) => self.delete(keys::payload_of(key)),
+        match Kind::from_key(key) {
+            Some(Kind::Message) => self.delete(keys::payload_from_message_key(key)),
             Some(Kind::Attempt) => {
                 let AttemptRow { endpoint, .. } = decode(key, value)?;
-                let [app, _, attempt] = keys::ids(key).collect::<Vec<_>>()[..] else {
-                    return Err(corrupt(Table::State, key, "not an attempt's key"));
+                let [app, _, attempt] = keys::parse_ids(key).collect::<Vec<_>>()[..] else {
+                    return Err(corruption_error(Table::State, key, "not an attempt's key"));
                 };
                 let endpoint = EndpointKey { app: AppId(app), endpoint };
                 self.delete(keys::attempt_of_endpoint(endpoint, DeliveryAttemptId(attempt)));
             }
             Some(Kind::Delivery) => {
                 let delivery: DeliveryRow = decode(key, value)?;
-                let [app, message, endpoint] = keys::ids(key).collect::<Vec<_>>()[..] else {
-                    return Err(corrupt(Table::State, key, "not a delivery's key"));
+                let [app, message, endpoint] = keys::parse_ids(key).collect::<Vec<_>>()[..] else {
+                    return Err(corruption_error(Table::State, key, "not a delivery's key"));
                 };
                 let endpoint = EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) };
                 if delivery.status == DeliveryStatus::Offered {
-                    self.delete(keys::numbered(endpoint, delivery.sequence));
+                    self.delete(keys::message_by_sequence(endpoint, delivery.sequence));
                 }
-                self.count((endpoint, MessageId(message)), PreviousStatus::Status(delivery.status), None)?;
+                self.update_status_counts(
+                    (endpoint, MessageId(message)),
+                    PreviousStatus::Status(delivery.status),
+                    None,
+                )?;
             }
             _ => {}
         }
@@ -150,13 +154,13 @@ impl WebhookTx<'_> {
 }
 
 /// Returns the prefixes of the rows that are removed with an application or endpoint, in the order of removal.
-fn prefixes(row: &[u8]) -> Result<Vec<Bytes>, RowsError> {
-    match keys::ids(row).collect::<Vec<_>>()[..] {
-        [app] => Ok(KINDS_OF_APP.map(|kind| keys::rows_of_app(kind, AppId(app))).to_vec()),
+fn prefixes_to_delete(row: &[u8]) -> Result<Vec<Bytes>, RowsError> {
+    match keys::parse_ids(row).collect::<Vec<_>>()[..] {
+        [app] => Ok(KINDS_OF_APP.map(|kind| keys::app_rows_prefix(kind, AppId(app))).to_vec()),
         [app, endpoint] => {
             let endpoint = EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) };
-            Ok(KINDS_OF_ENDPOINT.map(|kind| keys::rows_of_endpoint(kind, endpoint)).to_vec())
+            Ok(KINDS_OF_ENDPOINT.map(|kind| keys::endpoint_rows_prefix(kind, endpoint)).to_vec())
         }
-        _ => Err(corrupt(Table::State, row, "neither an application nor an endpoint is to be cleared")),
+        _ => Err(corruption_error(Table::State, row, "neither an application nor an endpoint is to be cleared")),
     }
 }

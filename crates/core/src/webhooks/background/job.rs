@@ -17,12 +17,12 @@ use crate::{
     faults::{self, Fault},
     id::{AppId, CreationContext, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef},
-    rows::{Row, RowsError, Table, corrupt, decode, read},
+    rows::{Row, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{
-            dispatch::{DueItem, EndpointKey},
+            dispatch::{DueIndexEntry, EndpointKey},
             ordering::DeliveryOrder,
             outcome::DeliveryStatus,
             wake::WakeTrigger,
@@ -152,18 +152,18 @@ impl StartJob {
         };
         let job = JobRow { filter: self.filter.clone(), ..JobRow::new(endpoint, self.which, reached, tx.now, stamp) };
         let id = JobId(tx.next_id(stamp.nonce)?);
-        Ok(WebhookReply::Job(start_running(tx, id, job, state)?))
+        Ok(WebhookReply::Job(start_job(tx, id, job, state)?))
     }
 }
 
 /// An action that cancels a job, or resumes a cancelled one where it stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeJob {
+pub struct CancelOrResumeJob {
     pub job: JobId,
     pub cancel: bool,
 }
 
-impl ChangeJob {
+impl CancelOrResumeJob {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
         let row = keys::job(self.job);
         let job = read::<JobRow>(tx.rows, &row)?.ok_or(WebhookRefusal::NoJob)?;
@@ -179,7 +179,7 @@ impl ChangeJob {
                 }
                 let state = check_job_capacity(tx, endpoint)?;
                 let job = JobRow { state: JobState::Running, updated_at: tx.now, ..job };
-                Ok(WebhookReply::Job(start_running(tx, self.job, job, state)?))
+                Ok(WebhookReply::Job(start_job(tx, self.job, job, state)?))
             }
             _ => Ok(WebhookReply::Job(job.view(self.job))),
         }
@@ -195,7 +195,7 @@ fn check_job_capacity(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> ActionResult
     Ok(state)
 }
 
-pub(crate) fn start_running(
+pub(crate) fn start_job(
     tx: &mut WebhookTx<'_>,
     id: JobId,
     job: JobRow,
@@ -211,7 +211,7 @@ pub(crate) fn start_running(
 
 /// Returns a key that sorts before the first message published since `wall_ms`.
 fn cursor_before_time(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
-    let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCK_SKEW_MS_MAX));
+    let (prefix, wall_ms) = (keys::app_rows_prefix(Kind::Message, app), wall_ms.saturating_sub(CLOCK_SKEW_MS_MAX));
     let is_before = |key: &[u8], value: &Bytes| Ok(decode::<MessageRow>(key, value)?.created_wall_ms < wall_ms);
     let at = partition_point(&*tx.rows, &prefix, tx.now, is_before)?;
     Ok([&prefix[..], &at.0.to_be_bytes()].concat().into())
@@ -244,14 +244,17 @@ impl WebhookTx<'_> {
             self.put(row.clone(), &JobRow { has_piece: false, ..job });
             return Ok(TaskProgress::Ended);
         }
-        let id = keys::ids(row).next().map(JobId).ok_or_else(|| corrupt(Table::State, row, "not a job's key"))?;
+        let id = keys::parse_ids(row)
+            .next()
+            .map(JobId)
+            .ok_or_else(|| corruption_error(Table::State, row, "not a job's key"))?;
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
         let cached_endpoints = self.endpoint_cache.get_or_load(self.rows, job.app)?;
         let Some(cached) = cached_endpoints.iter().find(|known| known.id == job.endpoint) else {
             self.end_job(id, job, JobState::Failed)?;
             return Ok(TaskProgress::Ended);
         };
-        let due = self.due_since(endpoint, job.ended_before)?;
+        let due = self.deliveries_due_since(endpoint, job.ended_before)?;
         // No delivery is ever scheduled before the current entry's time, so later scans can start here.
         job.ended_before = due.first().map_or(self.now, |oldest| oldest.at);
         let mut state = self.endpoint_state(endpoint)?;
@@ -266,20 +269,21 @@ impl WebhookTx<'_> {
             return Ok(TaskProgress::WaitsUntil(self.now.plus_us(wait_us)));
         }
         if let JobSelection::Waiting(by) = job.which {
-            return self.continue_waking(id, job, by, capacity);
+            return self.run_wake_job_batch(id, job, by, capacity);
         }
         let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastResponseFinder::default(), 0);
         loop {
-            let prefix = keys::rows_of_app(Kind::Message, job.app);
+            let prefix = keys::app_rows_prefix(Kind::Message, job.app);
             let chunk = self.rows.scan(Table::State, &prefix, Some(&job.reached), CHUNK_ROWS)?;
             let mut is_end = chunk.len() < CHUNK_ROWS;
             let mut deliveries = self.prefetch_deliveries(endpoint, &chunk, cached_endpoints.len())?;
             for (key, value) in chunk {
                 let message: MessageRow = decode(&key, &value)?;
-                let message_id = keys::ids(&key).nth(1).map(MessageId);
-                let message_id = message_id.ok_or_else(|| corrupt(Table::State, &key, "not a message's key"))?;
+                let message_id = keys::parse_ids(&key).nth(1).map(MessageId);
+                let message_id =
+                    message_id.ok_or_else(|| corruption_error(Table::State, &key, "not a message's key"))?;
                 // Messages that were published after the job began are delivered anyway.
-                if message_id.0.at() > job.began_at || job.is_past_time_range(&message) {
+                if message_id.0.created_at() > job.began_at || job.is_past_time_range(&message) {
                     is_end = true;
                     break;
                 }
@@ -340,8 +344,8 @@ impl WebhookTx<'_> {
 
     /// Returns the first [`BACKLOG_MAX`] deliveries that became due between `since` and now. Retries in the future are
     /// left out, as they don't keep the endpoint busy.
-    fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
-        let first = keys::delivery_due(endpoint, DueItem::before(since));
+    fn deliveries_due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueIndexEntry>, RowsError> {
+        let first = keys::delivery_due(endpoint, DueIndexEntry::lower_bound_at(since));
         let rows =
             self.rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), Some(&first), BACKLOG_MAX)?;
         let items = rows.iter().filter_map(|(key, _)| Some(keys::parse_delivery_due(key)?.1));
@@ -355,7 +359,7 @@ impl WebhookTx<'_> {
         &self,
         endpoint: EndpointKey,
         ordering: DeliveryOrder,
-        due: &[DueItem],
+        due: &[DueIndexEntry],
         queued: u64,
     ) -> Result<usize, RowsError> {
         let with = |queued: u64| due.len() + queued.min(BACKLOG_MAX as u64) as usize;
@@ -368,7 +372,7 @@ impl WebhookTx<'_> {
             if moving >= queued || with(moving) >= BACKLOG_MAX {
                 break;
             }
-            moving += self.queued_behind(endpoint, first.message)?;
+            moving += self.count_queued_behind(endpoint, first.message)?;
         }
         Ok(with(moving))
     }
@@ -385,11 +389,11 @@ impl WebhookTx<'_> {
         let Some((first, _)) = messages.first().filter(|_| endpoints <= SCANNED_ENDPOINTS_MAX) else {
             return Ok(deliveries);
         };
-        let prefix = keys::rows_of_app(Kind::Delivery, endpoint.app);
+        let prefix = keys::app_rows_prefix(Kind::Delivery, endpoint.app);
         let after = [&prefix[..], &first[prefix.len()..]].concat();
         for (key, value) in self.rows.scan(Table::State, &prefix, Some(&after), messages.len() * endpoints)? {
-            let (Some(message), Some(to)) = (keys::ids(&key).nth(1), keys::ids(&key).nth(2)) else {
-                return Err(corrupt(Table::State, &key, "not a delivery's key"));
+            let (Some(message), Some(to)) = (keys::parse_ids(&key).nth(1), keys::parse_ids(&key).nth(2)) else {
+                return Err(corruption_error(Table::State, &key, "not a delivery's key"));
             };
             deliveries.before = MessageId(message);
             if to == endpoint.endpoint.0 {

@@ -11,7 +11,7 @@ use super::job::BATCH_SENT_MAX;
 use crate::{
     codec::keys::{self, Kind},
     id::AppId,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::transaction::WebhookTx,
 };
@@ -51,7 +51,7 @@ impl TaskQueue {
 
     /// Returns an application's queue of jobs and bulk deletions.
     fn for_app(app: AppId) -> TaskQueue {
-        TaskQueue { prefix: keys::rows_of_app(Kind::Piece, app), head: keys::rows_of_app(Kind::NextPiece, app) }
+        TaskQueue { prefix: keys::app_rows_prefix(Kind::Piece, app), head: keys::app_rows_prefix(Kind::NextPiece, app) }
     }
 
     fn first_due(&self, tx: &WebhookTx<'_>) -> Result<Option<ShardTime>, RowsError> {
@@ -62,7 +62,7 @@ impl TaskQueue {
     /// already due.
     fn push(&self, tx: &mut WebhookTx<'_>, item: &[u8], due: ShardTime) -> Result<(), RowsError> {
         let at = due.max(tx.now.plus_us(1));
-        tx.rows.put(Table::State, keys::due_in(&self.prefix, at, item), Bytes::new());
+        tx.rows.put(Table::State, keys::task_queue_entry(&self.prefix, at, item), Bytes::new());
         if self.first_due(tx)?.is_none_or(|first| at < first) {
             tx.put(self.head.clone(), &at);
         }
@@ -72,11 +72,13 @@ impl TaskQueue {
     /// Removes and returns the first item, if it is due.
     fn pop(&self, tx: &mut WebhookTx<'_>) -> Result<Option<Bytes>, RowsError> {
         let Some(first) = self.first_due(tx)?.filter(|first| *first <= tx.now) else { return Ok(None) };
-        let rows = tx.rows.scan(Table::State, &self.prefix, Some(&keys::due_in(&self.prefix, first, &[])), 2)?;
+        let rows =
+            tx.rows.scan(Table::State, &self.prefix, Some(&keys::task_queue_entry(&self.prefix, first, &[])), 2)?;
         let parse = |key: &Bytes| {
-            keys::parse_due(&key.slice(self.prefix.len()..)).ok_or_else(|| corrupt(Table::State, key, "no due time"))
+            keys::parse_expiry_entry(&key.slice(self.prefix.len()..))
+                .ok_or_else(|| corruption_error(Table::State, key, "no due time"))
         };
-        let (key, _) = rows.first().ok_or_else(|| corrupt(Table::State, &self.head, "its queue is empty"))?;
+        let (key, _) = rows.first().ok_or_else(|| corruption_error(Table::State, &self.head, "its queue is empty"))?;
         tx.delete(key.clone());
         match rows.get(1) {
             Some((next, _)) => tx.put(self.head.clone(), &parse(next)?.0),
@@ -88,7 +90,7 @@ impl TaskQueue {
 
 /// Returns the application id with which this key begins.
 pub(crate) fn app_id_from_key(row: &[u8]) -> Result<AppId, RowsError> {
-    keys::ids(row).next().map(AppId).ok_or_else(|| corrupt(Table::State, row, "names no application"))
+    keys::parse_ids(row).next().map(AppId).ok_or_else(|| corruption_error(Table::State, row, "names no application"))
 }
 
 impl WebhookTx<'_> {
@@ -118,7 +120,7 @@ impl WebhookTx<'_> {
                     TaskProgress::WaitsUntil(due) => tasks.push(self, &row, due)?,
                     TaskProgress::Ended => {}
                 }
-                let is_enough = progress == TaskProgress::MoreWork || self.work() >= BATCH_SENT_MAX;
+                let is_enough = progress == TaskProgress::MoreWork || self.work_done() >= BATCH_SENT_MAX;
                 left = if is_enough { 0 } else { left - 1 };
             }
             if let Some(due) = tasks.first_due(self)? {
@@ -130,7 +132,7 @@ impl WebhookTx<'_> {
 
     fn run_batch(&mut self, row: &Bytes) -> Result<TaskProgress, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(TaskProgress::Ended) };
-        match Kind::of(row) {
+        match Kind::from_key(row) {
             Some(Kind::Job) => self.continue_job(row, decode(row, &value)?),
             _ => self.continue_bulk_delete(row, decode(row, &value)?),
         }

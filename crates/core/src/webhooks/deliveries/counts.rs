@@ -14,13 +14,13 @@ use crate::{
     codec::keys::{self, Kind},
     id::{AppId, Id, MessageId},
     paging::CountingReader,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
         old_formats::format6,
         queries::{
             query::{MessageFilter, PageRequest, Tally},
-            read::page_within,
+            read::read_page_in_id_range,
             seek,
         },
         rows::{DeliveryRow, EndpointState, MessageRow},
@@ -60,29 +60,29 @@ pub(crate) enum PreviousStatus {
 }
 
 impl PreviousStatus {
-    pub(crate) fn of(delivery: Option<&DeliveryRow>, message: &MessageRow) -> PreviousStatus {
+    pub(crate) fn from_delivery(delivery: Option<&DeliveryRow>, message: &MessageRow) -> PreviousStatus {
         delivery
             .map_or(PreviousStatus::New { wall_ms: message.created_wall_ms }, |it| PreviousStatus::Status(it.status))
     }
 }
 
 /// Returns the range of ids in the interval that contains `id`.
-fn interval_of(id: Id) -> Range<Id> {
-    let start = ShardTime(id.at().0 / INTERVAL_US * INTERVAL_US);
-    Id::first_at(start)..Id::first_at(start.plus_us(INTERVAL_US))
+fn interval_containing(id: Id) -> Range<Id> {
+    let start = ShardTime(id.created_at().0 / INTERVAL_US * INTERVAL_US);
+    Id::lower_bound_at(start)..Id::lower_bound_at(start.plus_us(INTERVAL_US))
 }
 
 impl WebhookTx<'_> {
     /// Must be called for each new message. The first message in format 7 is recorded as the start of the counts.
-    pub(crate) fn mark_first_counted(&mut self, message: MessageId) -> Result<(), RowsError> {
-        if self.first_counted()?.is_none() && !format6::lacks_delivery_counts(self)? {
+    pub(crate) fn record_first_counted_message(&mut self, message: MessageId) -> Result<(), RowsError> {
+        if self.first_counted_message()?.is_none() && !format6::lacks_delivery_counts(self)? {
             self.put(keys::FIRST_COUNTED.clone(), &message);
             self.first_counted = Some(message);
         }
         Ok(())
     }
 
-    fn first_counted(&mut self) -> Result<Option<MessageId>, RowsError> {
+    fn first_counted_message(&mut self) -> Result<Option<MessageId>, RowsError> {
         if self.first_counted.is_none() {
             self.first_counted = read(self.rows, &keys::FIRST_COUNTED)?;
         }
@@ -100,22 +100,22 @@ impl WebhookTx<'_> {
         match before {
             // A message that is offered to pollers again gets a new sequence number, which the counts must include.
             PreviousStatus::Status(status) if status == delivery.status && status != DeliveryStatus::Offered => Ok(()),
-            _ => self.count((endpoint, message), before, Some(delivery)),
+            _ => self.update_status_counts((endpoint, message), before, Some(delivery)),
         }
     }
 
     /// Moves a delivery from the count of its previous status to that of its new one. `after` is `None` if the delivery
     /// is being removed.
-    pub(crate) fn count(
+    pub(crate) fn update_status_counts(
         &mut self,
         (endpoint, message): (EndpointKey, MessageId),
         before: PreviousStatus,
         after: Option<&DeliveryRow>,
     ) -> Result<(), RowsError> {
-        if endpoint.app == AppId::OPERATIONAL || self.first_counted()?.is_none_or(|first| message < first) {
+        if endpoint.app == AppId::OPERATIONAL || self.first_counted_message()?.is_none_or(|first| message < first) {
             return Ok(());
         }
-        let key = keys::delivery_counts(endpoint, interval_of(message.0).start);
+        let key = keys::delivery_counts(endpoint, interval_containing(message.0).start);
         let widened = |(least, most): (u64, u64), value: u64| (least.min(value), most.max(value));
         let mut row = match (read::<CountsRow>(self.rows, &key)?, before) {
             (known, PreviousStatus::New { wall_ms }) => {
@@ -159,12 +159,12 @@ pub(crate) fn tally(
 ) -> Result<Tally, RowsError> {
     let (after_wall_ms, before_wall_ms) = (Some(time.start), Some(time.end).filter(|_| before.is_none()));
     let filter = MessageFilter { after_wall_ms, before_wall_ms, ..MessageFilter::default() };
-    let Range { start, end } = seek::messages(rows, endpoint.app, &filter)?;
-    let end = before.map_or(interval_of(end).end, |before| before.0);
+    let Range { start, end } = seek::message_id_range(rows, endpoint.app, &filter)?;
+    let end = before.map_or(interval_containing(end).end, |before| before.0);
     let first_counted = read::<MessageId>(rows, &keys::FIRST_COUNTED)?.map_or(end, |first| first.0.min(end));
     let committed = read::<EndpointState>(rows, &keys::endpoint_state(endpoint))?.map_or(0, |state| state.committed);
     let mut accumulator = StatsAccumulator { rows, endpoint, time, committed, tally: Tally::default() };
-    accumulator.add_intervals(first_counted.max(interval_of(start).start)..end)?;
+    accumulator.add_intervals(first_counted.max(interval_containing(start).start)..end)?;
     if accumulator.tally.next.is_none() {
         accumulator.add_messages(start..first_counted)?;
     }
@@ -173,13 +173,14 @@ pub(crate) fn tally(
 
 impl StatsAccumulator<'_> {
     fn add_intervals(&mut self, mut ids: Range<Id>) -> Result<(), RowsError> {
-        let prefix = keys::rows_of_endpoint(Kind::DeliveryCounts, self.endpoint);
+        let prefix = keys::endpoint_rows_prefix(Kind::DeliveryCounts, self.endpoint);
         while !ids.is_empty() {
             let before = keys::delivery_counts(self.endpoint, ids.end);
             let chunk = self.rows.scan_back(Table::State, &prefix, Some(&before), CHUNK_ROWS)?;
             for (key, value) in &chunk {
-                let start = keys::last_id(key).ok_or_else(|| corrupt(Table::State, key, "names no interval"))?;
-                let interval = interval_of(start);
+                let start = keys::parse_trailing_id(key)
+                    .ok_or_else(|| corruption_error(Table::State, key, "names no interval"))?;
+                let interval = interval_containing(start);
                 let part = start.max(ids.start)..interval.end.min(ids.end);
                 if part.is_empty() {
                     return Ok(());
@@ -219,8 +220,8 @@ impl StatsAccumulator<'_> {
     fn add_messages(&mut self, ids: Range<Id>) -> Result<(), RowsError> {
         let (rows, endpoint) = (self.rows, self.endpoint);
         let wanted = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
-        let prefix = keys::rows_of_app(Kind::Message, endpoint.app);
-        let page = page_within::<()>(rows, &prefix, ids, &wanted, |id, key, value| {
+        let prefix = keys::app_rows_prefix(Kind::Message, endpoint.app);
+        let page = read_page_in_id_range::<()>(rows, &prefix, ids, &wanted, |id, key, value| {
             if self.time.contains(&decode::<MessageRow>(key, value)?.created_wall_ms)
                 && let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint, MessageId(id)))?
             {

@@ -8,7 +8,7 @@ use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
     restore_record::RestoreRecord,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     sealed::SealedSecret,
     time::ShardTime,
     trace::TraceContext,
@@ -19,7 +19,7 @@ use crate::{
             secret::Secret,
         },
         messages::payload,
-        restore::{SequenceGap, gap_before},
+        restore::{SequenceGap, sequence_gap_before},
         rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, ExtraAttempts, MessageRow},
     },
 };
@@ -34,9 +34,9 @@ pub struct EndpointKey {
 impl EndpointKey {
     /// Parses the key of an endpoint's row.
     pub(crate) fn from_row_key(key: &[u8]) -> Result<EndpointKey, RowsError> {
-        match keys::ids(key).collect::<Vec<_>>()[..] {
+        match keys::parse_ids(key).collect::<Vec<_>>()[..] {
             [app, endpoint] => Ok(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }),
-            _ => Err(corrupt(Table::State, key, "not an endpoint's key")),
+            _ => Err(corruption_error(Table::State, key, "not an endpoint's key")),
         }
     }
 }
@@ -44,27 +44,27 @@ impl EndpointKey {
 /// An entry of the due index: a message and the time at which its delivery is due. An endpoint's deliveries are sorted
 /// in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DueItem {
+pub struct DueIndexEntry {
     pub at: ShardTime,
     pub message: MessageId,
 }
 
-impl DueItem {
+impl DueIndexEntry {
     /// Returns a bound that sorts before all deliveries that are due at this time.
-    pub fn before(at: ShardTime) -> DueItem {
-        DueItem { at, message: MessageId(Id::ZERO) }
+    pub fn lower_bound_at(at: ShardTime) -> DueIndexEntry {
+        DueIndexEntry { at, message: MessageId(Id::ZERO) }
     }
 
     /// Returns whether the delivery became due when its message was published, unlike a retry or a redelivery.
-    pub fn is_new(&self) -> bool {
-        self.at == self.message.0.at()
+    pub fn is_initial_delivery(&self) -> bool {
+        self.at == self.message.0.created_at()
     }
 }
 
 /// A due delivery and the size of its payload, which is known without reading the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DueDelivery {
-    pub item: DueItem,
+    pub item: DueIndexEntry,
     pub payload_bytes: u32,
 }
 
@@ -121,7 +121,7 @@ pub fn pending_endpoints(
     let mut after = after.map(keys::pending_deliveries_end);
     while found.len() < limit {
         let Some((row, _)) = rows.scan(Table::State, &prefix, after.as_deref(), 1)?.into_iter().next() else { break };
-        let (endpoint, item) = parse(&row)?;
+        let (endpoint, item) = parse_due_key(&row)?;
         found.push((endpoint, item.at));
         after = Some(keys::pending_deliveries_end(endpoint));
     }
@@ -130,11 +130,11 @@ pub fn pending_endpoints(
 
 /// Returns at most `limit` of an endpoint's deliveries that are due by `until`, starting after `after`. Also returns
 /// when the next one is due, if that is known to be later than `until`.
-pub fn due(
+pub fn due_deliveries(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     until: ShardTime,
-    after: Option<DueItem>,
+    after: Option<DueIndexEntry>,
     limit: usize,
 ) -> Result<(Vec<DueDelivery>, Option<ShardTime>), RowsError> {
     let after = after.map(|item| keys::delivery_due(endpoint, item));
@@ -142,7 +142,7 @@ pub fn due(
     for (row, value) in
         rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), after.as_deref(), limit.saturating_add(1))?
     {
-        let (_, item) = parse(&row)?;
+        let (_, item) = parse_due_key(&row)?;
         if item.at > until {
             return Ok((found, Some(item.at)));
         }
@@ -154,13 +154,17 @@ pub fn due(
     Ok((found, None))
 }
 
-fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
-    keys::parse_delivery_due(row).ok_or_else(|| corrupt(Table::State, row, "not a due delivery's key"))
+fn parse_due_key(row: &[u8]) -> Result<(EndpointKey, DueIndexEntry), RowsError> {
+    keys::parse_delivery_due(row).ok_or_else(|| corruption_error(Table::State, row, "not a due delivery's key"))
 }
 
 /// Returns the configuration for sending to an endpoint. Returns `None` if the endpoint is deleted or polled, or while
 /// deliveries are paused after a restore.
-pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<DeliveryTarget>, RowsError> {
+pub fn read_delivery_target(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    now: ShardTime,
+) -> Result<Option<DeliveryTarget>, RowsError> {
     if RestoreRecord::load(rows)?.is_some_and(|restored| restored.holds_deliveries) {
         return Ok(None);
     }
@@ -190,7 +194,7 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
 }
 
 /// Returns whether a redelivery job is running for the endpoint.
-pub fn has_jobs(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
+pub fn has_running_jobs(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
     let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
     Ok(state.is_some_and(|state| !state.jobs.is_empty()))
 }
@@ -210,12 +214,12 @@ pub fn pending_delivery(
     if delivery.due.is_none() {
         return Ok(None);
     }
-    let gone = || corrupt(Table::State, &keys::payload(endpoint.app, message), "pinned, and gone");
+    let gone = || corruption_error(Table::State, &keys::payload(endpoint.app, message), "pinned, and gone");
     let payload = payload::read(rows, endpoint.app, message)?.ok_or_else(gone)?;
     let ExtraAttempts { tries: resent, scheduled, .. } = delivery.resends;
     Ok(Some(PendingDelivery {
         sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
-        skipped: gap_before(rows, endpoint, delivery.sequence)?,
+        skipped: sequence_gap_before(rows, endpoint, delivery.sequence)?,
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
         resends_requested: delivery.status_before_resend.map(|_| delivery.requested),
@@ -226,7 +230,11 @@ pub fn pending_delivery(
 }
 
 /// Returns the metadata of a message that a template, a preset or a second signature can refer to.
-pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<MessageMetadata>, RowsError> {
+pub fn read_message_metadata(
+    rows: &dyn ReadRows,
+    app: AppId,
+    id: MessageId,
+) -> Result<Option<MessageMetadata>, RowsError> {
     let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
     Ok(message.map(|it| MessageMetadata { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
 }
@@ -243,7 +251,7 @@ pub fn endpoints_after(
 
 /// Returns the responses to an endpoint's most recent attempts, newest first. It stops at the first success, or at an
 /// attempt to a different URL.
-pub fn last_failures(
+pub fn recent_failed_responses(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     limit: usize,
@@ -253,7 +261,8 @@ pub fn last_failures(
         && let Some((key, value)) =
             rows.scan_back(Table::State, &keys::endpoint_attempts_prefix(endpoint), before.as_deref(), 1)?.pop()
     {
-        let id = keys::last_id(&key).ok_or_else(|| corrupt(Table::State, &key, "names no attempt"))?;
+        let id =
+            keys::parse_trailing_id(&key).ok_or_else(|| corruption_error(Table::State, &key, "names no attempt"))?;
         let row = keys::attempt(endpoint.app, decode(&key, &value)?, DeliveryAttemptId(id));
         let continues_failure_streak = |attempt: &AttemptRow| {
             attempt.status != AttemptStatus::Succeeded

@@ -10,18 +10,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     counts::PreviousStatus,
-    dispatch::{DueItem, EndpointKey},
+    dispatch::{DueIndexEntry, EndpointKey},
 };
 use crate::{
     codec::{self, keys},
     faults::{self, Fault},
     id::MessageId,
     names::{AppRef, EndpointRef, MessageRef},
-    rows::{RowsError, Table, corrupt, decode, read},
+    rows::{RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
-        rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedRow},
+        rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedMessageRow},
         transaction::{WebhookTx, find_message},
     },
 };
@@ -74,8 +74,14 @@ impl SkipDelivery {
 }
 
 impl WebhookTx<'_> {
-    pub(crate) fn make_due(&mut self, endpoint: EndpointKey, message: MessageId, due: DueTime, payload_bytes: u32) {
-        let row = keys::delivery_due(endpoint, DueItem { at: due.at, message });
+    pub(crate) fn add_to_due_index(
+        &mut self,
+        endpoint: EndpointKey,
+        message: MessageId,
+        due: DueTime,
+        payload_bytes: u32,
+    ) {
+        let row = keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message });
         self.rows.put(Table::State, row, codec::encode(&payload_bytes));
         self.notify_dispatcher(endpoint);
     }
@@ -94,19 +100,22 @@ impl WebhookTx<'_> {
         let now = DueTime { at: self.now, wall_ms };
         let jumps = faults::active(Fault::JumpTheQueue) && self.now.0.is_multiple_of(4);
         let Some(queue) = queue.filter(|_| !jumps) else {
-            self.make_due(endpoint, message, now, payload_bytes);
+            self.add_to_due_index(endpoint, message, now, payload_bytes);
             return Ok((Some(now), None));
         };
-        let row = keys::queue(endpoint, &queue);
+        let row = keys::ordering_queue(endpoint, &queue);
         let before: Option<QueueRow> = read(self.rows, &row)?;
         let ticket = before.map_or(0, |before| before.last.saturating_add(1));
         let place = Some(QueuePosition { queue, ticket, blocks: false });
         self.put(row, &QueueRow { first: before.map_or(ticket, |before| before.first), last: ticket });
         if before.is_none() {
-            self.make_due(endpoint, message, now, payload_bytes);
+            self.add_to_due_index(endpoint, message, now, payload_bytes);
             return Ok((Some(now), place));
         }
-        self.put(keys::queued(endpoint, &queue, ticket), &QueuedRow { message, payload_bytes, since: now });
+        self.put(
+            keys::queued_message(endpoint, &queue, ticket),
+            &QueuedMessageRow { message, payload_bytes, since: now },
+        );
         state.queued = state.queued.saturating_add(1);
         Ok((None, place))
     }
@@ -117,10 +126,10 @@ impl WebhookTx<'_> {
         endpoint: EndpointKey,
         QueuePosition { queue, ticket, .. }: QueuePosition,
     ) -> Result<(), RowsError> {
-        let row = keys::queue(endpoint, &queue);
+        let row = keys::ordering_queue(endpoint, &queue);
         // The queue may be gone already, because it is the first thing removed for a deleted endpoint.
         let Some(known) = read::<QueueRow>(self.rows, &row)? else { return Ok(()) };
-        let here = keys::queued(endpoint, &queue, ticket);
+        let here = keys::queued_message(endpoint, &queue, ticket);
         if known.first != ticket {
             self.delete(here);
             return self.decrement_queued(endpoint);
@@ -130,26 +139,27 @@ impl WebhookTx<'_> {
             self.delete(row);
             return Ok(());
         };
-        let QueuedRow { message, payload_bytes, since } = decode(&key, &value)?;
-        let first = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no ticket"))?;
+        let QueuedMessageRow { message, payload_bytes, since } = decode(&key, &value)?;
+        let first =
+            keys::parse_trailing_number(&key).ok_or_else(|| corruption_error(Table::State, &key, "has no ticket"))?;
         self.delete(key);
         self.put(row, &QueueRow { first, ..known });
         self.decrement_queued(endpoint)?;
         let row = keys::delivery(endpoint, message);
         let delivery: Option<DeliveryRow> = read(self.rows, &row)?;
-        let delivery = delivery.ok_or_else(|| corrupt(Table::State, &row, "queued, and gone"))?;
+        let delivery = delivery.ok_or_else(|| corruption_error(Table::State, &row, "queued, and gone"))?;
         let due = since.advanced_to(self.now);
         self.put(row, &DeliveryRow { due: Some(due), ..delivery });
-        self.make_due(endpoint, message, due, payload_bytes);
+        self.add_to_due_index(endpoint, message, due, payload_bytes);
         Ok(())
     }
 
     /// Returns how many messages were queued behind this one, including any that were skipped since.
-    pub(crate) fn queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
+    pub(crate) fn count_queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
         let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.queue_position) else {
             return Ok(0);
         };
-        let queue: Option<QueueRow> = read(self.rows, &keys::queue(endpoint, &place.queue))?;
+        let queue: Option<QueueRow> = read(self.rows, &keys::ordering_queue(endpoint, &place.queue))?;
         Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
     }
 
@@ -175,9 +185,9 @@ impl WebhookTx<'_> {
             return Ok(());
         }
         if let Some(due) = due {
-            self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
+            self.delete(keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message }));
         }
-        self.put_delivery((endpoint, message), PreviousStatus::Status(delivery.status), &delivery.cancelled())?;
+        self.put_delivery((endpoint, message), PreviousStatus::Status(delivery.status), &delivery.into_cancelled())?;
         place.map_or(Ok(()), |place| self.leave_queue(endpoint, place))
     }
 }

@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     counts::PreviousStatus,
-    dispatch::{DueItem, EndpointKey},
+    dispatch::{DueIndexEntry, EndpointKey},
 };
 use crate::{
     codec::keys,
     format1,
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId, Nonce},
-    rows::{RowsError, Table, corrupt, decode, read},
+    rows::{RowsError, Table, corruption_error, decode, read},
     webhooks::{
         bounds::OPERATIONAL_ENDPOINTS_MAX,
         endpoints::operational::{
@@ -134,12 +134,12 @@ impl RecordOutcomes {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<u32, RowsError> {
         let mut recorded = 0;
         for outcome in &self.outcomes {
-            recorded += u32::from(self.record(tx, outcome)?);
+            recorded += u32::from(self.record_outcome(tx, outcome)?);
         }
         Ok(recorded)
     }
 
-    fn record(&self, tx: &mut WebhookTx<'_>, outcome: &DeliveryOutcome) -> Result<bool, RowsError> {
+    fn record_outcome(&self, tx: &mut WebhookTx<'_>, outcome: &DeliveryOutcome) -> Result<bool, RowsError> {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, outcome.app)?;
         let Some(cached) = cached_endpoints.iter().find(|known| known.id == outcome.endpoint) else { return Ok(false) };
@@ -195,14 +195,14 @@ impl RecordOutcomes {
         if settled.is_some() && outcome.verdict != DeliveryVerdict::Gone {
             return Ok(true);
         }
-        if cached.row.spec.is_inbox() && !format4::never_wakes(tx)? {
+        if cached.row.spec.is_inbox() && !format4::lacks_wake_jobs(tx)? {
             match outcome.verdict {
                 DeliveryVerdict::Succeeded => tx.wake_after_success(endpoint, due, self.creation_context(outcome))?,
                 DeliveryVerdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
                 _ => {}
             }
         }
-        let verdict = format1::verdict_on_endpoint(tx.rows, outcome.verdict)?;
+        let verdict = format1::endpoint_health_verdict(tx.rows, outcome.verdict)?;
         let failing = self.update_failing_since(tx, endpoint, verdict)?;
         // Operational endpoints cause no operational events themselves, and are never disabled automatically.
         if outcome.app != AppId::OPERATIONAL {
@@ -254,7 +254,7 @@ impl RecordOutcomes {
         delivery: &mut DeliveryRow,
     ) -> Result<(), RowsError> {
         let Some(due) = delivery.due.take() else { return Ok(()) };
-        let due_row = keys::delivery_due(endpoint, DueItem { at: due.at, message: outcome.message });
+        let due_row = keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message: outcome.message });
         delivery.status_before_resend = None;
         let scheduled = delivery.resends.scheduled.take();
         let again_after_us = match outcome.verdict {
@@ -275,10 +275,11 @@ impl RecordOutcomes {
         };
         tx.delete(due_row.clone());
         if let Some(after_us) = again_after_us {
-            let payload_bytes = payload_bytes.ok_or_else(|| corrupt(Table::State, &due_row, "pending, and not due"))?;
+            let payload_bytes =
+                payload_bytes.ok_or_else(|| corruption_error(Table::State, &due_row, "pending, and not due"))?;
             let next = self.next_retry_time(tx, after_us, scheduled);
             delivery.due = Some(next);
-            tx.make_due(endpoint, outcome.message, next, payload_bytes);
+            tx.add_to_due_index(endpoint, outcome.message, next, payload_bytes);
         }
         Ok(())
     }
@@ -382,7 +383,9 @@ impl RecordOutcomes {
         let stamp = self.creation_context(outcome);
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         let is_of_inbox = cached.row.spec.is_inbox();
-        if let Some(notice) = outcome.notice(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER }) {
+        if let Some(notice) =
+            outcome.operational_event_constructor(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER })
+        {
             let about = EndpointDetails::read(tx.rows, endpoint, cached.row.uid.as_ref())?;
             notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
         }
@@ -437,13 +440,16 @@ pub(crate) const OPERATIONAL_EVENT_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_M
 impl DeliveryOutcome {
     /// Returns an approximate upper bound on the rows that recording this outcome changes.
     pub fn rows_estimate(&self) -> usize {
-        let is_reported = self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some()
+        let is_reported = self
+            .operational_event_constructor(FAILING_AFTER)
+            .or(self.operational_event_constructor(INBOX_FAILING_AFTER))
+            .is_some()
             || self.verdict == DeliveryVerdict::Gone;
         if is_reported { OUTCOME_ROWS + OPERATIONAL_EVENT_ROWS } else { OUTCOME_ROWS }
     }
 
     /// Returns the constructor of the operational event that this attempt causes, if it causes one.
-    fn notice(&self, failing_after: u16) -> Option<fn(AttemptDetails) -> OperationalEvent> {
+    fn operational_event_constructor(&self, failing_after: u16) -> Option<fn(AttemptDetails) -> OperationalEvent> {
         match self.verdict {
             DeliveryVerdict::Retry { .. } if self.tries_before.saturating_add(1) == failing_after => {
                 Some(OperationalEvent::AttemptFailing)
@@ -460,7 +466,7 @@ impl DeliveryOutcome {
     }
 
     /// Returns an upper bound on the encoded size of the outcome's strings, without tags and lengths.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_estimate(&self) -> usize {
         self.response.body.len() + self.response.url.len()
     }
 }

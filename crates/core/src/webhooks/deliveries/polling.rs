@@ -12,7 +12,7 @@ use crate::{
     id::{AppId, EndpointId, MessageId},
     names::{AppRef, EndpointRef, Name},
     paging::CountingReader,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read, read_clock},
     webhooks::{
         bounds::{CONSUMERS_MAX, PAGE_BYTES_MAX},
         command::{ActionResult, WebhookRefusal, WebhookReply},
@@ -71,14 +71,14 @@ pub enum ConsumerPosition {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveConsumer {
+pub struct SetConsumerPosition {
     pub app: AppRef,
     pub endpoint: EndpointRef,
     pub consumer: Name,
     pub to: ConsumerPosition,
 }
 
-impl MoveConsumer {
+impl SetConsumerPosition {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
         let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
@@ -86,10 +86,10 @@ impl MoveConsumer {
             return Err(WebhookRefusal::NotPolled.into());
         }
         let endpoint = found.key;
-        let row = keys::consumer(endpoint, self.consumer.as_str());
+        let row = keys::polling_consumer(endpoint, self.consumer.as_str());
         let before: Option<u64> = read(tx.rows, &row)?;
         if before.is_none() {
-            let all = keys::rows_of_endpoint(Kind::Consumer, endpoint);
+            let all = keys::endpoint_rows_prefix(Kind::Consumer, endpoint);
             if tx.rows.scan(Table::State, &all, None, CONSUMERS_MAX)?.len() >= CONSUMERS_MAX {
                 return Err(WebhookRefusal::TooMany { max: CONSUMERS_MAX as u64 }.into());
             }
@@ -113,7 +113,7 @@ impl MoveConsumer {
 impl WebhookTx<'_> {
     /// Makes a message available on a polled endpoint, under the endpoint's next sequence number. `before` is the
     /// message's existing delivery to that endpoint, if any.
-    pub(crate) fn offer(
+    pub(crate) fn offer_for_polling(
         &mut self,
         endpoint: EndpointKey,
         state: &mut EndpointState,
@@ -121,14 +121,14 @@ impl WebhookTx<'_> {
         before: Option<&DeliveryRow>,
     ) -> Result<(), RowsError> {
         if let Some(before) = before.filter(|before| before.status == DeliveryStatus::Offered) {
-            self.delete(keys::numbered(endpoint, before.sequence));
+            self.delete(keys::message_by_sequence(endpoint, before.sequence));
         }
         state.sequence = state.sequence.saturating_add(1);
-        self.put(keys::numbered(endpoint, state.sequence), &message);
+        self.put(keys::message_by_sequence(endpoint, state.sequence), &message);
         // Wake any long polls that are waiting for a message.
         self.notify_dispatcher(endpoint);
         let offered = DeliveryRow::new(state.sequence, DeliveryStatus::Offered);
-        self.put_delivery((endpoint, message), PreviousStatus::of(before, row), &offered)
+        self.put_delivery((endpoint, message), PreviousStatus::from_delivery(before, row), &offered)
     }
 }
 
@@ -140,11 +140,11 @@ fn last_sequence_before(
     newest: u64,
     wall_ms: u64,
 ) -> Result<u64, RowsError> {
-    let prefix = keys::rows_of_endpoint(Kind::Numbered, endpoint);
+    let prefix = keys::endpoint_rows_prefix(Kind::Numbered, endpoint);
     let (mut from, mut to) = (0, newest);
     while from < to {
         let middle = from + (to - from) / 2;
-        let next = rows.scan(Table::State, &prefix, Some(&keys::numbered(endpoint, middle)), 1)?.pop();
+        let next = rows.scan(Table::State, &prefix, Some(&keys::message_by_sequence(endpoint, middle)), 1)?.pop();
         let is_before = match next {
             Some((key, value)) => {
                 let message: MessageId = decode(&key, &value)?;
@@ -172,24 +172,26 @@ pub(crate) fn poll(
     limit: u32,
 ) -> Result<PolledMessages, RowsError> {
     let mut reached = match from {
-        PollStart::Consumer(name) => read(rows, &keys::consumer(endpoint, name.as_str()))?.unwrap_or(0),
+        PollStart::Consumer(name) => read(rows, &keys::polling_consumer(endpoint, name.as_str()))?.unwrap_or(0),
         PollStart::Number(number) => *number,
         PollStart::Time(wall_ms) => {
             let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
             last_sequence_before(rows, endpoint, state.map_or(0, |state| state.sequence), *wall_ms)?
         }
     };
-    let prefix = keys::rows_of_endpoint(Kind::Numbered, endpoint);
+    let prefix = keys::endpoint_rows_prefix(Kind::Numbered, endpoint);
     let (mut messages, mut bytes, mut done) = (Vec::new(), 0, false);
     'chunks: while !done {
-        let chunk = rows.scan(Table::State, &prefix, Some(&keys::numbered(endpoint, reached)), CHUNK_ROWS)?;
+        let chunk =
+            rows.scan(Table::State, &prefix, Some(&keys::message_by_sequence(endpoint, reached)), CHUNK_ROWS)?;
         done = chunk.len() < CHUNK_ROWS;
         for (key, value) in chunk {
             if messages.len() >= limit as usize || bytes > PAGE_BYTES_MAX {
                 done = false;
                 break 'chunks;
             }
-            let number = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no number"))?;
+            let number = keys::parse_trailing_number(&key)
+                .ok_or_else(|| corruption_error(Table::State, &key, "has no number"))?;
             let id: MessageId = decode(&key, &value)?;
             let found: Option<MessageRow> = read(rows, &keys::message(endpoint.app, id))?;
             if let Some(found) = found.filter(|found| filter.matches(found)) {

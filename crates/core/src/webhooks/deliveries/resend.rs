@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     counts::PreviousStatus,
-    dispatch::{DueItem, EndpointKey},
+    dispatch::{DueIndexEntry, EndpointKey},
     outcome::DeliveryStatus,
 };
 use crate::{
@@ -63,10 +63,10 @@ impl WebhookTx<'_> {
     ) -> Result<bool, RowsError> {
         let Some(payload_bytes) = row.payload_bytes else { return Ok(false) };
         if spec.polled {
-            self.offer(endpoint, state, (message, row), before.as_ref())?;
+            self.offer_for_polling(endpoint, state, (message, row), before.as_ref())?;
             return Ok(true);
         }
-        let counted = PreviousStatus::of(before.as_ref(), row);
+        let counted = PreviousStatus::from_delivery(before.as_ref(), row);
         let mut delivery = before.unwrap_or_else(|| {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
@@ -75,18 +75,18 @@ impl WebhookTx<'_> {
             // The message is already queued behind others, and will be sent when it reaches the head.
             Some(place) if delivery.due.is_none() && !place.blocks => return Ok(true),
             None if delivery.due.is_none() => {
-                let queue = row.queue(spec.ordering);
+                let queue = row.ordering_queue(spec.ordering);
                 self.enqueue_delivery(endpoint, state, message, queue, payload_bytes, wall_ms)?
             }
             place => {
                 if let Some(due) = delivery.due {
-                    self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
+                    self.delete(keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message }));
                     if delivery.status_before_resend.is_none() && !format2::counts_resends_as_retries(self)? {
                         delivery.resends.scheduled.get_or_insert(due);
                     }
                 }
                 let now = DueTime { at: self.now, wall_ms };
-                self.make_due(endpoint, message, now, payload_bytes);
+                self.add_to_due_index(endpoint, message, now, payload_bytes);
                 (Some(now), place)
             }
         };

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::dispatch::{DueDelivery, DueItem, EndpointKey, due};
+use super::dispatch::{DueDelivery, DueIndexEntry, EndpointKey, due_deliveries};
 use crate::{
     codec::keys,
     id::{CreationContext, JobId},
@@ -50,21 +50,27 @@ fn wake_backoff_us(failures: u16) -> u64 {
 
 impl WebhookTx<'_> {
     /// Returns the earliest due time that is worth waking. Deliveries that are due sooner are left alone.
-    pub(crate) fn wake_threshold(&self) -> ShardTime {
+    pub(crate) fn earliest_wakeable_due_time(&self) -> ShardTime {
         self.now.plus_us(SOON_US)
     }
 
     /// Makes a delivery due now, and saves the time of its scheduled retry.
-    pub(crate) fn wake(&mut self, endpoint: EndpointKey, waiting: DueDelivery, delivery: DeliveryRow, wall_ms: u64) {
+    pub(crate) fn wake_delivery(
+        &mut self,
+        endpoint: EndpointKey,
+        waiting: DueDelivery,
+        delivery: DeliveryRow,
+        wall_ms: u64,
+    ) {
         let (now, message) = (DueTime { at: self.now, wall_ms }, waiting.item.message);
         self.delete(keys::delivery_due(endpoint, waiting.item));
-        self.make_due(endpoint, message, now, waiting.payload_bytes);
+        self.add_to_due_index(endpoint, message, now, waiting.payload_bytes);
         let resends = ExtraAttempts { scheduled: delivery.due, woken_at: Some(self.now), ..delivery.resends };
         self.put(keys::delivery(endpoint, message), &DeliveryRow { due: Some(now), resends, ..delivery });
     }
 
     /// Runs the next batch of a wake job, which examines at most `capacity` deliveries.
-    pub(crate) fn continue_waking(
+    pub(crate) fn run_wake_job_batch(
         &mut self,
         id: JobId,
         mut job: JobRow,
@@ -72,7 +78,11 @@ impl WebhookTx<'_> {
         capacity: usize,
     ) -> Result<TaskProgress, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
-        let found = self.waiting(endpoint, keys::parse_delivery_due(&job.reached).map(|(_, item)| item), capacity)?;
+        let found = self.deliveries_awaiting_retry(
+            endpoint,
+            keys::parse_delivery_due(&job.reached).map(|(_, item)| item),
+            capacity,
+        )?;
         let backs_off = by == WakeTrigger::Probe && !format5::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
@@ -81,10 +91,11 @@ impl WebhookTx<'_> {
                 let backoff_us = if backs_off { wake_backoff_us(delivery.resends.tries) } else { 0 };
                 let is_backoff_over =
                     |at: ShardTime| by != WakeTrigger::Success && at.plus_us(backoff_us) < job.began_at;
-                waiting.item.message.0.at() <= job.began_at && delivery.resends.woken_at.is_none_or(is_backoff_over)
+                waiting.item.message.0.created_at() <= job.began_at
+                    && delivery.resends.woken_at.is_none_or(is_backoff_over)
             };
             if let Some(delivery) = self.delivery(endpoint, waiting.item.message)?.filter(is_wanted) {
-                self.wake(endpoint, *waiting, delivery, job.wall_ms(self.now));
+                self.wake_delivery(endpoint, *waiting, delivery, job.wall_ms(self.now));
                 job.sent += 1;
             }
         }
@@ -95,14 +106,14 @@ impl WebhookTx<'_> {
         Ok(TaskProgress::MoreWork)
     }
 
-    fn waiting(
+    fn deliveries_awaiting_retry(
         &self,
         endpoint: EndpointKey,
-        after: Option<DueItem>,
+        after: Option<DueIndexEntry>,
         limit: usize,
     ) -> Result<Vec<DueDelivery>, RowsError> {
-        let after = after.max(Some(DueItem::before(self.wake_threshold())));
-        Ok(due(self.rows, endpoint, ShardTime(u64::MAX), after, limit)?.0)
+        let after = after.max(Some(DueIndexEntry::lower_bound_at(self.earliest_wakeable_due_time())));
+        Ok(due_deliveries(self.rows, endpoint, ShardTime(u64::MAX), after, limit)?.0)
     }
 
     /// Records that a scheduled attempt has failed in an inbox, so that the next success wakes the waiting events.
@@ -123,16 +134,17 @@ impl WebhookTx<'_> {
         stamp: CreationContext,
     ) -> Result<(), RowsError> {
         let state = self.endpoint_state(endpoint)?;
-        let by = match due.at >= self.wake_threshold() {
+        let by = match due.at >= self.earliest_wakeable_due_time() {
             true => WakeTrigger::Probe,
             false if state.waking.has_failed => WakeTrigger::Success,
             false => return Ok(()),
         };
-        let is_recent = |job: JobId| by == WakeTrigger::Success && self.now.since_us(job.0.at()) < JOB_INTERVAL_US_MIN;
+        let is_recent =
+            |job: JobId| by == WakeTrigger::Success && self.now.since_us(job.0.created_at()) < JOB_INTERVAL_US_MIN;
         if state.waking.job.is_some_and(|job| state.jobs.contains(&job) || is_recent(job)) {
             return Ok(());
         }
-        if self.waiting(endpoint, None, 1)?.is_empty() {
+        if self.deliveries_awaiting_retry(endpoint, None, 1)?.is_empty() {
             self.put(keys::endpoint_state(endpoint), &EndpointState { waking: WakeState::default(), ..state });
             return Ok(());
         }
@@ -145,6 +157,6 @@ impl WebhookTx<'_> {
             stamp,
         );
         let waking = WakeState { job: Some(id), has_failed: false };
-        job::start_running(self, id, job, EndpointState { waking, ..state }).map(drop)
+        job::start_job(self, id, job, EndpointState { waking, ..state }).map(drop)
     }
 }

@@ -114,7 +114,7 @@ pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
 }
 
 /// Puts the password back into a URL that [`split_password`] has masked.
-pub fn reveal_password(url: &str, password: &str) -> String {
+pub fn unmask_password(url: &str, password: &str) -> String {
     match password_range(url) {
         Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
         None => url.to_owned(),
@@ -146,18 +146,18 @@ pub fn has_credentials(url: &str) -> bool {
 }
 
 /// Returns whether one of these header names is `Authorization`.
-pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> bool {
+pub fn has_authorization_header<'n>(names: impl IntoIterator<Item = &'n String>) -> bool {
     names.into_iter().any(|name| name.eq_ignore_ascii_case("authorization"))
 }
 
 /// Refuses the combination of credentials in the URL and an `Authorization` header. Only requests that set one of the
 /// two are checked, so an endpoint that was stored with both can still be changed in other ways.
-fn check_credentials<'n>(
+fn reject_conflicting_credentials<'n>(
     tx: &WebhookTx<'_>,
     url: &str,
     headers: impl IntoIterator<Item = &'n String>,
 ) -> ActionResult<()> {
-    if has_credentials(url) && has_authorization(headers) && !format2::allows_two_credentials(tx)? {
+    if has_credentials(url) && has_authorization_header(headers) && !format2::allows_two_credentials(tx)? {
         return Err(WebhookRefusal::TwoCredentials.into());
     }
     Ok(())
@@ -243,7 +243,7 @@ pub struct RotateSecret {
 
 impl CreateEndpoint {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
-        let app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let row = new_row(stamp, self.uid.clone(), self.spec.clone(), self.headers.clone(), self.secret.clone());
         create(tx, stamp, app, row, self.retention_us)
     }
@@ -251,7 +251,7 @@ impl CreateEndpoint {
 
 impl PutEndpoint {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
-        let app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let Some(found) = tx.find_endpoint(app.id, &self.endpoint)? else {
             let EndpointRef::Uid(path) = &self.endpoint else { return Err(WebhookRefusal::NoEndpoint.into()) };
             if Name::parse_uid(path.as_str()).is_err() {
@@ -299,7 +299,7 @@ impl DeleteEndpoint {
     /// Deletes the endpoint. Its pending deliveries are removed later in batches, and its attempts stay listed under
     /// their messages.
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
-        let mut app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let mut app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         if let Some(uid) = &found.row.uid {
             tx.delete(keys::endpoint_uid(app.id, uid.as_str()));
@@ -326,10 +326,10 @@ impl SetHeaders {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         let set = self.headers.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
-        if found.row.spec.options.oauth.is_some() && has_authorization(set.clone()) {
+        if found.row.spec.options.oauth.is_some() && has_authorization_header(set.clone()) {
             return Err(WebhookRefusal::Options(OptionsRefusal::OtherCredentials).into());
         }
-        check_credentials(tx, &found.row.spec.url, set)?;
+        reject_conflicting_credentials(tx, &found.row.spec.url, set)?;
         let mut headers = if self.patch { found.row.headers } else { Headers::new() };
         for (name, value) in &self.headers {
             headers.retain(|known, _| !known.eq_ignore_ascii_case(name));
@@ -371,7 +371,7 @@ impl RotateSecret {
 }
 
 fn find(tx: &WebhookTx<'_>, app: &AppRef, endpoint: &EndpointRef) -> ActionResult<StoredEndpoint> {
-    let app = tx.find_owner(app)?.ok_or(WebhookRefusal::NoApp)?;
+    let app = tx.find_endpoint_owner(app)?.ok_or(WebhookRefusal::NoApp)?;
     Ok(tx.find_endpoint(app.id, endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?)
 }
 
@@ -410,7 +410,7 @@ fn create(
     if row.spec.has_mask_without_password() {
         return Err(WebhookRefusal::PasswordHidden.into());
     }
-    check_credentials(tx, &row.spec.url, row.headers.keys())?;
+    reject_conflicting_credentials(tx, &row.spec.url, row.headers.keys())?;
     options::validate_and_fill_secrets(tx, app.id, (&mut row.spec, &row.headers), None)?;
     let max = if app.id == AppId::OPERATIONAL { OPERATIONAL_ENDPOINTS_MAX } else { ENDPOINTS_MAX };
     if app.row.endpoints >= max {
@@ -454,7 +454,7 @@ fn update(
         return Err(WebhookRefusal::PasswordHidden.into());
     }
     if spec.url != found.row.spec.url {
-        check_credentials(tx, &spec.url, found.row.headers.keys())?;
+        reject_conflicting_credentials(tx, &spec.url, found.row.headers.keys())?;
     }
     options::validate_and_fill_secrets(tx, found.key.app, (&mut spec, &found.row.headers), Some(&found.row.spec))?;
     if uid != found.row.uid {
@@ -529,7 +529,7 @@ mod tests {
         ] {
             let (hidden, taken) = split_password(url);
             assert_eq!((hidden.as_ref(), taken), (shown, password));
-            assert_eq!(reveal_password(&hidden, taken.unwrap_or("****")), url);
+            assert_eq!(unmask_password(&hidden, taken.unwrap_or("****")), url);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use super::json_paths::{ExtractedValue, PathTree, Scalar, each_member};
+use super::json_paths::{ExtractedValue, PathTree, Scalar, for_each_member};
 use crate::webhooks::bounds::{FILTER_BYTES_MAX, FILTER_TERMS_MAX, PATH_DEPTH_MAX};
 
 const OPERATORS: &str = "$eq, $neq, $gt, $gte, $lt, $lte, $in, $nin, $exist, $or, $and and $not";
@@ -52,7 +52,7 @@ impl Filter {
     pub fn matches_payload(&self, payload: &[u8]) -> bool {
         let mut paths = PathTree::default();
         self.add_paths(&mut paths);
-        self.matches(&paths.find(str::from_utf8(payload).unwrap_or_default()))
+        self.matches(&paths.extract(str::from_utf8(payload).unwrap_or_default()))
     }
 
     pub(crate) fn add_paths(&self, paths: &mut PathTree) {
@@ -61,21 +61,21 @@ impl Filter {
 
     /// Evaluates the filter on a payload that was already parsed. The parse must have included this filter's paths.
     pub(crate) fn matches(&self, payload: &ExtractedValue<'_>) -> bool {
-        self.condition.holds(payload)
+        self.condition.matches(payload)
     }
 }
 
 impl FilterCondition {
-    fn holds(&self, value: &ExtractedValue<'_>) -> bool {
+    fn matches(&self, value: &ExtractedValue<'_>) -> bool {
         let order = |other: &Scalar| value.scalar()?.compare(other);
         let equals = |other: &Scalar| order(other) == Some(Ordering::Equal);
         match self {
-            FilterCondition::All(conditions) => conditions.iter().all(|it| it.holds(value)),
-            FilterCondition::Any(conditions) => conditions.iter().any(|it| it.holds(value)),
+            FilterCondition::All(conditions) => conditions.iter().all(|it| it.matches(value)),
+            FilterCondition::Any(conditions) => conditions.iter().any(|it| it.matches(value)),
             FilterCondition::Not(_) | FilterCondition::Member(..) if !value.is_object() => false,
-            FilterCondition::Not(condition) => !condition.holds(value),
+            FilterCondition::Not(condition) => !condition.matches(value),
             FilterCondition::Member(name, condition) => match value.member(name) {
-                Some(member) => condition.holds(member),
+                Some(member) => condition.matches(member),
                 None => matches!(**condition, FilterCondition::Exists(false)),
             },
             FilterCondition::Exists(is_wanted) => *is_wanted,
@@ -117,21 +117,23 @@ impl FilterParser {
             return Err("can't compare arrays; for one of several values, write {\"$in\": […]}".to_owned());
         }
         if !text.starts_with('{') {
-            return self.comparison("$eq", text, context);
+            return self.parse_comparison("$eq", text, context);
         }
         if context.depth >= PATH_DEPTH_MAX {
             return Err(format!("must be nested at most {PATH_DEPTH_MAX} levels deep"));
         }
         let mut all = Vec::new();
-        for (name, value) in self.members(text)? {
+        for (name, value) in self.parse_members(text)? {
             let within = |is_object| ParseContext { depth: context.depth + 1, is_object };
             all.push(match &*String::from_utf8_lossy(&name) {
                 "$or" => FilterCondition::Any(
-                    self.list("$or", value, |own, it| own.condition(it, within(context.is_object)))?,
+                    self.parse_list("$or", value, |own, it| own.condition(it, within(context.is_object)))?,
                 ),
-                "$and" => FilterCondition::All(self.list("$and", value, |own, it| own.condition(it, within(true)))?),
+                "$and" => {
+                    FilterCondition::All(self.parse_list("$and", value, |own, it| own.condition(it, within(true)))?)
+                }
                 "$not" => FilterCondition::Not(Box::new(self.condition(value, within(true))?)),
-                operator if operator.starts_with('$') => self.comparison(operator, value, context)?,
+                operator if operator.starts_with('$') => self.parse_comparison(operator, value, context)?,
                 _ => FilterCondition::Member(name.clone(), Box::new(self.condition(value, within(false))?)),
             });
         }
@@ -142,7 +144,12 @@ impl FilterParser {
         }
     }
 
-    fn comparison(&mut self, operator: &str, text: &str, context: ParseContext) -> Result<FilterCondition, String> {
+    fn parse_comparison(
+        &mut self,
+        operator: &str,
+        text: &str,
+        context: ParseContext,
+    ) -> Result<FilterCondition, String> {
         let needs = |what: &str| format!("must give {operator} {what}");
         let ordered = |text: &str| {
             let is_ordered = |it: &Scalar| matches!(it, Scalar::Number(..) | Scalar::String(_));
@@ -158,7 +165,7 @@ impl FilterParser {
                 }
             }
             "$in" | "$nin" => {
-                FilterCondition::InList(self.list(operator, text, |_, it| ordered(it))?, operator == "$in")
+                FilterCondition::InList(self.parse_list(operator, text, |_, it| ordered(it))?, operator == "$in")
             }
             "$gt" => FilterCondition::Compares(ordered(text)?, Ordering::is_gt),
             "$gte" => FilterCondition::Compares(ordered(text)?, Ordering::is_ge),
@@ -175,13 +182,13 @@ impl FilterParser {
         }
     }
 
-    fn list<T>(
+    fn parse_list<T>(
         &mut self,
         operator: &str,
         text: &str,
         read: impl Fn(&mut FilterParser, &str) -> Result<T, String>,
     ) -> Result<Vec<T>, String> {
-        let elements = if text.starts_with('[') { self.members(text)? } else { Vec::new() };
+        let elements = if text.starts_with('[') { self.parse_members(text)? } else { Vec::new() };
         if elements.is_empty() {
             return Err(format!("must give {operator} a list that is not empty"));
         }
@@ -189,9 +196,9 @@ impl FilterParser {
     }
 
     /// Returns the members of an object or the elements of an array, and counts each as a term.
-    fn members<'j>(&mut self, text: &'j str) -> Result<Vec<(Vec<u8>, &'j str)>, String> {
+    fn parse_members<'j>(&mut self, text: &'j str) -> Result<Vec<(Vec<u8>, &'j str)>, String> {
         let mut members = Vec::new();
-        each_member(text, |name, value| members.push((name.to_vec(), value)));
+        for_each_member(text, |name, value| members.push((name.to_vec(), value)));
         self.terms += members.len();
         match self.terms > FILTER_TERMS_MAX {
             true => Err(format!("must have at most {FILTER_TERMS_MAX} members, operators and list values in all")),

@@ -38,16 +38,16 @@ impl PathTree {
     }
 
     /// Extracts the wanted members from `text`, which must be valid JSON. If a name occurs twice, the last one wins.
-    pub(crate) fn find<'j>(&'j self, text: &'j str) -> ExtractedValue<'j> {
+    pub(crate) fn extract<'j>(&'j self, text: &'j str) -> ExtractedValue<'j> {
         let mut wanted = BTreeMap::new();
         if !self.0.is_empty() {
-            each_member(text, |name, value| {
+            for_each_member(text, |name, value| {
                 if let Some((name, paths)) = self.0.get_key_value(name) {
                     wanted.insert(name.as_slice(), (paths, value));
                 }
             });
         }
-        let members = wanted.into_iter().map(|(name, (paths, value))| (name, paths.find(value))).collect();
+        let members = wanted.into_iter().map(|(name, (paths, value))| (name, paths.extract(value))).collect();
         ExtractedValue { text: text.trim(), members, scalar: OnceCell::new() }
     }
 }
@@ -73,7 +73,7 @@ impl Scalar {
             b'{' | b'[' => return None,
             b'n' => Scalar::Null,
             b't' | b'f' => Scalar::Bool(text == "true"),
-            b'"' => Scalar::String(serde_json::from_str::<Unescaped<'_>>(text).ok()?.0.into_owned()),
+            b'"' => Scalar::String(serde_json::from_str::<UnescapedJsonString<'_>>(text).ok()?.0.into_owned()),
             _ => Scalar::Number(text.parse().ok()?, text.parse().ok()),
         })
     }
@@ -92,7 +92,7 @@ impl Scalar {
 }
 
 /// Visits the name and the text of each member of an object, or the index and the text of each element of an array.
-pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) {
+pub(crate) fn for_each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) {
     if text.trim_start().starts_with(['{', '[']) {
         // Payloads, filters and templates were validated when they arrived, so this can't fail.
         _ = serde_json::Deserializer::from_str(text).deserialize_any(MemberVisitor(visit));
@@ -101,7 +101,7 @@ pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) 
 
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Unescaped<'j>(#[serde(borrow, with = "serde_bytes")] Cow<'j, [u8]>);
+struct UnescapedJsonString<'j>(#[serde(borrow, with = "serde_bytes")] Cow<'j, [u8]>);
 
 struct MemberVisitor<F>(F);
 
@@ -113,7 +113,7 @@ impl<'j, F: FnMut(&[u8], &'j str)> Visitor<'j> for MemberVisitor<F> {
     }
 
     fn visit_map<A: MapAccess<'j>>(mut self, mut members: A) -> Result<(), A::Error> {
-        while let Some((Unescaped(name), value)) = members.next_entry::<_, &RawValue>()? {
+        while let Some((UnescapedJsonString(name), value)) = members.next_entry::<_, &RawValue>()? {
             self.0(&name, value.get());
         }
         Ok(())

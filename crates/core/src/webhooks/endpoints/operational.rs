@@ -16,7 +16,7 @@ use crate::{
     format1,
     gates::GateName,
     id::{AppId, CreationContext, EndpointId},
-    limits::{LimitEvent, LimitNotice, PeriodCount},
+    limits::{LimitEvent, LimitNotice, PeriodCharges},
     names::Name,
     rows::{ReadRows, RowsError, read, read_clock},
     time::ShardTime,
@@ -32,7 +32,7 @@ use crate::{
 /// A command that copies all operational endpoints, as of one revision of the system shard, to a data shard. It is
 /// ignored unless the data shard's copy is older.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyOperational {
+pub struct CopyOperationalEndpoints {
     pub revision: u64,
     /// The endpoints, sorted by id.
     pub endpoints: Vec<OperationalEndpoint>,
@@ -52,7 +52,7 @@ pub struct OperationalEndpoint {
     pub updated_wall_ms: u64,
 }
 
-impl CopyOperational {
+impl CopyOperationalEndpoints {
     /// Stores the copy, and returns the shard's revision of the operational endpoints afterwards.
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<u64, RowsError> {
         let copied = revision(tx.rows)?;
@@ -69,7 +69,7 @@ impl CopyOperational {
             tx.start_endpoint_deletion(key)?;
         }
         for endpoint in &self.endpoints {
-            let row = endpoint.row(tx.now);
+            let row = endpoint.to_row(tx.now);
             tx.put_endpoint(EndpointKey { app, endpoint: endpoint.id }, &row);
         }
         tx.endpoint_cache.invalidate(app);
@@ -99,7 +99,7 @@ impl OperationalEndpoint {
         }
     }
 
-    fn row(&self, now: ShardTime) -> EndpointRow {
+    fn to_row(&self, now: ShardTime) -> EndpointRow {
         let previous_secrets = self.previous_secrets.iter().cloned();
         EndpointRow {
             uid: self.uid.clone(),
@@ -121,11 +121,11 @@ pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError
 }
 
 /// Reads all operational endpoints from the system shard, as a command that copies them to a data shard.
-pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
+pub(crate) fn read_all_as_copy_command(rows: &dyn ReadRows) -> Result<CopyOperationalEndpoints, RowsError> {
     let now = read_clock(rows)?;
     let endpoints = EndpointCache::default().get_or_load(rows, AppId::OPERATIONAL)?;
     let endpoints = endpoints.iter().map(|known| OperationalEndpoint::from_row(known.id, known.row.clone(), now));
-    Ok(CopyOperational { revision: revision(rows)?, endpoints: endpoints.collect() })
+    Ok(CopyOperationalEndpoints { revision: revision(rows)?, endpoints: endpoints.collect() })
 }
 
 /// Increments the revision of the operational endpoints, if the changed application `app` is the operational one.
@@ -321,7 +321,7 @@ impl OperationalEvent {
     ) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
         let subscribers = tx.endpoint_cache.get_or_load(tx.rows, AppId::OPERATIONAL)?;
-        let has_recipient = match format1::is_replaying(tx.rows)? {
+        let has_recipient = match format1::is_applying_converted_entry(tx.rows)? {
             true => format1::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
             false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
         };
@@ -338,7 +338,7 @@ impl OperationalEvent {
             ordering_key: None,
             plain_digest: None,
         };
-        message.append(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
+        message.store_and_fan_out(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
     }
 }
 
@@ -360,7 +360,7 @@ impl LimitNotice {
                 }
             }
             LimitEvent::PeriodClosed(
-                PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, carried_debt, .. },
+                PeriodCharges { start_ms, end_ms, plan, limit, charged, prepaid, overage, carried_debt, .. },
                 policy_id,
             ) => {
                 let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
@@ -394,5 +394,5 @@ impl LimitNotice {
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp.
 pub(crate) fn rfc3339(wall_ms: u64) -> String {
-    crate::time::utc(wall_ms).map(|at| format!("{at}Z")).unwrap_or_default()
+    crate::time::utc_from_unix_ms(wall_ms).map(|at| format!("{at}Z")).unwrap_or_default()
 }

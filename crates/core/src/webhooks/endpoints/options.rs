@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    endpoint::{EndpointSpec, Headers, has_authorization, has_credentials, origin},
+    endpoint::{EndpointSpec, Headers, has_authorization_header, has_credentials, origin},
     filter::Filter,
     preset::Preset,
     removable,
@@ -107,7 +107,7 @@ pub struct MessageMetadata {
 
 impl MessageMetadata {
     /// Returns the time of publication as an RFC 3339 timestamp.
-    pub(crate) fn time(&self) -> String {
+    pub(crate) fn rfc3339_time(&self) -> String {
         let at = i64::try_from(self.wall_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         format!("{:.3}", at.unwrap_or_default())
     }
@@ -144,7 +144,7 @@ impl EndpointOptions {
     }
 
     /// Builds the body of a delivery. An error message is meant to follow "the template".
-    pub fn body(&self, event: &MessageMetadata, payload: &Bytes) -> Result<Bytes, String> {
+    pub fn render_body(&self, event: &MessageMetadata, payload: &Bytes) -> Result<Bytes, String> {
         let text = || str::from_utf8(payload).unwrap_or_default();
         Ok(match (&self.template, self.preset) {
             (Some(template), _) => Template::parse(template)?.render(event, text())?.into(),
@@ -186,7 +186,7 @@ pub(crate) fn validate_and_fill_secrets(
         return refuse(OptionsRefusal::Polled);
     }
     if let Some(oauth) = &mut options.oauth {
-        if has_credentials(url) || has_authorization(headers.keys()) {
+        if has_credentials(url) || has_authorization_header(headers.keys()) {
             return refuse(OptionsRefusal::OtherCredentials);
         }
         let stored = before.filter(|it| origin(&it.url) == origin(url)).and_then(|it| it.options.oauth.as_ref());

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    json_paths::{Scalar, each_member},
+    json_paths::{Scalar, for_each_member},
     options::MessageMetadata,
 };
 
@@ -46,18 +46,18 @@ impl Preset {
 
     pub(crate) fn render(self, event: &MessageMetadata, payload: &str) -> String {
         let title = Some(event.event_type.as_str()).filter(|name| *name != PING).unwrap_or("Test message");
-        let (title, lines) = (truncate_line(title, TITLE_CHARS_MAX), self.lines(payload));
-        let footer = format!("{} · {}", event.id, event.time());
+        let (title, lines) = (truncate_line(title, TITLE_CHARS_MAX), self.payload_lines(payload));
+        let footer = format!("{} · {}", event.id, event.rfc3339_time());
         let message = match self {
-            Preset::Slack => slack(&title, &lines, &footer),
-            Preset::Discord => discord(&title, &lines, event),
-            Preset::Teams => teams(&title, &lines, &footer),
+            Preset::Slack => slack_message(&title, &lines, &footer),
+            Preset::Discord => discord_message(&title, &lines, event),
+            Preset::Teams => teams_message(&title, &lines, &footer),
         };
         message.to_string()
     }
 
     /// Formats the payload as escaped `name: value` lines, within the size limits. There is always at least one line.
-    fn lines(self, payload: &str) -> Vec<String> {
+    fn payload_lines(self, payload: &str) -> Vec<String> {
         let (mut all, mut bytes) = (Vec::new(), 0);
         add_lines("", payload, 0, &mut all);
         let fits = |line: &String| {
@@ -85,7 +85,7 @@ impl Preset {
 /// Adds a line like `order.id: 18` for each value. It stops at one more than can be shown, so that the caller notices
 /// the truncation.
 fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
-    each_member(json, |name, value| {
+    for_each_member(json, |name, value| {
         if lines.len() > LINES_MAX {
             return;
         }
@@ -115,7 +115,7 @@ fn truncate_line(text: &str, chars_max: usize) -> String {
 }
 
 /// Builds a Slack message. Slack interprets no markup in `plain_text`. The `text` member is used for notifications.
-fn slack(title: &str, lines: &[String], footer: &str) -> Value {
+fn slack_message(title: &str, lines: &[String], footer: &str) -> Value {
     let plain = |text: &str| json!({ "type": "plain_text", "text": text, "emoji": false });
     let blocks = json!([
         { "type": "header", "text": plain(title) },
@@ -127,19 +127,19 @@ fn slack(title: &str, lines: &[String], footer: &str) -> Value {
 
 /// Builds a Discord message. Discord interprets no markup in a code block, and an empty `parse` list disables all
 /// mentions.
-fn discord(title: &str, lines: &[String], event: &MessageMetadata) -> Value {
+fn discord_message(title: &str, lines: &[String], event: &MessageMetadata) -> Value {
     let embed = json!({
         "title": title.replace('_', "\\_"),
         "description": format!("```\n{}\n```", lines.join("\n")),
         "footer": { "text": event.id.to_string() },
-        "timestamp": event.time(),
+        "timestamp": event.rfc3339_time(),
     });
     json!({ "embeds": [embed], "allowed_mentions": { "parse": [] } })
 }
 
 /// Builds a Teams message. An Adaptive Card interprets no markup in a `TextRun`, and mentions only the users that it
 /// lists explicitly.
-fn teams(title: &str, lines: &[String], footer: &str) -> Value {
+fn teams_message(title: &str, lines: &[String], footer: &str) -> Value {
     let block = |spacing: &str, mut run: Value| {
         run["type"] = "TextRun".into();
         json!({ "type": "RichTextBlock", "spacing": spacing, "inlines": [run] })

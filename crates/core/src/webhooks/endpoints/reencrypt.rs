@@ -87,7 +87,7 @@ fn secrets_mut(row: &mut EndpointRow) -> impl Iterator<Item = (SecretPurpose, &m
 }
 
 /// Returns the secrets in an encoded endpoint row.
-pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<SealedSecret>, RowsError> {
+pub(crate) fn secrets_in_endpoint_row(key: &[u8], row: &[u8]) -> Result<Vec<SealedSecret>, RowsError> {
     Ok(secrets_mut(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
 }
 

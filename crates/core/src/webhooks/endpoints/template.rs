@@ -55,8 +55,9 @@ impl Template {
 
     /// Renders the template for one message. An error message is meant to follow "the template".
     pub(crate) fn render(&self, event: &MessageMetadata, payload: &str) -> Result<String, String> {
-        let (found, bytes_max) = (self.paths.find(payload), 2 * payload.len() + RENDERED_EXTRA_BYTES_MAX);
-        let [event_type, id, time] = [event.event_type.as_str(), &event.id.to_string(), &event.time()].map(quoted);
+        let (found, bytes_max) = (self.paths.extract(payload), 2 * payload.len() + RENDERED_EXTRA_BYTES_MAX);
+        let [event_type, id, time] =
+            [event.event_type.as_str(), &event.id.to_string(), &event.rfc3339_time()].map(quoted);
         let json_of = |source: &TemplateVariable| match source {
             TemplateVariable::Payload(path) => {
                 path.iter().try_fold(&found, |value, name| value.member(name.as_bytes())).map_or("null", |it| it.text)

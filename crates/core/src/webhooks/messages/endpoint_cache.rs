@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, EndpointId},
-    rows::{ReadRows, RowsError, Table, corrupt, decode},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode},
     webhooks::{
         endpoints::{filter::Filter, json_paths::PathTree},
         rows::EndpointRow,
@@ -72,14 +72,16 @@ impl EndpointCache {
 }
 
 fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppEndpoints, RowsError> {
-    let prefix = keys::rows_of_app(Kind::Endpoint, app);
+    let prefix = keys::app_rows_prefix(Kind::Endpoint, app);
     let mut found = AppEndpoints::default();
     let mut after = None;
     loop {
         let chunk = rows.scan(Table::State, &prefix, after.as_deref(), CHUNK_ROWS)?;
         let is_end = chunk.len() < CHUNK_ROWS;
         for (key, value) in chunk {
-            let id = keys::ids(&key).nth(1).ok_or_else(|| corrupt(Table::State, &key, "not an endpoint's key"))?;
+            let id = keys::parse_ids(&key)
+                .nth(1)
+                .ok_or_else(|| corruption_error(Table::State, &key, "not an endpoint's key"))?;
             let row: EndpointRow = decode(&key, &value)?;
             let filter = row.spec.options.parsed_filter();
             filter.iter().for_each(|filter| filter.add_paths(&mut found.paths));

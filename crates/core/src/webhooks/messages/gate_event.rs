@@ -34,7 +34,7 @@ pub struct GateEvent {
 impl GateEvent {
     /// Returns the total length of the event's strings. Its message is not included, as callers count that with the
     /// other messages.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn strings_len(&self) -> usize {
         self.gate.as_str().len() + self.event_type.len() + self.message.as_ref().map_or_else(String::len, |_| 0)
     }
 
@@ -51,7 +51,7 @@ impl GateEvent {
             gate: self.gate.clone(),
             account: account.to_owned(),
             event_type: self.event_type.clone(),
-            reason: stop.refusal()?,
+            reason: stop.into_refusal()?,
         };
         notice.publish(tx, stamp, retention_us)
     }
@@ -64,13 +64,13 @@ impl GateEvent {
         retention_us: u64,
     ) -> Result<(), EarlyExit<String>> {
         let message = self.message.as_ref().map_err(|why| EarlyExit::Refused(why.clone()))?;
-        let app = match tx.find_account(account)? {
+        let app = match tx.find_app_id_by_account(account)? {
             Some(app) => app,
             None => create_app(tx, account, stamp)?,
         };
         match message.publish(tx, app, stamp, retention_us, None) {
             Ok(_) => Ok(()),
-            Err(stop) => Err(EarlyExit::Refused(match stop.refusal()? {
+            Err(stop) => Err(EarlyExit::Refused(match stop.into_refusal()? {
                 WebhookRefusal::EventIdTaken => "its event id was published with other content".to_owned(),
                 other => format!("it can't be published: {other:?}"),
             })),

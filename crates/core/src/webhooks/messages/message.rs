@@ -12,7 +12,7 @@ use crate::{
     faults::{self, Fault},
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId},
     names::{AppRef, EndpointRef, MessageRef, Name},
-    rows::{ReadRows, RowsError, Table, corrupt, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, read},
     sha256::Sha256,
     time::ShardTime,
     webhooks::{
@@ -23,7 +23,7 @@ use crate::{
             ordering::{DeliveryOrder, QueueId},
             outcome::DeliveryStatus,
         },
-        receiving::{inbox::Arrivals, inbox_subscriber::SubscriberIndex},
+        receiving::{inbox::DuplicateArrivals, inbox_subscriber::SubscriberIndexEntries},
         rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
         transaction::{WebhookTx, find_app, find_app_id, find_message},
     },
@@ -80,7 +80,7 @@ impl ExpungeMessage {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
         let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
-        for (endpoint, delivery) in tx.deliveries(app.id, message)? {
+        for (endpoint, delivery) in tx.message_deliveries(app.id, message)? {
             tx.cancel_delivery(endpoint, message, delivery)?;
         }
         tx.delete(keys::payload(app.id, message));
@@ -117,7 +117,7 @@ pub struct MessageView {
     pub ordering_key: Option<String>,
     /// How the message was received, if it is an event in an inbox. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub arrivals: Option<Arrivals>,
+    pub arrivals: Option<DuplicateArrivals>,
 }
 
 impl Publish {
@@ -157,11 +157,12 @@ impl NewMessage {
         only: Option<EndpointId>,
     ) -> ActionResult<(MessageView, bool)> {
         match self.find_by_event_id(tx, app)? {
-            EventIdMatch::None => Ok((self.append(tx, app, stamp, retention_us, only)?, false)),
+            EventIdMatch::None => Ok((self.store_and_fan_out(tx, app, stamp, retention_us, only)?, false)),
             EventIdMatch::Duplicate(message) => {
                 let row = keys::message(app, message);
                 let known: Option<MessageRow> = read(tx.rows, &row)?;
-                let known = known.ok_or_else(|| corrupt(Table::State, &row, "an event id names no message"))?;
+                let known =
+                    known.ok_or_else(|| corruption_error(Table::State, &row, "an event id names no message"))?;
                 Ok((known.view(message), true))
             }
             EventIdMatch::Conflict => Err(WebhookRefusal::EventIdTaken.into()),
@@ -180,7 +181,7 @@ impl NewMessage {
 
     /// Stores the message and creates its deliveries: to the endpoint `only` if that is set, and otherwise to all that
     /// match.
-    pub(crate) fn append(
+    pub(crate) fn store_and_fan_out(
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
@@ -200,7 +201,7 @@ impl NewMessage {
         stamp: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
-        received: Option<(Arrivals, Digest, Option<SubscriberIndex>)>,
+        received: Option<(DuplicateArrivals, Digest, Option<SubscriberIndexEntries>)>,
     ) -> Result<MessageView, RowsError> {
         let id = MessageId(tx.next_id(stamp.nonce)?);
         let expires_at = tx.now.plus_us(retention_us);
@@ -216,7 +217,7 @@ impl NewMessage {
             ordering_key: self.ordering_key.clone(),
             payload_bytes: Some(payload_bytes),
             arrivals: received.as_ref().map(|(arrivals, ..)| *arrivals),
-            filing: received.as_ref().and_then(|(.., filing)| filing.clone()),
+            subscriber_index: received.as_ref().and_then(|(.., filing)| filing.clone()),
         };
         if let Some(event_id) = &self.event_id {
             // An inbox never compares contents, so store the digest that came with the event.
@@ -224,14 +225,14 @@ impl NewMessage {
             let known = EventIdRow { message: id, digest };
             tx.put(keys::event_id(app, event_id.as_str()), &known);
         }
-        if let Some(filing) = &row.filing {
+        if let Some(filing) = &row.subscriber_index {
             filing.put_markers(tx, app, id);
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
         let key = keys::message(app, id);
         tx.schedule_expiry(&key, row.next_expiry());
         tx.put(key, &row);
-        tx.mark_first_counted(id)?;
+        tx.record_first_counted_message(id)?;
         self.fan_out(tx, app, (id, &row), stamp, only)?;
         Ok(row.view(id))
     }
@@ -247,9 +248,9 @@ impl NewMessage {
         let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, app)?;
         let payload_bytes = payload::uncompressed_size(&self.payload);
         // Parse the payload lazily, and only once for all filters.
-        let plain = LazyCell::new(|| payload::plain(&self.payload).unwrap_or_default());
-        let found = LazyCell::new(|| cached_endpoints.paths.find(str::from_utf8(&plain).unwrap_or_default()));
-        let before = PreviousStatus::of(None, row);
+        let plain = LazyCell::new(|| payload::to_uncompressed(&self.payload).unwrap_or_default());
+        let found = LazyCell::new(|| cached_endpoints.paths.extract(str::from_utf8(&plain).unwrap_or_default()));
+        let before = PreviousStatus::from_delivery(None, row);
         for cached in cached_endpoints.iter() {
             let spec = &cached.row.spec;
             let is_recipient = match only {
@@ -265,7 +266,7 @@ impl NewMessage {
             let endpoint = EndpointKey { app, endpoint: cached.id };
             let mut state = tx.endpoint_state(endpoint)?;
             if spec.polled && !spec.disabled {
-                tx.offer(endpoint, &mut state, (id, row), None)?;
+                tx.offer_for_polling(endpoint, &mut state, (id, row), None)?;
                 tx.put(keys::endpoint_state(endpoint), &state);
                 continue;
             }
@@ -275,7 +276,7 @@ impl NewMessage {
             let withheld = DeliveryRow::new(state.sequence, DeliveryStatus::Withheld);
             let mut delivery = DeliveryRow { trace: stamp.trace, ..withheld };
             if !spec.disabled {
-                let queue = row.queue(spec.ordering);
+                let queue = row.ordering_queue(spec.ordering);
                 let (due, place) =
                     tx.enqueue_delivery(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
                 delivery = DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: place, ..delivery };
@@ -302,7 +303,7 @@ impl NewMessage {
             part(&(list.len() as u64).to_be_bytes());
             list.iter().for_each(|item| part(item.as_bytes()));
         }
-        part(&payload::plain(&self.payload).unwrap_or_default());
+        part(&payload::to_uncompressed(&self.payload).unwrap_or_default());
         if let Some(key) = &self.ordering_key {
             part(key.as_bytes());
         }
@@ -310,7 +311,7 @@ impl NewMessage {
     }
 
     /// Returns an upper bound on the encoded size of the message's strings and payload, without tags and lengths.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_estimate(&self) -> usize {
         let names = self.event_type.as_str().len() + self.event_id.as_ref().map_or(0, |id| id.as_str().len());
         let lists = self.channels.iter().chain(&self.tags).map(|item| item.len() + 8).sum::<usize>();
         let digest = self.plain_digest.map_or(0, |digest| digest.len());
@@ -335,8 +336,8 @@ pub(crate) enum EventIdMatch {
 
 impl MessageRow {
     /// Returns the message's ordering queue on an endpoint with this ordering, or `None` if it is not ordered.
-    pub(crate) fn queue(&self, ordering: DeliveryOrder) -> Option<QueueId> {
-        match &self.filing {
+    pub(crate) fn ordering_queue(&self, ordering: DeliveryOrder) -> Option<QueueId> {
+        match &self.subscriber_index {
             Some(filing) => filing.queue.map(|queue| queue.into_array()),
             None => ordering.queue(self.ordering_key.as_deref()),
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::{
     codec::keys,
     id::{AppId, MessageId},
-    rows::{ReadRows, RowsError, Table, corrupt},
+    rows::{ReadRows, RowsError, Table, corruption_error},
     webhooks::bounds::RECEIVED_BYTES_MAX,
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn uncompressed_size(stored: &[u8]) -> u32 {
 }
 
 /// Returns the uncompressed form of a stored payload, or `None` if it is corrupt.
-pub(crate) fn plain(stored: &Bytes) -> Option<Bytes> {
+pub(crate) fn to_uncompressed(stored: &Bytes) -> Option<Bytes> {
     let Some((bytes, block)) = split_compressed(stored) else { return Some(stored.clone()) };
     let plain = lz4_flex::block::decompress(block, PLAIN_BYTES_MAX.min(bytes as usize)).ok()?;
     (plain.len() == bytes as usize).then(|| plain.into())
@@ -47,8 +47,8 @@ pub(crate) fn plain(stored: &Bytes) -> Option<Bytes> {
 /// Reads and decompresses the payload of a message. Returns `None` if it was removed.
 pub(crate) fn read(rows: &dyn ReadRows, app: AppId, message: MessageId) -> Result<Option<Bytes>, RowsError> {
     let row = keys::payload(app, message);
-    let damaged = || corrupt(Table::State, &row, "the payload can't be decompressed");
-    rows.get(Table::State, &row)?.map(|stored| plain(&stored).ok_or_else(damaged)).transpose()
+    let damaged = || corruption_error(Table::State, &row, "the payload can't be decompressed");
+    rows.get(Table::State, &row)?.map(|stored| to_uncompressed(&stored).ok_or_else(damaged)).transpose()
 }
 
 fn split_compressed(stored: &[u8]) -> Option<(u32, &[u8])> {

@@ -15,7 +15,7 @@ use crate::{
         deliveries::ordering::{DeliveryOrder, QueueId},
         receiving::{
             inbox_subscriber::InboxSubscriber,
-            receive::{ReceiveEvent, with_suffix},
+            receive::{ReceiveEvent, event_id_with_hash_suffix},
             received_request::ReceivedRequest,
         },
         rows::{Digest, EventIdRow, MessageRow},
@@ -24,12 +24,12 @@ use crate::{
 };
 
 /// Returns the id under which format 5 has stored this copy of an event, or would store it.
-pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &ReceiveEvent) -> Result<Option<Name>, RowsError> {
+pub(crate) fn legacy_event_id(tx: &WebhookTx<'_>, app: AppId, event: &ReceiveEvent) -> Result<Option<Name>, RowsError> {
     let (Some(plain), Some(digest)) = (&event.message.event_id, event.digest) else {
         return Ok(event.message.event_id.clone());
     };
     let known = |id: &Name| read::<EventIdRow>(tx.rows, &keys::event_id(app, id.as_str()));
-    let suffixed = with_suffix(plain, &digest[..]);
+    let suffixed = event_id_with_hash_suffix(plain, &digest[..]);
     // Check the suffixed id first, because the first copy may have expired while this subscriber's copy still exists.
     let is_other = known(&suffixed)?.is_some()
         || match known(plain)? {
@@ -52,24 +52,24 @@ pub(crate) fn is_legacy_duplicate(
     (id, row): &(MessageId, MessageRow),
     subscriber: &InboxSubscriber,
 ) -> Result<bool, RowsError> {
-    if row.filing.is_some() {
+    if row.subscriber_index.is_some() {
         return Ok(false);
     }
-    let route = ReceivedRequest::stored(tx.rows, app, *id)?.and_then(|request| request.route);
+    let route = ReceivedRequest::load(tx.rows, app, *id)?.and_then(|request| request.route);
     Ok(route.is_none_or(|then| then.verified_by.iter().any(|secret| !subscriber.others.contains(secret))))
 }
 
 /// Returns the ordering queue that format 5 used for this key, which all subscribers shared.
-pub(crate) fn shared_queue(ordering_key: &str) -> Option<QueueId> {
+pub(crate) fn legacy_ordering_queue(ordering_key: &str) -> Option<QueueId> {
     DeliveryOrder::FifoByKey.queue(Some(ordering_key))
 }
 
 /// Returns whether a successful probe wakes an event regardless of how often that event has failed.
 pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
-    Ok(!tx.format()?.has(Capability::ListedProbes))
+    Ok(!tx.format()?.supports(Capability::ListedProbes))
 }
 
 /// Returns whether the shard can't record that a probe has failed.
 pub fn omits_failed_probes(rows: &dyn ReadRows) -> Result<bool, RowsError> {
-    Ok(!Format::of(rows)?.has(Capability::ListedProbes))
+    Ok(!Format::load(rows)?.supports(Capability::ListedProbes))
 }

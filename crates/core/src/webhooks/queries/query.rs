@@ -17,7 +17,7 @@ use crate::{
         },
         endpoints::{
             endpoint::{EndpointView, Headers},
-            operational::CopyOperational,
+            operational::CopyOperationalEndpoints,
             secret::Secret,
         },
         messages::message::MessageView,
@@ -214,7 +214,7 @@ pub enum WebhookAnswer {
     EventType(EventTypeView),
     EventTypes(ListPage<EventTypeView, Name>),
     UnknownEventTypes(Vec<Name>),
-    Operational(CopyOperational),
+    Operational(CopyOperationalEndpoints),
     OperationalRevision(u64),
     NotFound(MissingObject),
     Inboxes(Vec<InboxView>),
@@ -243,7 +243,7 @@ answers! {
     EventTypeView { WebhookAnswer::EventType(event_type) => event_type }
     ListPage<EventTypeView, Name> { WebhookAnswer::EventTypes(page) => page }
     Vec<Name> { WebhookAnswer::UnknownEventTypes(names) => names }
-    CopyOperational { WebhookAnswer::Operational(copy) => copy }
+    CopyOperationalEndpoints { WebhookAnswer::Operational(copy) => copy }
     Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
     Option<SealedSecret> { WebhookAnswer::ClientSecret(secret) => secret }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }

@@ -18,7 +18,7 @@ use crate::{
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef, MessageRef},
     paging::CountingReader,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     webhooks::{
         apps::{event_type, portal},
         background::job::JobRow,
@@ -33,7 +33,7 @@ use crate::{
         messages::{message::MessageView, payload},
         receiving::{inbox, received_request::ReceivedRequest},
         rows::{AttemptRow, DeliveryRow, EndpointRow, MessageRow},
-        transaction::{self, StoredApp, StoredEndpoint, find_endpoint, find_owner},
+        transaction::{self, StoredApp, StoredEndpoint, find_endpoint, find_endpoint_owner},
     },
 };
 
@@ -47,7 +47,7 @@ impl From<MissingObject> for EarlyExit<MissingObject> {
 }
 
 pub(crate) fn answer(rows: &dyn ReadRows, query: &WebhookQuery) -> Result<WebhookAnswer, RowsError> {
-    find(&CountingReader::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.refusal()?)))
+    run_query(&CountingReader::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.into_refusal()?)))
 }
 
 impl WebhookQuery {
@@ -114,7 +114,7 @@ impl WebhookQuery {
     }
 
     /// Returns whether this kind of shard, system or data, can answer the query.
-    pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_allowed_on_shard(&self, shard: ShardId) -> bool {
         match self {
             WebhookQuery::OperationalRevision => true,
             WebhookQuery::EventType { .. }
@@ -145,19 +145,19 @@ impl WebhookQuery {
     }
 }
 
-fn find(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswer> {
-    let owner = |app| -> ReadResult<StoredApp> { Ok(find_owner(rows, app)?.ok_or(MissingObject::App)?) };
+fn run_query(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswer> {
+    let owner = |app| -> ReadResult<StoredApp> { Ok(find_endpoint_owner(rows, app)?.ok_or(MissingObject::App)?) };
     let endpoint_row = |app, endpoint| -> ReadResult<StoredEndpoint> {
         Ok(find_endpoint(rows, owner(app)?.id, endpoint)?.ok_or(MissingObject::Endpoint)?)
     };
     Ok(match query {
         WebhookQuery::App { app } => WebhookAnswer::App(owner(app)?.view()),
-        WebhookQuery::Apps { page } => WebhookAnswer::Apps(apps(rows, page)?),
+        WebhookQuery::Apps { page } => WebhookAnswer::Apps(list_apps(rows, page)?),
         WebhookQuery::Endpoint { app, endpoint } => {
             let found = endpoint_row(app, endpoint)?;
             WebhookAnswer::Endpoint(found.row.view(found.key.endpoint))
         }
-        WebhookQuery::Endpoints { app, page } => WebhookAnswer::Endpoints(endpoints(rows, owner(app)?.id, page)?),
+        WebhookQuery::Endpoints { app, page } => WebhookAnswer::Endpoints(list_endpoints(rows, owner(app)?.id, page)?),
         WebhookQuery::Secret { app, endpoint } => WebhookAnswer::Secret(endpoint_row(app, endpoint)?.row.secret),
         WebhookQuery::Headers { app, endpoint } => WebhookAnswer::Headers(endpoint_row(app, endpoint)?.row.headers),
         WebhookQuery::ClientSecret { app, endpoint } => WebhookAnswer::ClientSecret(
@@ -167,23 +167,23 @@ fn find(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAn
             WebhookAnswer::Message(message_view(rows, owner(app)?.id, message, *with_payload)?)
         }
         WebhookQuery::Messages { app, filter, with_payload, page } => {
-            WebhookAnswer::Messages(messages(rows, owner(app)?.id, filter, *with_payload, page)?)
+            WebhookAnswer::Messages(list_messages(rows, owner(app)?.id, filter, *with_payload, page)?)
         }
         WebhookQuery::AttemptsOfMessage { app, message, filter, page } => {
-            WebhookAnswer::Attempts(attempts_of_message(rows, owner(app)?.id, message, filter, page)?)
+            WebhookAnswer::Attempts(list_message_attempts(rows, owner(app)?.id, message, filter, page)?)
         }
         WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page } => {
-            WebhookAnswer::Attempts(attempts_of_endpoint(rows, owner(app)?.id, endpoint, filter, page)?)
+            WebhookAnswer::Attempts(list_endpoint_attempts(rows, owner(app)?.id, endpoint, filter, page)?)
         }
         WebhookQuery::Attempt { app, message, attempt } => {
-            WebhookAnswer::Attempt(one_attempt(rows, owner(app)?.id, message, *attempt)?)
+            WebhookAnswer::Attempt(get_attempt(rows, owner(app)?.id, message, *attempt)?)
         }
         WebhookQuery::Deliveries { app, message, page } => {
-            WebhookAnswer::Deliveries(deliveries(rows, owner(app)?.id, message, page)?)
+            WebhookAnswer::Deliveries(list_deliveries(rows, owner(app)?.id, message, page)?)
         }
         WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page } => {
             let endpoint = endpoint_row(app, endpoint)?;
-            WebhookAnswer::MessagesOfEndpoint(messages_of_endpoint(
+            WebhookAnswer::MessagesOfEndpoint(list_endpoint_messages(
                 rows,
                 &endpoint,
                 filter,
@@ -209,7 +209,7 @@ fn find(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAn
         }
         WebhookQuery::Jobs { page: wanted } => {
             let read = |id, key: &[u8], value: &Bytes| Ok(Some((decode::<JobRow>(key, value)?.view(JobId(id)), 0)));
-            WebhookAnswer::Jobs(page(rows, &Kind::Job.prefix(), wanted, read)?)
+            WebhookAnswer::Jobs(read_page(rows, &Kind::Job.prefix(), wanted, read)?)
         }
         WebhookQuery::PortalToken { token } => {
             WebhookAnswer::PortalToken(portal::get(rows, *token)?.ok_or(MissingObject::PortalToken)?)
@@ -222,26 +222,26 @@ fn find(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAn
             WebhookAnswer::EventTypes(listed)
         }
         WebhookQuery::UnknownEventTypes { names } => {
-            WebhookAnswer::UnknownEventTypes(event_type::unknown(rows, names)?)
+            WebhookAnswer::UnknownEventTypes(event_type::find_unknown_names(rows, names)?)
         }
         WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::list_for_gate(rows, gate)?),
-        WebhookQuery::Operational => WebhookAnswer::Operational(operational::all(rows)?),
+        WebhookQuery::Operational => WebhookAnswer::Operational(operational::read_all_as_copy_command(rows)?),
         WebhookQuery::OperationalRevision => WebhookAnswer::OperationalRevision(operational::revision(rows)?),
     })
 }
 
-fn page<T>(
+fn read_page<T>(
     rows: &CountingReader<'_>,
     prefix: &[u8],
     page: &PageRequest,
     item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
 ) -> Result<ListPage<T>, RowsError> {
-    page_within(rows, prefix, ALL_IDS, page, item)
+    read_page_in_id_range(rows, prefix, ALL_IDS, page, item)
 }
 
 /// Reads a page of the rows that begin with `prefix` and end with an id in `ids`. `item` converts a row into an item
 /// and the bytes that the item has beyond the row's own, or returns `None` to skip the row.
-pub(crate) fn page_within<T>(
+pub(crate) fn read_page_in_id_range<T>(
     rows: &CountingReader<'_>,
     prefix: &[u8],
     ids: Range<Id>,
@@ -266,7 +266,7 @@ pub(crate) fn page_within<T>(
         done = chunk.len() < CHUNK_ROWS;
         for (key, value) in chunk {
             let id = key.get(prefix.len()..).and_then(Id::from_slice);
-            let id = id.ok_or_else(|| corrupt(Table::State, &key, "does not end with an id"))?;
+            let id = id.ok_or_else(|| corruption_error(Table::State, &key, "does not end with an id"))?;
             if !ids.contains(&id) || items.len() >= page.limit as usize || bytes > PAGE_BYTES_MAX {
                 done = !ids.contains(&id);
                 break 'chunks;
@@ -285,19 +285,19 @@ pub(crate) fn page_within<T>(
     Ok(ListPage { items, done, cursor: last })
 }
 
-fn apps(rows: &CountingReader<'_>, wanted: &PageRequest) -> Result<ListPage<crate::webhooks::AppView>, RowsError> {
-    page(rows, &Kind::App.prefix(), wanted, |id, key, value| {
+fn list_apps(rows: &CountingReader<'_>, wanted: &PageRequest) -> Result<ListPage<crate::webhooks::AppView>, RowsError> {
+    read_page(rows, &Kind::App.prefix(), wanted, |id, key, value| {
         let app = StoredApp { id: AppId(id), row: decode(key, value)? };
         Ok(app.row.inbox.is_none().then(|| (app.view(), 0)))
     })
 }
 
-fn endpoints(
+fn list_endpoints(
     rows: &CountingReader<'_>,
     app: AppId,
     wanted: &PageRequest,
 ) -> Result<ListPage<crate::webhooks::EndpointView>, RowsError> {
-    page(rows, &keys::rows_of_app(Kind::Endpoint, app), wanted, |id, key, value| {
+    read_page(rows, &keys::app_rows_prefix(Kind::Endpoint, app), wanted, |id, key, value| {
         Ok(Some((decode::<EndpointRow>(key, value)?.view(EndpointId(id)), 0)))
     })
 }
@@ -307,7 +307,12 @@ fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadRe
 }
 
 /// Reads a message's payload as JSON. For an inbox, that is a JSON view of the received request.
-fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow) -> Result<Option<Bytes>, RowsError> {
+fn read_payload_as_json(
+    rows: &dyn ReadRows,
+    app: AppId,
+    id: MessageId,
+    message: &MessageRow,
+) -> Result<Option<Bytes>, RowsError> {
     let Some(plain) = payload::read(rows, app, id)? else { return Ok(None) };
     Ok(Some(match message.arrivals {
         Some(_) => decode::<ReceivedRequest>(&keys::payload(app, id), &plain)?.to_json(),
@@ -317,32 +322,32 @@ fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow)
 
 fn message_view(rows: &dyn ReadRows, app: AppId, message: &MessageRef, with_payload: bool) -> ReadResult<MessageView> {
     let (id, row) = find_message(rows, app, message)?;
-    let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+    let payload = if with_payload { read_payload_as_json(rows, app, id, &row)? } else { None };
     Ok(MessageView { payload, ..row.view(id) })
 }
 
-fn messages(
+fn list_messages(
     rows: &CountingReader<'_>,
     app: AppId,
     filter: &MessageFilter,
     with_payload: bool,
     wanted: &PageRequest,
 ) -> Result<ListPage<MessageView>, RowsError> {
-    let ids = seek::messages(rows, app, filter)?;
-    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
+    let ids = seek::message_id_range(rows, app, filter)?;
+    read_page_in_id_range(rows, &keys::app_rows_prefix(Kind::Message, app), ids, wanted, |id, key, value| {
         let row: MessageRow = decode(key, value)?;
         if !filter.matches(&row) {
             return Ok(None);
         }
         let id = MessageId(id);
-        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+        let payload = if with_payload { read_payload_as_json(rows, app, id, &row)? } else { None };
         let bytes = payload.as_ref().map_or(0, Bytes::len);
         Ok(Some((MessageView { payload, ..row.view(id) }, bytes)))
     })
 }
 
 /// Lists the messages that an endpoint matched, with their delivery status.
-fn messages_of_endpoint(
+fn list_endpoint_messages(
     rows: &CountingReader<'_>,
     endpoint: &StoredEndpoint,
     filter: &MessageFilter,
@@ -351,8 +356,8 @@ fn messages_of_endpoint(
     wanted: &PageRequest,
 ) -> Result<ListPage<EndpointMessageView>, RowsError> {
     let app = endpoint.key.app;
-    let ids = seek::messages(rows, app, filter)?;
-    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
+    let ids = seek::message_id_range(rows, app, filter)?;
+    read_page_in_id_range(rows, &keys::app_rows_prefix(Kind::Message, app), ids, wanted, |id, key, value| {
         let (id, row): (_, MessageRow) = (MessageId(id), decode(key, value)?);
         if !filter.matches(&row) {
             return Ok(None);
@@ -366,7 +371,7 @@ fn messages_of_endpoint(
         if !is_wanted {
             return Ok(None);
         }
-        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+        let payload = if with_payload { read_payload_as_json(rows, app, id, &row)? } else { None };
         let bytes = payload.as_ref().map_or(0, Bytes::len);
         let message = MessageView { payload, ..row.view(id) };
         let next_attempt_wall_ms = delivery.due.filter(|_| !endpoint.row.spec.disabled).map(|due| due.wall_ms);
@@ -393,7 +398,7 @@ impl MessageFilter {
     }
 }
 
-fn attempts_of_message(
+fn list_message_attempts(
     rows: &CountingReader<'_>,
     app: AppId,
     message: &MessageRef,
@@ -405,7 +410,7 @@ fn attempts_of_message(
         None => None,
         Some(name) => Some(find_endpoint(rows, app, name)?.ok_or(MissingObject::Endpoint)?.key.endpoint),
     };
-    Ok(page(rows, &keys::message_attempts_prefix(app, message), wanted, |id, key, value| {
+    Ok(read_page(rows, &keys::message_attempts_prefix(app, message), wanted, |id, key, value| {
         let row: AttemptRow = decode(key, value)?;
         let is_wanted =
             endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.matches(rows, app, message, &row)?;
@@ -413,7 +418,7 @@ fn attempts_of_message(
     })?)
 }
 
-fn attempts_of_endpoint(
+fn list_endpoint_attempts(
     rows: &CountingReader<'_>,
     app: AppId,
     endpoint: &EndpointRef,
@@ -422,8 +427,8 @@ fn attempts_of_endpoint(
 ) -> ReadResult<ListPage<AttemptView>> {
     let found = find_endpoint(rows, app, endpoint)?.ok_or(MissingObject::Endpoint)?;
     let EndpointKey { app, .. } = found.key;
-    let ids = seek::attempts(rows, found.key, &filter.message)?;
-    Ok(page_within(rows, &keys::endpoint_attempts_prefix(found.key), ids, wanted, |id, key, value| {
+    let ids = seek::attempt_id_range(rows, found.key, &filter.message)?;
+    Ok(read_page_in_id_range(rows, &keys::endpoint_attempts_prefix(found.key), ids, wanted, |id, key, value| {
         let message: MessageId = decode(key, value)?;
         let row = keys::attempt(app, message, DeliveryAttemptId(id));
         let Some(attempt) = rows.get(Table::State, &row)? else { return Ok(None) };
@@ -465,7 +470,7 @@ impl AttemptRow {
     }
 }
 
-fn one_attempt(
+fn get_attempt(
     rows: &dyn ReadRows,
     app: AppId,
     message: &MessageRef,
@@ -476,19 +481,19 @@ fn one_attempt(
     Ok(row.map(|row| row.view(message, attempt.0)).ok_or(MissingObject::Attempt)?)
 }
 
-fn deliveries(
+fn list_deliveries(
     rows: &CountingReader<'_>,
     app: AppId,
     message: &MessageRef,
     wanted: &PageRequest,
 ) -> ReadResult<ListPage<DeliveryView>> {
     let (message, _) = find_message(rows, app, message)?;
-    Ok(page(rows, &keys::deliveries_prefix(app, message), wanted, |id, key, value| {
+    Ok(read_page(rows, &keys::deliveries_prefix(app, message), wanted, |id, key, value| {
         let delivery: DeliveryRow = decode(key, value)?;
         let endpoint_id = EndpointId(id);
         let key = EndpointKey { app, endpoint: endpoint_id };
         let endpoint: Option<EndpointRow> = read(rows, &keys::endpoint(key))?;
-        let delivery = if endpoint.is_some() { delivery } else { delivery.cancelled() };
+        let delivery = if endpoint.is_some() { delivery } else { delivery.into_cancelled() };
         let is_enabled = endpoint.as_ref().is_some_and(|row| !row.spec.disabled);
         let endpoint = match endpoint {
             Some(row) => Some(row.view(endpoint_id)),

@@ -28,22 +28,26 @@ const ATTEMPT_MS_MAX: u64 = 4 * 120_000;
 pub(crate) const ALL_IDS: Range<Id> = Id::ZERO..Id::MAX;
 
 /// Returns a range of ids that includes all messages in the filter's time range.
-pub(crate) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) -> Result<Range<Id>, RowsError> {
+pub(crate) fn message_id_range(
+    rows: &dyn ReadRows,
+    app: AppId,
+    filter: &MessageFilter,
+) -> Result<Range<Id>, RowsError> {
     let time = (filter.after_wall_ms, filter.before_wall_ms);
-    id_range_for_time(rows, &keys::rows_of_app(Kind::Message, app), time, |key, value| {
+    id_range_for_time(rows, &keys::app_rows_prefix(Kind::Message, app), time, |key, value| {
         Ok(Some(decode::<MessageRow>(key, value)?.created_wall_ms))
     })
 }
 
 /// Returns a range of ids that includes all attempts that began in the filter's time range.
-pub(crate) fn attempts(
+pub(crate) fn attempt_id_range(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     filter: &MessageFilter,
 ) -> Result<Range<Id>, RowsError> {
     let time = (filter.after_wall_ms, filter.before_wall_ms.map(|ms| ms.saturating_add(ATTEMPT_MS_MAX)));
     id_range_for_time(rows, &keys::endpoint_attempts_prefix(endpoint), time, |key, value| {
-        let Some(id) = keys::last_id(key) else { return Ok(None) };
+        let Some(id) = keys::parse_trailing_id(key) else { return Ok(None) };
         let row = keys::attempt(endpoint.app, decode(key, value)?, DeliveryAttemptId(id));
         let ended_ms = |it: AttemptRow| it.response.started_wall_ms.saturating_add(it.response.duration_ms.into());
         Ok(read(rows, &row)?.map(ended_ms))
@@ -60,7 +64,7 @@ fn id_range_for_time(
 ) -> Result<Range<Id>, RowsError> {
     let first_since = |wall_ms: u64, if_unknown: bool| {
         let is_before = |key: &[u8], value: &Bytes| Ok(time_of(key, value)?.map_or(if_unknown, |ms| ms < wall_ms));
-        partition_point(rows, prefix, read_clock(rows)?.plus_us(1), is_before).map(Id::first_at)
+        partition_point(rows, prefix, read_clock(rows)?.plus_us(1), is_before).map(Id::lower_bound_at)
     };
     let start = after_ms.map(|ms| first_since(ms.saturating_sub(CLOCK_SKEW_MS_MAX), false)).transpose()?;
     let end = before_ms.map(|ms| first_since(ms.saturating_add(CLOCK_SKEW_MS_MAX), true)).transpose()?;

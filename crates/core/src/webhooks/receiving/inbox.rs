@@ -25,7 +25,7 @@ use crate::{
             endpoint::{EndpointSpec, Headers},
             secret::{Secret, SecretKind},
         },
-        rows::{AppRow, EndpointRow, EndpointState, QueuedRow},
+        rows::{AppRow, EndpointRow, EndpointState, QueuedMessageRow},
         transaction::{WebhookTx, find_app_by_id},
     },
 };
@@ -35,20 +35,20 @@ const URL_SCHEME: &str = "inbox:";
 
 /// The full name of an inbox, in the form `gate/name`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Inbox(String);
+pub struct QualifiedInboxName(String);
 
-impl Inbox {
-    pub fn new(gate: &GateName, name: &InboxName) -> Inbox {
-        Inbox(format!("{gate}/{name}"))
+impl QualifiedInboxName {
+    pub fn new(gate: &GateName, name: &InboxName) -> QualifiedInboxName {
+        QualifiedInboxName(format!("{gate}/{name}"))
     }
 
     /// Returns the inbox whose endpoint has this URL.
-    pub fn from_url(url: &str) -> Option<Inbox> {
-        url.strip_prefix(URL_SCHEME).map(|name| Inbox(name.to_owned()))
+    pub fn from_url(url: &str) -> Option<QualifiedInboxName> {
+        url.strip_prefix(URL_SCHEME).map(|name| QualifiedInboxName(name.to_owned()))
     }
 
-    fn from_row_key(key: &[u8]) -> Inbox {
-        Inbox(String::from_utf8_lossy(keys::parse_name(key)).into_owned())
+    fn from_row_key(key: &[u8]) -> QualifiedInboxName {
+        QualifiedInboxName(String::from_utf8_lossy(keys::parse_name(key)).into_owned())
     }
 
     pub fn as_str(&self) -> &str {
@@ -56,12 +56,12 @@ impl Inbox {
     }
 
     /// Returns the gate's name, and the inbox's name within that gate.
-    pub fn names(&self) -> (&str, &str) {
+    pub fn gate_and_inbox_names(&self) -> (&str, &str) {
         self.0.split_once('/').unwrap_or_default()
     }
 }
 
-impl fmt::Display for Inbox {
+impl fmt::Display for QualifiedInboxName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -69,7 +69,7 @@ impl fmt::Display for Inbox {
 
 /// How often a provider has sent the same event, and when it last did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrivals {
+pub struct DuplicateArrivals {
     pub duplicates: u32,
     /// The wall-clock time of the last arrival, only for display.
     pub last_wall_ms: u64,
@@ -80,7 +80,7 @@ pub struct Arrivals {
 /// An inbox as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxView {
-    pub inbox: Inbox,
+    pub inbox: QualifiedInboxName,
     pub endpoint: EndpointKey,
     /// The total number of events that the inbox has ever stored.
     pub stored: u64,
@@ -91,7 +91,7 @@ pub struct InboxView {
 
 pub(crate) fn create(
     tx: &mut WebhookTx<'_>,
-    inbox: &Inbox,
+    inbox: &QualifiedInboxName,
     CreationContext { nonce, wall_ms, .. }: CreationContext,
 ) -> Result<EndpointKey, RowsError> {
     let key = EndpointKey { app: AppId(tx.next_id(nonce)?), endpoint: EndpointId(tx.next_id(nonce)?) };
@@ -159,7 +159,7 @@ pub(crate) fn list_for_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<
         let state: EndpointState = read(rows, &keys::endpoint_state(endpoint))?.unwrap_or_default();
         let due = rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), None, WAITING_COUNTED_MAX)?.len()
             as u64;
-        let inbox = Inbox::from_row_key(&key);
+        let inbox = QualifiedInboxName::from_row_key(&key);
         let skipped: u64 = state.skipped.iter().map(|gap| gap.last - gap.first + 1).sum();
         Ok(InboxView { inbox, endpoint, stored: state.sequence - skipped, waiting: due.saturating_add(state.queued) })
     };
@@ -170,9 +170,9 @@ pub(crate) fn list_for_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<
 }
 
 /// Returns all inboxes of this shard.
-pub fn inboxes(rows: &dyn ReadRows) -> Result<Vec<(Inbox, EndpointKey)>, RowsError> {
+pub fn list_inboxes(rows: &dyn ReadRows) -> Result<Vec<(QualifiedInboxName, EndpointKey)>, RowsError> {
     let found = rows.scan(Table::State, &Kind::Inbox.prefix(), None, usize::MAX)?;
-    found.iter().map(|(key, value)| Ok((Inbox::from_row_key(key), decode(key, value)?))).collect()
+    found.iter().map(|(key, value)| Ok((QualifiedInboxName::from_row_key(key), decode(key, value)?))).collect()
 }
 
 /// Returns the next batch of events that are due or queued, or an empty one at the end. `cursor` starts as `None`, and
@@ -182,7 +182,7 @@ pub fn waiting_events(
     endpoint: EndpointKey,
     cursor: &mut Option<Bytes>,
 ) -> Result<Vec<MessageId>, RowsError> {
-    let prefixes = [Kind::Due, Kind::Queued].map(|kind| keys::rows_of_endpoint(kind, endpoint));
+    let prefixes = [Kind::Due, Kind::Queued].map(|kind| keys::endpoint_rows_prefix(kind, endpoint));
     let is_reached = |prefix: &Bytes| cursor.as_ref().is_some_and(|row| row.starts_with(prefix));
     for prefix in &prefixes[prefixes.iter().position(is_reached).unwrap_or(0)..] {
         let after = cursor.as_deref().filter(|row| row.starts_with(prefix));
@@ -191,7 +191,7 @@ pub fn waiting_events(
         *cursor = Some(last.clone());
         let message = |(key, value): &(Bytes, Bytes)| match keys::parse_delivery_due(key) {
             Some((_, item)) => Ok(item.message),
-            None => decode(key, value).map(|queued: QueuedRow| queued.message),
+            None => decode(key, value).map(|queued: QueuedMessageRow| queued.message),
         };
         return found.iter().map(message).collect();
     }

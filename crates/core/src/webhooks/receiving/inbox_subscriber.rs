@@ -39,7 +39,7 @@ pub struct InboxSubscriber {
 
 /// The index entries of a stored event for its subscriber: its markers for duplicate detection, and its ordering queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SubscriberIndex {
+pub(crate) struct SubscriberIndexEntries {
     pub marks: Vec<ByteArray<16>>,
     /// The subscriber's queue for the event's ordering key.
     pub queue: Option<ByteArray<16>>,
@@ -52,7 +52,7 @@ impl InboxSubscriber {
     }
 
     /// Hashes `text` with each pair of a secret and a subscriber name. The pairs of the verifying secrets come first.
-    fn hashes(&self, text: &[u8]) -> impl Iterator<Item = [u8; 16]> {
+    fn marker_hashes(&self, text: &[u8]) -> impl Iterator<Item = [u8; 16]> {
         let secrets = self.verified_by.iter().chain(&self.related);
         secrets.flat_map(|secret| self.names.iter().map(move |name| (secret, name))).map(move |(secret, name)| {
             let hash = Sha256::new_with_prefix(secret.to_be_bytes()).chain_update(&name[..]).chain_update(text);
@@ -62,7 +62,7 @@ impl InboxSubscriber {
 
     /// Returns the stored event that this one is a duplicate of.
     pub(crate) fn find_duplicate(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<MessageId>, RowsError> {
-        for mark in self.hashes(&self.event[..]) {
+        for mark in self.marker_hashes(&self.event[..]) {
             if let Some(known) = read::<EventIdRow>(tx.rows, &marker_key(app, &mark))? {
                 return Ok(Some(known.message));
             }
@@ -75,25 +75,25 @@ impl InboxSubscriber {
         tx: &WebhookTx<'_>,
         endpoint: EndpointKey,
         ordering_key: Option<&str>,
-    ) -> Result<SubscriberIndex, RowsError> {
-        let marks = self.hashes(&self.event[..]).take(self.marks()).map(ByteArray::new).collect();
+    ) -> Result<SubscriberIndexEntries, RowsError> {
+        let marks = self.marker_hashes(&self.event[..]).take(self.marks()).map(ByteArray::new).collect();
         let queue = ordering_key.map(|key| self.queue(tx, endpoint, key)).transpose()?;
-        Ok(SubscriberIndex { marks, queue: queue.flatten().map(ByteArray::new) })
+        Ok(SubscriberIndexEntries { marks, queue: queue.flatten().map(ByteArray::new) })
     }
 
     /// Returns the ordering queue in which the subscriber's earlier events with this key are waiting, or else the id
     /// for a new queue.
     fn queue(&self, tx: &WebhookTx<'_>, endpoint: EndpointKey, key: &str) -> Result<Option<QueueId>, RowsError> {
-        for queue in self.hashes(key.as_bytes()).chain(format5::shared_queue(key)) {
-            if tx.rows.get(Table::State, &keys::queue(endpoint, &queue))?.is_some() {
+        for queue in self.marker_hashes(key.as_bytes()).chain(format5::legacy_ordering_queue(key)) {
+            if tx.rows.get(Table::State, &keys::ordering_queue(endpoint, &queue))?.is_some() {
                 return Ok(Some(queue));
             }
         }
-        Ok(self.hashes(key.as_bytes()).next())
+        Ok(self.marker_hashes(key.as_bytes()).next())
     }
 }
 
-impl SubscriberIndex {
+impl SubscriberIndexEntries {
     pub(crate) fn put_markers(&self, tx: &mut WebhookTx<'_>, app: AppId, message: MessageId) {
         for mark in &self.marks {
             tx.put(marker_key(app, mark), &EventIdRow { message, digest: Digest::default() });

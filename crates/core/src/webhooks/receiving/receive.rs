@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use super::{
-    inbox::{self, Arrivals, Inbox},
+    inbox::{self, DuplicateArrivals, QualifiedInboxName},
     inbox_subscriber::InboxSubscriber,
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
         bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
         command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{
-            dispatch::{DueDelivery, DueItem, EndpointKey},
+            dispatch::{DueDelivery, DueIndexEntry, EndpointKey},
             outcome::DeliveryStatus,
         },
         messages::{message::NewMessage, payload},
@@ -34,7 +34,7 @@ use crate::{
 /// only counts a duplicate, whatever the content is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiveEvent {
-    pub inbox: Inbox,
+    pub inbox: QualifiedInboxName,
     /// The event as a message, whose payload is an encoded [`ReceivedRequest`].
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
@@ -64,14 +64,14 @@ impl ReceiveEvent {
             None => inbox::create(tx, &self.inbox, stamp)?,
         };
         let (app, first) =
-            (endpoint.app, Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
+            (endpoint.app, DuplicateArrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
         let (id, mut row) = match self.check_duplicate(tx, app)? {
             DuplicateCheck::Duplicate(stored) => *stored,
             DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
                 let filing = self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
                 if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
-                    event_id = self.message.event_id.as_ref().map(|plain| with_suffix(plain, &mark[..]));
+                    event_id = self.message.event_id.as_ref().map(|plain| event_id_with_hash_suffix(plain, &mark[..]));
                 }
                 let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
                 let received = (first, self.digest.unwrap_or_default().into_array(), filing);
@@ -82,9 +82,9 @@ impl ReceiveEvent {
         };
         let arrivals = *row.arrivals.get_or_insert(first);
         if arrivals.last_nonce != stamp.nonce {
-            row.arrivals = Some(Arrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
-            if !format4::never_wakes(tx)? {
-                self.attempt_undelivered(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
+            row.arrivals = Some(DuplicateArrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
+            if !format4::lacks_wake_jobs(tx)? {
+                self.retry_undelivered_original(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
             }
         }
         tx.put(keys::message(app, id), &row);
@@ -103,7 +103,7 @@ impl ReceiveEvent {
             return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
         }
         // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
-        let event_id = format5::event_id(tx, app, self)?;
+        let event_id = format5::legacy_event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
             (None, _) => DuplicateCheck::New { event_id, is_taken: false },
@@ -116,7 +116,7 @@ impl ReceiveEvent {
 
     /// Starts an immediate attempt for a duplicate's original, if that is waiting for a retry or has exhausted its
     /// retries.
-    fn attempt_undelivered(
+    fn retry_undelivered_original(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
@@ -125,9 +125,14 @@ impl ReceiveEvent {
     ) -> ActionResult<()> {
         let Some(delivery) = tx.delivery(endpoint, message)? else { return Ok(()) };
         if let Some((due, payload_bytes)) =
-            delivery.due.filter(|due| due.at >= tx.wake_threshold()).zip(row.payload_bytes)
+            delivery.due.filter(|due| due.at >= tx.earliest_wakeable_due_time()).zip(row.payload_bytes)
         {
-            tx.wake(endpoint, DueDelivery { item: DueItem { at: due.at, message }, payload_bytes }, delivery, wall_ms);
+            tx.wake_delivery(
+                endpoint,
+                DueDelivery { item: DueIndexEntry { at: due.at, message }, payload_bytes },
+                delivery,
+                wall_ms,
+            );
         } else if delivery.status == DeliveryStatus::Failed {
             let found = tx.find_endpoint(endpoint.app, &EndpointRef::Id(endpoint.endpoint))?;
             let (spec, mut state) = (found.ok_or(WebhookRefusal::NoEndpoint)?.row.spec, tx.endpoint_state(endpoint)?);
@@ -143,7 +148,7 @@ impl ReceiveEvent {
 }
 
 /// Appends the first 8 bytes of a hash to an event id, and shortens the id if the result would be too long.
-pub(crate) fn with_suffix(id: &Name, hash: &[u8]) -> Name {
+pub(crate) fn event_id_with_hash_suffix(id: &Name, hash: &[u8]) -> Name {
     let suffix = format!(".{:016x}", u64::from_be_bytes(*hash.first_chunk().expect("a hash has more than 8 bytes")));
     let kept = NAME_BYTES_MAX - suffix.len();
     // Parsing can't fail for an event id: only application uids may contain other characters.

@@ -64,7 +64,7 @@ impl ReceivedRequest {
     }
 
     /// Reads the request of a stored event. Returns `None` if its payload has been removed.
-    pub(crate) fn stored(rows: &dyn ReadRows, app: AppId, event: MessageId) -> Result<Option<Self>, RowsError> {
+    pub(crate) fn load(rows: &dyn ReadRows, app: AppId, event: MessageId) -> Result<Option<Self>, RowsError> {
         Ok(payload::read(rows, app, event)?.and_then(|payload| codec::decode(&payload).ok()))
     }
 

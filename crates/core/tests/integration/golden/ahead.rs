@@ -22,11 +22,11 @@ fn format_3_adds_debits_and_answer_ahead_commands() {
     let row = |key| shard.rows.state[&key].clone();
 
     let fills = [
-        codec::encode(&Fill::Full),
+        codec::encode(&FillLevel::Full),
         codec::encode(&BTreeMap::from([("t", (3_000_000_u128, 1_000_000, 80))])),
         codec::encode(&BTreeMap::from([("w", (60_000_000, 100, 160, [1; 17]))])),
     ];
-    let fills = fills.map(|fill| LeaderFill {
+    let fills = fills.map(|fill| CachedFillLevel {
         policy: "api".into(),
         key: "k".into(),
         fill: codec::decode(&fill).unwrap(),
@@ -36,9 +36,9 @@ fn format_3_adds_debits_and_answer_ahead_commands() {
     let held = MemoryHoldReply::Held { taken: vec![result()], untaken: vec![ItemResult { remaining: 20, ..result() }] };
     let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result() }] };
     let added = [
-        ("open", bytes_of(&Command::Ahead(AheadCommand::Open))),
-        ("close", bytes_of(&Command::Ahead(AheadCommand::Close))),
-        ("set-fills", bytes_of(&Command::Ahead(AheadCommand::SetFills(fills.into())))),
+        ("open", bytes_of(&Command::Ahead(AnswerAheadCommand::Open))),
+        ("close", bytes_of(&Command::Ahead(AnswerAheadCommand::Close))),
+        ("set-fills", bytes_of(&Command::Ahead(AnswerAheadCommand::SetFills(fills.into())))),
         ("reply", bytes_of(&Reply::Ahead)),
         ("succession-row", row(keys::SUCCESSION.clone())),
         ("changed-chain-row", row(keys::policy_chain("api"))),

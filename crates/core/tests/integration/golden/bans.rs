@@ -4,7 +4,7 @@ use onceward_core::{
     codec::keys,
     command::{Command, Reply},
     format::Format,
-    limits::{BanCause, BanCommand, BanReply, BansQuery, EnforcementMark, PlanChoice, PolicyName, PolicySpec},
+    limits::{BanCause, BanCommand, BanOrShadowStatus, BanReply, BansQuery, PlanChoice, PolicyName, PolicySpec},
     query::Query,
     system::SystemCommand,
 };
@@ -39,9 +39,9 @@ fn format_7_has_bans_and_shadows() {
     assert_eq!(
         marks,
         [
-            EnforcementMark::OwesBan,
-            EnforcementMark::Banned { left_us: 5 },
-            EnforcementMark::Shadow { would_refuse: Some(true) }
+            BanOrShadowStatus::OwesBan,
+            BanOrShadowStatus::Banned { left_us: 5 },
+            BanOrShadowStatus::Shadow { would_refuse: Some(true) }
         ]
     );
     lines.extend(results.iter().map(|result| ("ItemResult", bytes_of(result))));
@@ -54,9 +54,9 @@ fn format_8_lists_bans() {
     for key in ["k", "k2"] {
         shard.apply(BanCommand { policy: "api".into(), key: key.into(), cause: BanCause::Person { for_us: 5 } }.into());
     }
-    let (row, texts) = (keys::ban("api", "k"), vec!["K".to_owned()]);
+    let (row, texts) = (keys::ban_index("api", "k"), vec!["K".to_owned()]);
     let query =
-        Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban("api", "")), limit: 1 });
+        Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban_index("api", "")), limit: 1 });
     assert_eq!(query.required_format(), Format::EIGHT);
     let answer = round_trip(shard.run_query(round_trip(query.clone())));
     let value = shard.rows.state[&row].clone();

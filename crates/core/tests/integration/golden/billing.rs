@@ -67,7 +67,7 @@ fn format_4_adds_gate_options_for_paid_apis() {
 #[test]
 fn format_5_adds_purchases_deleted_policies_and_owners() {
     let spec = PolicyDraft { notify_below: Some(3), keep_periods: Some(2), ..draft("calendar", "1/day+9", &[]) };
-    let (spec, name) = (spec.check().unwrap(), PolicyName::parse("api").unwrap());
+    let (spec, name) = (spec.validate().unwrap(), PolicyName::parse("api").unwrap());
     let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FIVE, spec.clone()), Vec::new());
     shard.reserve_priced("r", 5, 2);
     shard.add_credits("pay", 7, None);
@@ -166,6 +166,6 @@ fn format_6_adds_journals_policy_generations_and_ranges() {
     shard.idle(2 * DAY_US);
     lines.extend(rows(&shard));
     let exempt = PolicyDraft { exempt: vec!["10.0.0.0/8".into()], ..draft("token_bucket", "1/s", &[]) };
-    lines.push(("Exemptions".to_owned(), bytes_of(&exempt.check().unwrap().exempt)));
+    lines.push(("Exemptions".to_owned(), bytes_of(&exempt.validate().unwrap().exempt)));
     assert_golden("format-6/billing.hex", &lines);
 }

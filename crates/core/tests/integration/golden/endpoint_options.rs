@@ -47,7 +47,7 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
         ("WebhookAnswer", bytes_of(&shard.query_webhooks(query))),
     ];
     for (row, value) in &shard.rows.state {
-        if matches!(Kind::of(row), Some(Kind::Endpoint | Kind::DeliveryCounts | Kind::FirstCounted)) {
+        if matches!(Kind::from_key(row), Some(Kind::Endpoint | Kind::DeliveryCounts | Kind::FirstCounted)) {
             lines.extend([("key", row.clone()), ("row", value.clone())]);
         }
     }

@@ -6,7 +6,7 @@ use onceward_core::{
     codec::{self, keys, keys::Kind},
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
-    format1::{convert_batch, convert_entry, measure},
+    format1::{convert_batch, convert_entry, dry_run_conversion},
     gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, RouteTimeouts},
     limits::{Bucket, PolicyChain},
     query::{self, Answer, Query},
@@ -56,17 +56,17 @@ fn every_command_of_format_1_converts_and_only_a_peek_is_dropped() {
 fn format_1_row_conversion_resumes_wherever_it_stopped() {
     for file in ["data_shard_rows.hex", "webhook_rows.hex", "webhook_system_rows.hex"] {
         let mut converted = rows(&format!("format-1/{file}"));
-        let (before, mut left) = (converted.state.len(), measure(&converted).unwrap().rows);
+        let (before, mut left) = (converted.state.len(), dry_run_conversion(&converted).unwrap().rows);
         assert!(left > 0);
         while let Some(piece) = convert_batch(&mut converted).unwrap() {
             left -= piece.rows;
-            assert_eq!(measure(&converted).unwrap().rows, left);
+            assert_eq!(dry_run_conversion(&converted).unwrap().rows, left);
         }
         assert_eq!((left, converted.state.len()), (0, before + 1));
-        assert_eq!(Format::of(&converted).unwrap(), Format::ONE);
+        assert_eq!(Format::load(&converted).unwrap(), Format::ONE);
         assert_eq!(convert_batch(&mut converted).unwrap(), None);
         for (key, value) in &converted.state {
-            match Kind::of(key) {
+            match Kind::from_key(key) {
                 Some(Kind::Bucket) => assert_eq!(codec::encode(&codec::decode::<Bucket>(value).unwrap()), value),
                 Some(Kind::PolicyChain) => {
                     assert_eq!(codec::encode(&codec::decode::<PolicyChain>(value).unwrap()), value)
@@ -75,7 +75,7 @@ fn format_1_row_conversion_resumes_wherever_it_stopped() {
             }
         }
         assert_eq!(confidential(&converted).endpoints.is_empty(), file == "data_shard_rows.hex");
-        assert!(measure(&rows(file)).is_err(), "{file} of format 2 is not mistaken for format 1");
+        assert!(dry_run_conversion(&rows(file)).is_err(), "{file} of format 2 is not mistaken for format 1");
     }
 }
 
@@ -156,7 +156,7 @@ fn layout_is_stored_only_on_top_of_the_previous_revision() {
     };
     let manifest = Manifest { cluster_id: 1, data_shards: 1, nodes: vec![super::entry()], format: Format::THREE };
     let mut layout = Layout::restored(&manifest, 3, [(NodeId(9), "c:4101".to_owned())].into());
-    layout.admit(NodeEntry { id: NodeId(8), ..super::entry() }, "b".to_owned());
+    layout.admit_node(NodeEntry { id: NodeId(8), ..super::entry() }, "b".to_owned());
     layout.begin_move(ReplicaMove { shard: ShardId(1), from: Some(super::entry().id), to: Some(NodeId(8)) });
     let put = Command::System(SystemCommand::PutLayout(Box::new(layout)));
     let mut shard = Shard::system();

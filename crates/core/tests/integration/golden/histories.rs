@@ -114,7 +114,7 @@ impl History {
             }
         }
         let (from, to) = (self.shard.revision, self.shard.revision + 1);
-        let (mut policy, mut restorable) = (Some(self.shard.next_policy(name, policy.check().unwrap())), Vec::new());
+        let (mut policy, mut restorable) = (Some(self.shard.next_policy(name, policy.validate().unwrap())), Vec::new());
         if self.has_purchases && self.dice.one_in(8) {
             // Delete the policy, and sometimes create a new one with the same name. The next edit restores it.
             policy = policy.filter(|_| self.dice.one_in(2)).map(|policy| Policy { created_revision: to, ..policy });
@@ -224,9 +224,13 @@ impl History {
             }
             38 => RecordRefusalCommand { items: self.items() }.into(),
             _ => {
-                let fills = vec![LeaderFill { policy, key, fill: Fill::Full, held: cost.min(3), plan: None }];
-                let commands =
-                    [AheadCommand::Open, AheadCommand::Open, AheadCommand::Close, AheadCommand::SetFills(fills)];
+                let fills = vec![CachedFillLevel { policy, key, fill: FillLevel::Full, held: cost.min(3), plan: None }];
+                let commands = [
+                    AnswerAheadCommand::Open,
+                    AnswerAheadCommand::Open,
+                    AnswerAheadCommand::Close,
+                    AnswerAheadCommand::SetFills(fills),
+                ];
                 Command::Ahead(commands[self.dice.index(4)].clone())
             }
         }

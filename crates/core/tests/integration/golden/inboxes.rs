@@ -63,7 +63,7 @@ fn format_5_adds_subscribers_and_waking() {
         lines.push(("Command".to_owned(), bytes_of(&receive)));
         shard.apply(receive);
     }
-    let endpoint = inboxes(&shard.rows).unwrap()[0].1;
+    let endpoint = list_inboxes(&shard.rows).unwrap()[0].1;
     let verdicts = [DeliveryVerdict::Retry { after_us: DAY_US }, DeliveryVerdict::Succeeded];
     for (event, verdict) in shard.due_now(endpoint).into_iter().zip(verdicts) {
         shard.report_one(endpoint, event, 0, verdict);
@@ -99,7 +99,7 @@ fn format_6_adds_the_secrets_of_subscribers_and_failed_probes() {
         lines.push(("Command".to_owned(), bytes_of(&receive)));
         shard.apply(receive);
     }
-    let endpoint = inboxes(&shard.rows).unwrap()[0].1;
+    let endpoint = list_inboxes(&shard.rows).unwrap()[0].1;
     shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, DeliveryVerdict::Probed);
     lines.extend(shard.rows.state.into_iter().map(|(key, value)| (format!("state {}", hex(&key)), value)));
     assert_golden("format-6/inboxes.hex", &lines);

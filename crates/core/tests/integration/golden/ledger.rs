@@ -35,10 +35,10 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
     ];
     lines.extend(replies.iter().map(|reply| ("Reply".to_owned(), bytes_of(reply))));
     for (algorithm, before, after) in [("sliding_window", "10/h", "20/h"), ("calendar", "10/day", "20/day")] {
-        let mut shard = Shard::dated_at(Format::FIVE, draft(algorithm, before, &[]).check().unwrap());
+        let mut shard = Shard::dated_at(Format::FIVE, draft(algorithm, before, &[]).validate().unwrap());
         shard.apply_all(commands.to_vec());
         shard.settle_at("r", 5_000);
-        shard.policy("api", draft(algorithm, after, &[]).check().unwrap());
+        shard.policy("api", draft(algorithm, after, &[]).validate().unwrap());
         shard.now += DAY_US - SECOND + u64::from(algorithm == "calendar") * 2 * SECOND;
         shard.expire();
         let kinds = [Kind::PolicyChain, Kind::Bucket, Kind::Quota, Kind::Leases, Kind::Date];
@@ -54,7 +54,7 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
 
 #[test]
 fn format_4_adds_guarded_costs_and_the_request_of_a_key() {
-    let mut shard = Shard::dated_at(Format::FIVE, draft("token_bucket", "10/h", &[]).check().unwrap());
+    let mut shard = Shard::dated_at(Format::FIVE, draft("token_bucket", "10/h", &[]).validate().unwrap());
     let guarded = |lease_us| {
         let mut item = item(1, None, lease_us);
         item.options.is_guarded = true;

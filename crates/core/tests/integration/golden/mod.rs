@@ -398,18 +398,18 @@ fn row_keys_of_all_tables_match_the_golden_file() {
         ("synced_revision", keys::SYNCED_REVISION.clone()),
         ("policy_chain", keys::policy_chain("api")),
         ("bucket", keys::bucket("api", "key_123")),
-        ("admitted_id", keys::admitted_id("api", "key_123", "req-1")),
+        ("admitted_id", keys::admitted_request_id("api", "key_123", "req-1")),
         ("hold", keys::legacy_hold(HoldId(5))),
         ("policy_totals", keys::POLICY_TOTALS.clone()),
         ("policy", keys::policy("api")),
         ("revision", keys::revision(7)),
         ("manifest", keys::MANIFEST.clone()),
         ("node", keys::node(NodeId(2))),
-        ("due", keys::due(ShardTime(1 << 40), &keys::legacy_hold(HoldId(5)))),
+        ("due", keys::expiry_entry(ShardTime(1 << 40), &keys::legacy_hold(HoldId(5)))),
         ("record", keys::record("acme", "8e03978e-40d5")),
         ("records_of", keys::records_prefix("acme")),
         ("tokens", keys::TOKENS.clone()),
-        ("indeterminate", keys::indeterminate(&keys::record("acme", "8e03978e-40d5"))),
+        ("indeterminate", keys::indeterminate_index(&keys::record("acme", "8e03978e-40d5"))),
     ];
     let lines: Vec<_> = lines.into_iter().chain(webhooks::keys()).map(|(name, key)| (name.to_owned(), key)).collect();
     assert_golden("keys.hex", &lines);
@@ -590,6 +590,6 @@ fn webhook_rows_match_the_golden_file() {
 #[test]
 fn every_row_tag_maps_to_the_kind_with_that_prefix() {
     use onceward_core::codec::keys::Kind;
-    let known: Vec<(u8, Kind)> = (0..=u8::MAX).filter_map(|tag| Some((tag, Kind::of(&[tag])?))).collect();
+    let known: Vec<(u8, Kind)> = (0..=u8::MAX).filter_map(|tag| Some((tag, Kind::from_key(&[tag])?))).collect();
     assert!(known.len() >= 46 && known.iter().all(|(tag, kind)| kind.prefix() == [*tag]), "{known:?}");
 }

@@ -44,7 +44,7 @@ fn observe(calls: impl Iterator<Item = (u8, u8, String, bool)>) -> Vec<String> {
         });
     }
     for endpoint in endpoints_after(&shard.rows, None, 9).unwrap() {
-        for DueItem { message, .. } in shard.pending(endpoint) {
+        for DueIndexEntry { message, .. } in shard.pending(endpoint) {
             let query = WebhookQuery::Message {
                 app: AppRef::Id(endpoint.app),
                 message: MessageRef::Id(message),

@@ -38,8 +38,13 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     let holding =
         |items| LegacyHold { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
     let anchor = PeriodAnchor { wall_ms: DATE_MS, local_s: 1_769_302_800 };
-    let fill =
-        LeaderFill { policy: "api".into(), key: "x".into(), fill: Fill::Full, held: 0, plan: Some("pro".into()) };
+    let fill = CachedFillLevel {
+        policy: "api".into(),
+        key: "x".into(),
+        fill: FillLevel::Full,
+        held: 0,
+        plan: Some("pro".into()),
+    };
     let extend = LeaseAction::Extend { lease_us: 2 * SECOND };
     let commands: [(&str, Command); 18] = [
         ("no-date", checking(items(None), Some("r"))),
@@ -67,7 +72,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
             .into(),
         ),
         ("note-refusal", RecordRefusalCommand { items: vec![item(1, Some("pro"), None)] }.into()),
-        ("set-fills", Command::Ahead(AheadCommand::SetFills(vec![fill]))),
+        ("set-fills", Command::Ahead(AnswerAheadCommand::SetFills(vec![fill]))),
     ];
     let mut lines: Vec<(String, Bytes)> = Vec::new();
     for (name, command) in commands {
@@ -86,7 +91,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     let new = [Kind::Assignment, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Date, Kind::Zone];
     for kind in [Kind::PolicyChain, Kind::Bucket, Kind::DefaultBucket, Kind::LapsingHold].into_iter().chain(new) {
         assert!(shard.rows_of(kind) > 0, "{kind:?}");
-        let rows = shard.rows.state.iter().filter(|(key, _)| Kind::of(key) == Some(kind));
+        let rows = shard.rows.state.iter().filter(|(key, _)| Kind::from_key(key) == Some(kind));
         lines.extend(rows.map(|(key, value)| (format!("state {}", hex(key)), value.clone())));
     }
     assert_golden("format-3/plans.hex", &lines);

@@ -217,7 +217,7 @@ fn actions() -> Vec<WebhookAction> {
         }),
         WebhookAction::Resend(Resend { app: app.clone(), message: message.clone(), endpoint: endpoint.clone() }),
         WebhookAction::Skip(SkipDelivery { app: app.clone(), message, endpoint: endpoint.clone() }),
-        WebhookAction::ChangeJob(ChangeJob { job: job_id(), cancel: true }),
+        WebhookAction::ChangeJob(CancelOrResumeJob { job: job_id(), cancel: true }),
         WebhookAction::CreatePortalToken(CreatePortalToken {
             app: acme(),
             hash: [9; 32],
@@ -229,7 +229,7 @@ fn actions() -> Vec<WebhookAction> {
     actions.extend([ConsumerPosition::Committed(7), ConsumerPosition::Number(0), ConsumerPosition::Time(WALL_MS)].map(
         |to| {
             let (app, endpoint, consumer) = (app.clone(), endpoint.clone(), name("billing"));
-            WebhookAction::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
+            WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer, to })
         },
     ));
     actions.extend([JobSelection::Failed, JobSelection::Succeeded, JobSelection::Sent, JobSelection::Missing].map(
@@ -282,8 +282,8 @@ fn operational_endpoint() -> OperationalEndpoint {
 }
 
 pub fn commands() -> Vec<Command> {
-    let request = RequestKey { scope: "token".to_owned(), key: key("8e03978e-40d5"), fingerprint: [5; 32] };
-    let of = |action: WebhookAction, request: Option<RequestKey>| {
+    let request = RequestIdempotencyKey { scope: "token".to_owned(), key: key("8e03978e-40d5"), fingerprint: [5; 32] };
+    let of = |action: WebhookAction, request: Option<RequestIdempotencyKey>| {
         Command::Webhook(Box::new(WebhookCommand {
             action,
             request,
@@ -295,7 +295,7 @@ pub fn commands() -> Vec<Command> {
     let mut commands: Vec<Command> = actions().into_iter().map(|action| of(action, None)).collect();
     commands.push(of(actions().remove(12), Some(request)));
     commands.push(Command::RecordOutcomes(outcomes()));
-    let copy = CopyOperational { revision: 7, endpoints: vec![operational_endpoint()] };
+    let copy = CopyOperationalEndpoints { revision: 7, endpoints: vec![operational_endpoint()] };
     commands.push(Command::CopyOperational(copy));
     commands.push(Command::Complete(CompleteCommand {
         account: account("acme"),
@@ -527,7 +527,7 @@ pub fn answers() -> Vec<Answer> {
             cursor: Some(name("invoice.paid")),
         }),
         WebhookAnswer::UnknownEventTypes(vec![name("invoice.paid")]),
-        WebhookAnswer::Operational(CopyOperational { revision: 7, endpoints: vec![operational_endpoint()] }),
+        WebhookAnswer::Operational(CopyOperationalEndpoints { revision: 7, endpoints: vec![operational_endpoint()] }),
         WebhookAnswer::OperationalRevision(7),
     ];
     answers.extend(missing.map(WebhookAnswer::NotFound));
@@ -544,7 +544,7 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("ids", k::IDS.clone()),
         ("app", k::app(app_id())),
         ("app_uid", k::app_uid("acme")),
-        ("rows_of_app", k::rows_of_app(k::Kind::Message, app_id())),
+        ("rows_of_app", k::app_rows_prefix(k::Kind::Message, app_id())),
         ("endpoint", k::endpoint(endpoint)),
         ("endpoint_uid", k::endpoint_uid(app_id(), "hook")),
         ("endpoint_state", k::endpoint_state(endpoint)),
@@ -553,28 +553,28 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("event_id", k::event_id(app_id(), "evt-1")),
         ("delivery", k::delivery(endpoint, message_id())),
         ("deliveries_of", k::deliveries_prefix(app_id(), message_id())),
-        ("delivery_due", k::delivery_due(endpoint, DueItem { at: ShardTime(1 << 40), message: message_id() })),
+        ("delivery_due", k::delivery_due(endpoint, DueIndexEntry { at: ShardTime(1 << 40), message: message_id() })),
         ("due_of", k::pending_deliveries_prefix(endpoint)),
         ("attempt", k::attempt(app_id(), message_id(), attempt_id())),
         ("attempts_of", k::message_attempts_prefix(app_id(), message_id())),
         ("attempt_of_endpoint", k::attempt_of_endpoint(endpoint, attempt_id())),
         ("attempts_of_endpoint", k::endpoint_attempts_prefix(endpoint)),
-        ("request", k::request("token", "8e03978e-40d5")),
-        ("clearing_app", k::clearing_app(app_id())),
-        ("clearing_endpoint", k::clearing_endpoint(endpoint)),
+        ("request", k::stored_reply("token", "8e03978e-40d5")),
+        ("clearing_app", k::app_deletion_task(app_id())),
+        ("clearing_endpoint", k::endpoint_deletion_task(endpoint)),
         ("job", k::job(job_id())),
         ("portal_token", k::portal_token(portal_token())),
         ("deleted_endpoint", k::deleted_endpoint(endpoint)),
-        ("queue", k::queue(endpoint, &[9; 16])),
-        ("queued", k::queued(endpoint, &[9; 16], 7)),
+        ("queue", k::ordering_queue(endpoint, &[9; 16])),
+        ("queued", k::queued_message(endpoint, &[9; 16], 7)),
         ("queued_in", k::queued_prefix(endpoint, &[9; 16])),
-        ("numbered", k::numbered(endpoint, 7)),
-        ("consumer", k::consumer(endpoint, "billing")),
-        ("rows_of_endpoint", k::rows_of_endpoint(k::Kind::Queue, endpoint)),
+        ("numbered", k::message_by_sequence(endpoint, 7)),
+        ("consumer", k::polling_consumer(endpoint, "billing")),
+        ("rows_of_endpoint", k::endpoint_rows_prefix(k::Kind::Queue, endpoint)),
         ("event_type", k::event_type("invoice.paid")),
         ("event_types", k::EVENT_TYPES.clone()),
         ("operational_revision", k::OPERATIONAL_REVISION.clone()),
-        ("turn", k::due_in(&k::Kind::Turn.prefix(), ShardTime(7), &k::app(endpoint.app))),
+        ("turn", k::task_queue_entry(&k::Kind::Turn.prefix(), ShardTime(7), &k::app(endpoint.app))),
         ("next_turn", k::NEXT_TURN.clone()),
     ]
 }
@@ -606,7 +606,7 @@ pub fn data_shard() -> Shard {
     // This message is queued behind the first one.
     shard.publish(NewMessage { event_id: None, ..new_message() });
     let (endpoint, consumer, to) = (EndpointRef::Id(polled.endpoint), name("billing"), ConsumerPosition::Committed(1));
-    shard.act(WebhookAction::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer, to }));
+    shard.act(WebhookAction::MoveConsumer(SetConsumerPosition { app: acme(), endpoint, consumer, to }));
     let second = shard.publish(message_with_id("evt-2", "[]"));
     let third = shard.publish(message_with_id("evt-3", "null"));
     shard.report_one(all, first, 0, DeliveryVerdict::Retry { after_us: 5_000_000 });

@@ -16,7 +16,7 @@ use onceward_core::{
     limits::{bounds, *},
     placement::Placement,
     query::{Answer, Query, answer},
-    restore::Resume,
+    restore::ResumeAfterRestore,
     rows::RowsError,
     system::SystemCommand,
     time::ShardTime,
@@ -95,23 +95,23 @@ fn items() -> impl Strategy<Value = Vec<CheckItem>> {
 
 /// Generates fills, including ones that fit no policy. They are decoded from their row encoding, because their fields
 /// are private.
-fn fill() -> impl Strategy<Value = Fill> {
+fn fill() -> impl Strategy<Value = FillLevel> {
     let window_us = || select(vec![1, 1_000_000, bounds::WINDOW_US_MAX]);
     let units = || prop_oneof![number().prop_map(u128::from), Just(u128::MAX)];
     let tokens = (units(), window_us(), number(), prop_oneof![Just(0), units()])
         .prop_map(|parts| codec::encode(&BTreeMap::from([("t", parts)])));
     let window = (window_us(), number(), number(), vec(number(), 17))
         .prop_map(|parts| codec::encode(&BTreeMap::from([("w", parts)])));
-    prop_oneof![Just(codec::encode(&Fill::Full)), tokens, window].prop_map(|bytes| codec::decode(&bytes).unwrap())
+    prop_oneof![Just(codec::encode(&FillLevel::Full)), tokens, window].prop_map(|bytes| codec::decode(&bytes).unwrap())
 }
 
-fn ahead_command() -> impl Strategy<Value = AheadCommand> {
+fn ahead_command() -> impl Strategy<Value = AnswerAheadCommand> {
     let fill = (policy_text(), key_text(), fill(), number(), plans::plan())
-        .prop_map(|(policy, key, fill, held, plan)| LeaderFill { policy, key, fill, held, plan });
+        .prop_map(|(policy, key, fill, held, plan)| CachedFillLevel { policy, key, fill, held, plan });
     prop_oneof![
-        3 => Just(AheadCommand::Open),
-        1 => Just(AheadCommand::Close),
-        3 => vec(fill, 0..4).prop_map(AheadCommand::SetFills),
+        3 => Just(AnswerAheadCommand::Open),
+        1 => Just(AnswerAheadCommand::Close),
+        3 => vec(fill, 0..4).prop_map(AnswerAheadCommand::SetFills),
     ]
 }
 
@@ -223,7 +223,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (policy_text(), key_text(), number())
             .prop_map(|(policy, key, cost)| Command::GiveBack(GiveBackCommand { policy, key, cost })),
         1 => Just(Command::RunPieces),
-        1 => select(vec![Resume::Deliveries, Resume::UnknownKeys]).prop_map(Command::Resume),
+        1 => select(vec![ResumeAfterRestore::Deliveries, ResumeAfterRestore::UnknownKeys]).prop_map(Command::Resume),
         2 => items().prop_map(|items| Command::Spend(SpendCommand { items })),
         3 => Just(Command::RaiseFormat(RaiseFormat { to: Format::THREE })),
         6 => ahead_command().prop_map(Command::Ahead),
@@ -305,7 +305,7 @@ proptest! {
         let _ = codec::decode::<Answer>(&bytes);
         let _ = codec::decode::<Bucket>(&bytes);
         let _ = codec::decode::<PolicyChain>(&bytes);
-        let _ = codec::decode::<LeaderSuccession>(&bytes);
+        let _ = codec::decode::<LeaderChangeHistory>(&bytes);
         let _ = codec::decode::<MemoryHoldReply>(&bytes);
         // Store the bytes as a record's row. Every reader must return an error or a record.
         let mut shard = Shard::data();
@@ -403,9 +403,9 @@ proptest! {
 fn fill_with_an_out_of_range_window_fails_to_decode() {
     // The row encoding of a sliding window: its length, its limit, the current sub-window, and the counts.
     let fill = |window_us: u64| codec::encode(&BTreeMap::from([("w", (window_us, 5_u64, u64::MAX, [9_u64; 17]))]));
-    assert!(codec::decode::<Fill>(&fill(bounds::WINDOW_US_MAX)).is_ok());
+    assert!(codec::decode::<FillLevel>(&fill(bounds::WINDOW_US_MAX)).is_ok());
     for window_us in [0, bounds::WINDOW_US_MAX + 1, u64::MAX] {
-        assert!(codec::decode::<Fill>(&fill(window_us)).is_err());
+        assert!(codec::decode::<FillLevel>(&fill(window_us)).is_err());
     }
 }
 

@@ -177,7 +177,7 @@ fn action() -> impl Strategy<Value = WebhookAction> {
         }),
         1 => (at(), any_name(), number(), 0..3_u8).prop_map(|((app, endpoint), consumer, number, to)| {
             let to = [ConsumerPosition::Committed(number), ConsumerPosition::Number(number), ConsumerPosition::Time(number)][usize::from(to)];
-            WebhookAction::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
+            WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer, to })
         }),
         1 => event_type_change().prop_map(WebhookAction::EventType),
     ]
@@ -231,10 +231,8 @@ fn any_event() -> impl Strategy<Value = GateEvent> {
 pub fn command() -> impl Strategy<Value = Command> {
     let request = prop::option::weighted(
         0.3,
-        (select(vec!["", "scope"]), select(vec!["k", "x"]), 0..2_u8).prop_map(|(scope, text, fill)| RequestKey {
-            scope: scope.to_owned(),
-            key: key(text),
-            fingerprint: [fill; 32],
+        (select(vec!["", "scope"]), select(vec!["k", "x"]), 0..2_u8).prop_map(|(scope, text, fill)| {
+            RequestIdempotencyKey { scope: scope.to_owned(), key: key(text), fingerprint: [fill; 32] }
         }),
     );
     let copied =
@@ -251,7 +249,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (number(), vec(copied, 0..3))
-            .prop_map(|(revision, endpoints)| Command::CopyOperational(CopyOperational { revision, endpoints })),
+            .prop_map(|(revision, endpoints)| Command::CopyOperational(CopyOperationalEndpoints { revision, endpoints })),
     ]
 }
 
@@ -337,8 +335,8 @@ fn dispatch(shard: &Shard) -> Result<Vec<String>, RowsError> {
     let now = ShardTime(u64::MAX);
     let mut read = Vec::new();
     for (endpoint, _) in pending_endpoints(&shard.rows, None, 100)? {
-        read.push(format!("{:?}", target(&shard.rows, endpoint, now)?));
-        for due in due(&shard.rows, endpoint, now, None, usize::MAX)?.0 {
+        read.push(format!("{:?}", read_delivery_target(&shard.rows, endpoint, now)?));
+        for due in due_deliveries(&shard.rows, endpoint, now, None, usize::MAX)?.0 {
             read.push(format!("{due:?} {:?}", pending_delivery(&shard.rows, endpoint, due.item.message)?));
         }
     }
@@ -404,7 +402,7 @@ fn extreme_durations_and_stamps_never_overflow_in_webhooks() {
         let mut record = shard.recording(vec![outcome(endpoint, message.id, 0, retry)]);
         (record.disable_after_us, record.retention_us, record.wall_ms) = (u64::MAX, u64::MAX, u64::MAX);
         assert_eq!(shard.apply(Command::RecordOutcomes(record)), Reply::RecordOutcomes { recorded: 1 });
-        assert_eq!(shard.pending(endpoint), [DueItem { at: ShardTime(u64::MAX), message: message.id }]);
+        assert_eq!(shard.pending(endpoint), [DueIndexEntry { at: ShardTime(u64::MAX), message: message.id }]);
         assert_eq!(shard.deliveries_of(message.id)[0].next_attempt_wall_ms, Some(u64::MAX));
         shard.expire();
         shard.now = u64::MAX;
@@ -492,8 +490,11 @@ fn longest_outcome() -> DeliveryOutcome {
 
 #[test]
 fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entry() {
-    let request =
-        RequestKey { scope: "s".repeat(255), key: Key::parse(&"k".repeat(255)).unwrap(), fingerprint: [255; 32] };
+    let request = RequestIdempotencyKey {
+        scope: "s".repeat(255),
+        key: Key::parse(&"k".repeat(255)).unwrap(),
+        fingerprint: [255; 32],
+    };
     let longest_uid = AppRef::Uid(name(&"u".repeat(NAME_BYTES_MAX)));
     let publish = |app: AppRef, payload_bytes, request| {
         let message = longest_message(payload_bytes);
@@ -561,7 +562,7 @@ fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entr
         outcomes(20),
         Command::RecordOutcomes(many_small),
         Command::Complete(longest_completion()),
-        Command::CopyOperational(CopyOperational { revision: u64::MAX, endpoints }),
+        Command::CopyOperational(CopyOperationalEndpoints { revision: u64::MAX, endpoints }),
         Command::Webhook(Box::new(WebhookCommand {
             action: create,
             request: Some(request),

@@ -418,7 +418,7 @@ impl ModelRun {
             assert_eq!(live, Vec::from_iter(expected));
         }
         self.assert_lists();
-        let (clock, next_due) = (ShardTime(now), self.shard.machine.next_due(&self.shard.rows).unwrap());
+        let (clock, next_due) = (ShardTime(now), self.shard.machine.next_expiry_due(&self.shard.rows).unwrap());
         assert_eq!(self.shard.run_query(Query::Clock), Answer::Clock { clock, next_due });
     }
 
@@ -465,7 +465,7 @@ impl ModelRun {
             let Some(edge) = record.expiry_instants().into_iter().find(|&edge| edge > now) else { continue };
             let row = record_row(of, bare);
             let mut filed = self.shard.rows.expiry.keys().filter(|key| key[8..] == row);
-            assert!(filed.any(|key| *key <= keys::due(ShardTime(edge), &row)), "{record:?} comes up too late");
+            assert!(filed.any(|key| *key <= keys::expiry_entry(ShardTime(edge), &row)), "{record:?} comes up too late");
         }
     }
 
@@ -482,7 +482,7 @@ impl ModelRun {
         for ((of, bare), record) in &self.reference.records {
             assert_eq!(record.state(), RecordState::Indeterminate);
             let row = record_row(of, bare);
-            left.extend([keys::indeterminate(&row), row]);
+            left.extend([keys::indeterminate_index(&row), row]);
         }
         assert_eq!(self.shard.rows.state.keys().cloned().collect::<BTreeSet<_>>(), left);
         assert!(self.shard.rows.expiry.is_empty());

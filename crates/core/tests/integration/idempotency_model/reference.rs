@@ -191,7 +191,7 @@ impl Reference {
     }
 
     pub fn complete(&mut self, complete: &CompleteCommand) -> CompleteReply {
-        let (now, given) = (self.now, complete.response.clone().into_plain().unwrap());
+        let (now, given) = (self.now, complete.response.clone().to_uncompressed().unwrap());
         let Some(record) = self.owned(&complete.account, &complete.key, complete.token) else {
             return CompleteReply::Fenced;
         };

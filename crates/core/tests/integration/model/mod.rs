@@ -240,13 +240,13 @@ impl ModelRun {
         }
         self.assert_waits_are_exact(cost, &result);
         let mark = match self.model.ban_left().filter(|_| !self.model.denied) {
-            Some(left_us) => EnforcementMark::Banned { left_us },
-            None if is_counted && !allowed && self.ban_ms > 0 => EnforcementMark::OwesBan,
-            None => EnforcementMark::None,
+            Some(left_us) => BanOrShadowStatus::Banned { left_us },
+            None if is_counted && !allowed && self.ban_ms > 0 => BanOrShadowStatus::OwesBan,
+            None => BanOrShadowStatus::None,
         };
         assert_eq!(result.mark, mark);
         // A node whose refusal was slower sends this command when the key is already banned.
-        if mark != EnforcementMark::None && self.ban_ms > 0 {
+        if mark != BanOrShadowStatus::None && self.ban_ms > 0 {
             self.ban(BanCause::Refusal);
         }
     }
@@ -274,7 +274,7 @@ impl ModelRun {
             self.admits_first_after(cost, retry_us);
         }
         self.admits_first_after(limit, result.reset_after_us);
-        self.admits_first_after(limit.min(result.remaining + 1), result.until_more_us());
+        self.admits_first_after(limit.min(result.remaining + 1), result.until_next_token_us());
     }
 
     fn admits_first_after(&self, cost: u64, wait_us: u64) {

@@ -10,7 +10,7 @@ use onceward_core::{
 use super::*;
 
 fn banning(algorithm: &str) -> Shard {
-    Shard::dated(PolicySpec { ban_ms: 60_000, ..draft(algorithm, "10/day", &[("pro", "100/day")]).check().unwrap() })
+    Shard::dated(PolicySpec { ban_ms: 60_000, ..draft(algorithm, "10/day", &[("pro", "100/day")]).validate().unwrap() })
 }
 
 fn ban(shard: &mut Shard, for_us: u64) -> Reply {
@@ -24,7 +24,7 @@ fn ban_is_triggered_only_by_spent_tokens_not_by_holds_or_reservations() {
         shard.apply(holding(1, 1, item(4, None, None)));
         let marks = [1, 5, 8, 9, 11].map(|cost| {
             let CheckReply::Decided(mut it) = shard.peek_item(item(cost, None, None)) else {
-                return EnforcementMark::None;
+                return BanOrShadowStatus::None;
             };
             assert!(!it.allowed);
             it.results.remove(0).mark
@@ -32,11 +32,11 @@ fn ban_is_triggered_only_by_spent_tokens_not_by_holds_or_reservations() {
         assert_eq!(
             marks,
             [
-                EnforcementMark::None,
-                EnforcementMark::None,
-                EnforcementMark::None,
-                EnforcementMark::OwesBan,
-                EnforcementMark::None
+                BanOrShadowStatus::None,
+                BanOrShadowStatus::None,
+                BanOrShadowStatus::None,
+                BanOrShadowStatus::OwesBan,
+                BanOrShadowStatus::None
             ]
         );
     }
@@ -106,7 +106,7 @@ fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
         for digit in [1, 10, 100, 1_000] {
             steps[story / digit % 10](&mut shard);
             let refused = shard.peek(1);
-            let left_us = if let EnforcementMark::Banned { left_us } = refused.mark { Some(left_us) } else { None };
+            let left_us = if let BanOrShadowStatus::Banned { left_us } = refused.mark { Some(left_us) } else { None };
             assert_eq!(Vec::from_iter(active_bans(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");
         }
         assert_eq!(rows_after(&mut shard, 10 * DAY_US, Kind::Ban), 0, "{story}");

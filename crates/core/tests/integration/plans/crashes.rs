@@ -53,7 +53,7 @@ fn settlement_that_fits_despite_the_debit_does_not_wait_and_debits_add_to_debt()
     shard.change_leader();
     assert_eq!(shard.settle_at("fits", 69).remaining, 0);
     shard.now += 2 * SECOND;
-    shard.ahead(AheadCommand::Open);
+    shard.ahead(AnswerAheadCommand::Open);
     assert_eq!(usage(shard.settle_at("owes", 8)).debt, 5);
     shard.crash_and_recover();
     assert_eq!(usage(shard.peek(0)).debt, 5 - 2 + 10);

@@ -53,7 +53,7 @@ fn unlimited_overage_never_denies_and_applies_only_to_its_plan_or_key() {
     for (own, limit) in [("7/day", 7), ("7/day+2", 9)] {
         let overrides = draft("calendar", "1/day", &[("k", own)]).plans;
         let mut shard =
-            Shard::dated(PolicyDraft { overrides, ..draft("calendar", "10/day+1", &plans) }.check().unwrap());
+            Shard::dated(PolicyDraft { overrides, ..draft("calendar", "10/day+1", &plans) }.validate().unwrap());
         assert_eq!(shard.check_under("pro", 1).limit, limit);
     }
 }

@@ -59,7 +59,7 @@ fn new_time_zone_is_accepted_even_while_the_wall_clock_is_rejected() {
     shard.apply(setting_date(DATE_MS + TEN_YEARS_MS, zone("Etc/GMT", 0)));
     shard.policy(
         "api",
-        PolicyDraft { time_zone: Some("Etc/GMT".into()), ..draft("calendar", "100/day", &[]) }.check().unwrap(),
+        PolicyDraft { time_zone: Some("Etc/GMT".into()), ..draft("calendar", "100/day", &[]) }.validate().unwrap(),
     );
     assert_eq!(usage_and_period_start(&mut shard), (70, 0));
 }

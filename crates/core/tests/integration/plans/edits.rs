@@ -28,7 +28,7 @@ fn move_to(shard: &mut Shard, name: &str, offset_h: i32) {
     shard.apply(setting_date(DATE_MS + (shard.now - 600 * SECOND) / 1_000, zone(name, offset_h * 3_600)));
     let draft =
         PolicyDraft { time_zone: Some(name.into()), notify_at: vec![80, 100], ..draft("calendar", "100/month", &[]) };
-    shard.policy("api", draft.check().unwrap());
+    shard.policy("api", draft.validate().unwrap());
 }
 
 fn use_up(shard: &mut Shard) {

@@ -11,7 +11,11 @@ fn deciding(attempt: u128) -> Command {
 
 fn overdue(shard: &mut Shard) -> Vec<OverdueCheck> {
     shard.expire();
-    OverdueCheck::page(&shard.rows, None, 10, ShardTime(shard.now)).unwrap().into_iter().map(|(_, it)| it).collect()
+    OverdueCheck::list_page(&shard.rows, None, 10, ShardTime(shard.now))
+        .unwrap()
+        .into_iter()
+        .map(|(_, it)| it)
+        .collect()
 }
 
 fn is_allowed(reply: Reply) -> bool {
@@ -33,7 +37,7 @@ fn a_hold_waits_for_its_outcome_and_a_retry_shares_it() {
                 overdue(&mut shard),
                 [OverdueCheck::Hold { id: HoldId(1), attempts: vec![7], decider: ShardId(2) }]
             );
-            assert_eq!(holding_attempts(&shard.rows).unwrap(), [7, 8].into());
+            assert_eq!(attempts_with_holds(&shard.rows).unwrap(), [7, 8].into());
             assert!(shard.end_hold(1, 7, false) && !shard.end_hold(1, 7, true));
             assert_eq!(shard.peek(0).remaining, 7, "the retry may still be admitted");
             assert!(shard.end_hold(1, 8, is_admitted));

@@ -81,11 +81,11 @@ fn debt_survives_a_change_of_algorithm_or_window_length() {
 #[test]
 fn debt_survives_a_change_of_algorithm_while_its_plan_is_denied() {
     for [from, to] in [["sliding_window", "token_bucket"], ["token_bucket", "sliding_window"]] {
-        let mut shard = Shard::dated(draft(from, "100/s", &[("old", "100/s")]).check().unwrap());
+        let mut shard = Shard::dated(draft(from, "100/s", &[("old", "100/s")]).validate().unwrap());
         shard.assign(Some("old"));
         shard.reserve("r", 1, SECOND);
         shard.settle_at("r", 10_000);
-        shard.policy("api", draft(to, "100/s", &[("old", "deny")]).check().unwrap());
+        shard.policy("api", draft(to, "100/s", &[("old", "deny")]).validate().unwrap());
         shard.assign(None);
         shard.now += 90 * SECOND;
         assert!(!shard.check(1).allowed, "from {from} to {to}");

@@ -29,12 +29,12 @@ use crate::kit::{Shard, ahead::SECOND, billing::*, plans::*, webhooks::DAY_US};
 /// Returns a bucket, a window and a quota that allow 10, or 100 with the plan `pro`.
 fn each_kind() -> [Shard; 3] {
     let plans = [("pro", "100/day"), ("free", "10/day")];
-    let window = draft("sliding_window", "10/day", &plans).check().unwrap();
+    let window = draft("sliding_window", "10/day", &plans).validate().unwrap();
     [bucket("10/day", &plans), window, quota("10/day", &plans)].map(Shard::dated)
 }
 
 fn window(rate: &str) -> PolicySpec {
-    draft("sliding_window", rate, &[]).check().unwrap()
+    draft("sliding_window", rate, &[]).validate().unwrap()
 }
 
 /// Returns what a read of the key's usage shows.

@@ -124,7 +124,7 @@ fn period_is_listed_under_the_end_date_that_follows_from_its_anchor() {
     shard.set_anchor(1_768_435_200);
     assert_eq!([JANUARY, on_day(2, 14)].map(|which| shard.periods(&which).len()), [0, 1]);
     shard.idle(21 * DAY_US);
-    let PeriodCount { start_ms, end_ms, .. } = shard.history().remove(0).count;
+    let PeriodCharges { start_ms, end_ms, .. } = shard.history().remove(0).count;
     assert_eq!((charged(&shard), start_ms, end_ms), (vec![(5, true)], DATE_MS - 24 * DAY_MS, DATE_MS + 21 * DAY_MS));
 }
 
@@ -212,12 +212,15 @@ fn usage_from_format_3_becomes_the_first_charge_of_its_period() {
     shard.policy(
         "api",
         PolicyDraft { keep_periods: Some(2), notify_at: vec![80], ..draft("calendar", "110/day", &[]) }
-            .check()
+            .validate()
             .unwrap(),
     );
     shard.idle(0);
     shard.check(10);
-    assert_eq!((shard.thresholds(), shard.rows.state.contains_key(&keys::review("api"))), (vec![80, 80], false));
+    assert_eq!(
+        (shard.thresholds(), shard.rows.state.contains_key(&keys::quota_refresh_scan("api"))),
+        (vec![80, 80], false)
+    );
     shard.idle(DAY_US + LATE_SETTLE_US / 2);
     shard.settle_at("r", 1);
     assert_eq!(charged(&shard), [(91, false)]);
@@ -310,7 +313,7 @@ fn near_february(ms: i64) -> Shard {
 fn move_to(shard: &mut Shard, rate: &str, offset_h: i32) {
     shard.apply(setting_date(DATE_MS + (shard.now - 600 * SECOND) / 1_000, zone("Other", offset_h * 3_600)));
     let draft = PolicyDraft { time_zone: Some("Other".into()), keep_periods: Some(9), ..draft("calendar", rate, &[]) };
-    shard.policy("api", draft.check().unwrap());
+    shard.policy("api", draft.validate().unwrap());
 }
 
 #[test]

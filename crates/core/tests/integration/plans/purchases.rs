@@ -21,7 +21,7 @@ fn remaining_per_purchase(shard: &Shard) -> Vec<String> {
 
 fn shard_with_purchases(purchases: &[(&str, Option<u64>)]) -> Shard {
     let spec = PolicyDraft { notify_below: Some(5), ..draft("calendar", "0/day", &[("pro", "0/day+10")]) };
-    let mut shard = Shard::dated(spec.check().unwrap());
+    let mut shard = Shard::dated(spec.validate().unwrap());
     for (id, expires_ms) in purchases {
         shard.now += SECOND;
         shard.add_credits(id, 10, *expires_ms);

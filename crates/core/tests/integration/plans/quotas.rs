@@ -15,7 +15,7 @@ fn period(shard: &mut Shard) -> Period {
 }
 
 fn in_berlin(rate: &str) -> PolicySpec {
-    PolicyDraft { time_zone: Some("Europe/Berlin".into()), ..draft("calendar", rate, &[]) }.check().unwrap()
+    PolicyDraft { time_zone: Some("Europe/Berlin".into()), ..draft("calendar", rate, &[]) }.validate().unwrap()
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn quota_row_expires_even_if_its_new_time_zone_arrives_late() {
 
 #[test]
 fn inline_policy_name_can_define_a_calendar_month_quota() {
-    let (mut shard, name) = (Shard::dated(quota("1/day", &[])), Policy::name_of_calendar_month(5));
+    let (mut shard, name) = (Shard::dated(quota("1/day", &[])), Policy::implicit_name_for_monthly_quota(5));
     assert!(shard.checks(&[(&name, "k", 5)]).allowed);
     assert_eq!(shard.checks(&[(&name, "k", 1)]).results[0].retry_after_us, Some(7 * DAY_US));
 }
@@ -192,7 +192,7 @@ fn anchor_moves_the_period_of_a_key_without_usage() {
     shard.reset();
     shard.set_anchor((DATE_MS / 1_000) as i64);
     assert_eq!(period(&mut shard).start_ms, DATE_MS);
-    assert_eq!(ShardDate::zones(&shard.rows).unwrap(), [zone("UTC", 0)]);
+    assert_eq!(ShardDate::load_zones(&shard.rows).unwrap(), [zone("UTC", 0)]);
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn plain_rate_derives_its_usage_and_next_token_time_from_the_remainder() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     assert_eq!(shard.peek(0).more_after_us, None);
     let result = shard.check(3);
-    assert_eq!((&result.usage, result.usage_or_derived().used, result.until_more_us()), (&None, 3, SECOND));
+    assert_eq!((&result.usage, result.usage_or_derived().used, result.until_next_token_us()), (&None, 3, SECOND));
     assert_eq!(usage(shard.reserve("r", 2, SECOND)).reserved, 2);
 }
 

@@ -59,7 +59,7 @@ struct ModelRun {
     calls: Vec<BilledCall>,
     /// The expiry time of each purchase, by its id.
     credits: BTreeMap<u64, Option<u64>>,
-    finals: BTreeMap<usize, PeriodCount>,
+    finals: BTreeMap<usize, PeriodCharges>,
     is_steady: bool,
 }
 
@@ -168,7 +168,7 @@ impl ModelRun {
         self.periods = Periods::new(self.unit, self.anchor, self.local_s);
         self.edited_ms = (self.date_ms() + 1).next_multiple_of(1_000);
         self.set_date();
-        self.shard.policy("api", spec.check().unwrap());
+        self.shard.policy("api", spec.validate().unwrap());
     }
 
     /// Returns the bill of the present period.

@@ -397,7 +397,7 @@ proptest! {
 
 /// Returns the balances and the periods of a key after `steps`. The step `overrun` leaves it owing 25, and `call` costs
 /// `cost`.
-fn ledger_after(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
+fn ledger_after(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCharges>) {
     let mut shard = ModelRun::new(Format::NEWEST).shard;
     shard.assign(Some("d"));
     shard.reserve("overrun", 1, DAY_US);

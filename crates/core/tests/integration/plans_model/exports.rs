@@ -55,7 +55,7 @@ impl ExportScenario {
         let [default, pro] = [20, 60].map(|limit| format!("{limit}/{unit}+{}", dice.pick(&[0, 10, 70, UNLIMITED])));
         let (name, offset_s) = dice.pick(&[("UTC", 0), ("UTC", 0), ("Etc/GMT-9", 32_400), ("Etc/GMT+5", -18_000)]);
         let draft = draft("calendar", &default, &[("pro", &pro)]);
-        let spec = PolicyDraft { keep_periods: Some(1_000), time_zone: Some(name.into()), ..draft }.check().unwrap();
+        let spec = PolicyDraft { keep_periods: Some(1_000), time_zone: Some(name.into()), ..draft }.validate().unwrap();
         let (shard, zone) = (Shard::dated(spec), zone(name, offset_s));
         let mut story =
             ExportScenario { dice, shard, zone, ahead_ms: 0, ledger: vec![], calls: vec![], exports: vec![] };
@@ -100,7 +100,7 @@ impl ExportScenario {
     }
 
     fn date_ms(&self) -> u64 {
-        ShardDate::of(&self.shard.rows).unwrap().unwrap().now_ms(ShardTime(self.shard.now))
+        ShardDate::load(&self.shard.rows).unwrap().unwrap().now_ms(ShardTime(self.shard.now))
     }
 
     /// Advances the wall clocks. The leader may be killed before or after it has updated the shard's date.

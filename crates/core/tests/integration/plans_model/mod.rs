@@ -73,7 +73,7 @@ impl CounterKind {
         if let CounterKind::Quota(_) = self {
             (draft.time_zone, draft.notify_at) = (Some(zone.into()), THRESHOLDS.into());
         }
-        draft.check().unwrap()
+        draft.validate().unwrap()
     }
 
     fn full(self) -> Count {
@@ -448,7 +448,7 @@ impl ModelRun {
     }
 
     fn hand_over(&mut self) {
-        self.shard.ahead(AheadCommand::Close);
+        self.shard.ahead(AnswerAheadCommand::Close);
         self.shard.change_leader();
         if let CounterKind::Quota(_) = self.counting {
             let refusal = LimitRefusal::NoDate { time_zone: self.zone.into() };
@@ -456,7 +456,7 @@ impl ModelRun {
         }
         self.set_date(self.model.wall_ms());
         self.wait(2 * SECOND);
-        self.shard.ahead(AheadCommand::Open);
+        self.shard.ahead(AnswerAheadCommand::Open);
     }
 
     /// Compares a peek and the number of event messages with the model. This proves that each message is stored in the
@@ -547,7 +547,7 @@ proptest! {
 #[test]
 #[ignore = "a fault holds for the whole process, so this has to run alone"]
 fn models_detect_each_injected_fault() {
-    use onceward_core::faults::{Fault, choose};
+    use onceward_core::faults::{Fault, enable};
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
     let quota = CounterKind::Quota(PeriodUnit::Month);
     for (fault, counting) in [
@@ -558,7 +558,7 @@ fn models_detect_each_injected_fault() {
         (Fault::ReleaseAnySlot, CounterKind::Slots),
         (Fault::RefundToNextPeriod, quota),
     ] {
-        choose(fault);
+        enable(fault);
         let mut runner = TestRunner::deterministic();
         let cases = (0..100).map(|_| steps().new_tree(&mut runner).unwrap().current());
         let failed = cases.filter(|steps| std::panic::catch_unwind(|| ModelRun::run(counting, steps)).is_err()).count();
@@ -566,7 +566,7 @@ fn models_detect_each_injected_fault() {
         assert!(failed > 0);
     }
     for fault in [Fault::CloseEarly, Fault::AddCreditsTwice, Fault::RefundToNextPeriod] {
-        choose(fault);
+        enable(fault);
         let mut runner = TestRunner::deterministic();
         let mut cases = (0..300).map(|_| billing::actions().new_tree(&mut runner).unwrap().current());
         assert!(

@@ -9,12 +9,12 @@ fn draft(rate: &str) -> PolicyDraft {
 }
 
 fn faulty_fields(draft: PolicyDraft) -> Vec<String> {
-    draft.check().expect_err("faults").into_iter().map(|error| error.field).collect()
+    draft.validate().expect_err("faults").into_iter().map(|error| error.field).collect()
 }
 
 #[test]
 fn policy_defaults_match_the_api_contract() {
-    let spec = draft("100/min").check().expect("valid");
+    let spec = draft("100/min").validate().expect("valid");
     assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 250));
     assert_eq!((spec.on_unavailable, spec.escrow), (OnUnavailable::Local, Escrow::Auto));
 }
@@ -59,7 +59,7 @@ fn validation_reports_all_errors_at_once() {
 fn validation_error_truncates_a_long_invalid_value() {
     let long = || Some("x".repeat(100_000));
     let draft = PolicyDraft { rate: long(), algorithm: long(), on_unavailable: long(), ..PolicyDraft::default() };
-    let faults = draft.check().expect_err("faults");
+    let faults = draft.validate().expect_err("faults");
     assert_eq!(faults.len(), 3);
     assert!(faults.iter().all(|fault| fault.message.len() < 300), "{faults:?}");
 }
@@ -67,14 +67,14 @@ fn validation_error_truncates_a_long_invalid_value() {
 #[test]
 fn a_sliding_window_has_no_burst() {
     let sliding = |rate: &str, burst| PolicyDraft { algorithm: Some("sliding_window".into()), burst, ..draft(rate) };
-    assert_eq!(sliding("7/s", None).check().expect("valid").burst, 7);
+    assert_eq!(sliding("7/s", None).validate().expect("valid").burst, 7);
     assert_eq!(faulty_fields(sliding("7/s", Some(7))), ["burst"]);
     assert_eq!(faulty_fields(sliding("1000000000001/h", None)), ["rate"]);
 }
 
 #[test]
 fn burst_and_list_size_limits_are_enforced() {
-    assert!(PolicyDraft { burst: Some(BURST_MAX), ..draft("1/365d") }.check().is_ok());
+    assert!(PolicyDraft { burst: Some(BURST_MAX), ..draft("1/365d") }.validate().is_ok());
     assert_eq!(faulty_fields(draft("2000000000000/h")), ["burst"]);
     assert_eq!(faulty_fields(PolicyDraft::default()), ["rate"]);
     assert_eq!(faulty_fields(PolicyDraft { exempt: vec!["a".into(); EXEMPT_MAX + 1], ..draft("1/s") }), ["exempt"]);

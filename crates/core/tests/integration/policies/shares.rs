@@ -3,7 +3,7 @@
 use onceward_core::limits::*;
 
 fn share(algorithm: Algorithm, rate: &str, burst: u64) -> EffectiveLimit {
-    EffectiveLimit::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
+    EffectiveLimit::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).per_node_share(3)
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn local_bucket_starts_empty_and_refills_at_its_share_of_the_rate() {
     let mut bucket = LocalBucket::new(&share, 5);
     let denied = bucket.take(&share, 1, 5);
     assert_eq!((denied.allowed, denied.remaining, denied.retry_after_us), (false, 0, Some(1_000_000)));
-    assert_eq!((denied.until_more_us(), denied.reset_after_us), (1_000_000, 2_000_000));
+    assert_eq!((denied.until_next_token_us(), denied.reset_after_us), (1_000_000, 2_000_000));
     assert!(!bucket.take(&share, 1, 1_000_004).allowed);
     assert!(bucket.take(&share, 1, 1_000_005).allowed);
     assert_eq!(bucket.take(&share, 3, 1_000_005).retry_after_us, None);
@@ -43,7 +43,7 @@ fn local_bucket_keeps_its_remainder_on_a_share_change_and_its_usage_on_a_plan_sw
     let [small, large] = [12, 30].map(|burst| share(Algorithm::TokenBucket, "3/s", burst));
     let mut bucket = LocalBucket::full_minus(&large, 3, 0);
     let mut switched = bucket.clone();
-    switched.switch(&small, 0);
+    switched.switch_limit(&small, 0);
     assert_eq!([bucket.peek(&small, 0, 0).remaining, switched.level(0).remaining], [4, 1]);
     bucket.take(&small, 1, 0);
     assert_eq!(bucket.peek(&large, 0, 0).remaining, 3);

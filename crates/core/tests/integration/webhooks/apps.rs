@@ -4,7 +4,7 @@ use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
     command::*,
     idempotency::{BeginCommand, CompleteCommand, CompleteReply, Outbox},
-    machine::Machine,
+    machine::ShardStateMachine,
     webhooks::*,
 };
 
@@ -52,7 +52,8 @@ fn application_ids_sort_by_age_and_encode_their_shard() {
         shard = shard.reopened();
     }
     let elsewhere = Manifest { data_shards: 8, ..manifest() };
-    let far = Shard { id: ShardId(9), machine: Machine::new(ShardId(9)), ..Shard::data() }.create_app(None).id;
+    let far =
+        Shard { id: ShardId(9), machine: ShardStateMachine::new(ShardId(9)), ..Shard::data() }.create_app(None).id;
     assert_eq!(elsewhere.app_shard(&AppRef::Id(far)), None, "no shard of this cluster made it");
     assert_eq!(manifest().app_shard(&acme()), Some(manifest().account_shard("acme")));
 }

@@ -89,7 +89,7 @@ fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
                 get_if_exists: true,
             })))),
             Command::RecordOutcomes(shard.recording(vec![])),
-            Command::CopyOperational(CopyOperational { revision: 1, endpoints: vec![] }),
+            Command::CopyOperational(CopyOperationalEndpoints { revision: 1, endpoints: vec![] }),
         ];
         let of_system = vec![
             Command::Webhook(Box::new(shard.webhook(event_type.clone()))),

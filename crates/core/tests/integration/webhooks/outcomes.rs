@@ -69,7 +69,7 @@ fn retry_becomes_due_after_its_backoff() {
     let state = keys::endpoint_state(endpoint);
     assert_eq!(shard.machine.take_changed_keys(), [state], "the dispatcher is told");
     let at = ShardTime(shard.now + 5 * SECOND_US);
-    let (items, next) = due(&shard.rows, endpoint, ShardTime(shard.now), None, 10).unwrap();
+    let (items, next) = due_deliveries(&shard.rows, endpoint, ShardTime(shard.now), None, 10).unwrap();
     assert_eq!((items.iter().map(|due| due.item.message).collect::<Vec<_>>(), next), (vec![second], Some(at)));
     assert_eq!(pending_endpoints(&shard.rows, None, 10).unwrap(), [(endpoint, ShardTime(shard.now - SECOND_US))]);
     let view = &shard.deliveries_of(first)[0];
@@ -112,7 +112,7 @@ fn pending_deliveries_are_listed_by_endpoint_and_due_time() {
         assert_eq!(found, endpoints);
         let (mut items, mut after) = (Vec::new(), None);
         loop {
-            let (some, next) = due(&shard.rows, endpoints[1], ShardTime(shard.now), after, limit).unwrap();
+            let (some, next) = due_deliveries(&shard.rows, endpoints[1], ShardTime(shard.now), after, limit).unwrap();
             assert_eq!(next, None);
             items.extend(some.iter().map(|due| due.item.message));
             after = some.last().map(|due| due.item);

@@ -32,7 +32,7 @@ fn read(shard: &Shard, endpoint: EndpointKey, consumer: &str) -> Vec<(u64, Messa
 
 fn moving(endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> WebhookAction {
     let endpoint = EndpointRef::Id(endpoint.endpoint);
-    WebhookAction::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer: name(consumer), to })
+    WebhookAction::MoveConsumer(SetConsumerPosition { app: acme(), endpoint, consumer: name(consumer), to })
 }
 
 fn move_consumer(shard: &mut Shard, endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> u64 {
@@ -67,7 +67,7 @@ fn consumers_read_in_order_and_resume_after_their_committed_position() {
         "nobody has processed what isn't there"
     );
     assert!(shard.pending(endpoint).is_empty(), "nothing is sent");
-    assert_eq!(target(&shard.rows, endpoint, onceward_core::time::ShardTime(shard.now)).unwrap(), None);
+    assert_eq!(read_delivery_target(&shard.rows, endpoint, onceward_core::time::ShardTime(shard.now)).unwrap(), None);
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn from_format_3_a_resend_leaves_the_retry_schedule_unchanged() {
                 resend(&mut shard, endpoint, id);
             }
             assert_eq!(shard.report(vec![scheduled]), 1);
-            let planned = DueItem { at: ShardTime(shard.now + HOUR_US), message: id };
+            let planned = DueIndexEntry { at: ShardTime(shard.now + HOUR_US), message: id };
             for _ in 0..2 {
                 shard.now += SECOND_US;
                 resend(&mut shard, endpoint, id);
@@ -296,7 +296,7 @@ fn jobs_are_scheduled_fairly_however_often_one_is_resumed() {
     let jobs = endpoints.map(|endpoint| shard.job(endpoint, JobSelection::Missing));
     for cancel in [true, false].repeat(5) {
         shard.now += 1;
-        shard.act(WebhookAction::ChangeJob(ChangeJob { job: jobs[0], cancel }));
+        shard.act(WebhookAction::ChangeJob(CancelOrResumeJob { job: jobs[0], cancel }));
     }
     run_entries(&mut shard, 6);
     assert_eq!(jobs.map(|job| shard.job_view(job).sent), [3 * 64; 2]);
@@ -348,18 +348,17 @@ fn jobs_and_removals_scheduled_in_the_expiry_table_by_older_versions_continue() 
     let (mut shard, [endpoint, deleted]) = with_missed();
     let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
-    shard
-        .rows
-        .state
-        .retain(|key, _| !matches!(Kind::of(key), Some(Kind::Turn | Kind::NextTurn | Kind::Piece | Kind::NextPiece)));
+    shard.rows.state.retain(|key, _| {
+        !matches!(Kind::from_key(key), Some(Kind::Turn | Kind::NextTurn | Kind::Piece | Kind::NextPiece))
+    });
     // Simulate the older row of a job, which had one field less. The field count follows the version byte, and the
     // field is one byte.
     let mut older = shard.rows.state[&keys::job(job)].to_vec();
     older[1] -= 1;
     older.pop();
     shard.rows.state.insert(keys::job(job), older.into());
-    for row in [keys::job(job), keys::clearing_endpoint(deleted)] {
-        shard.rows.expiry.insert(keys::due(ShardTime(shard.now), &row), Bytes::new());
+    for row in [keys::job(job), keys::endpoint_deletion_task(deleted)] {
+        shard.rows.expiry.insert(keys::expiry_entry(ShardTime(shard.now), &row), Bytes::new());
     }
     expire_all(&mut shard);
     assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (512, 0));
@@ -424,7 +423,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     let job = shard.job(endpoint, JobSelection::Failed);
     shard.now += 1;
     shard.run_batches();
-    let change = |cancel| WebhookAction::ChangeJob(ChangeJob { job, cancel });
+    let change = |cancel| WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel });
     assert!(matches!(shard.act(change(true)), WebhookReply::Job(job) if job.state == JobState::Cancelled));
     let sent = deliver(&mut shard, endpoint).len();
     expire_all(&mut shard);

@@ -71,7 +71,7 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     // The outcomes of attempts in flight are ignored, even while the rows are being removed.
     let late = |shard: &mut Shard| {
         let rows = shard.rows.clone();
-        let late = |item: &DueItem| outcome(one, item.message, 1, RETRY);
+        let late = |item: &DueIndexEntry| outcome(one, item.message, 1, RETRY);
         assert_eq!(shard.report(pending.iter().map(late).collect()), 0);
         assert_eq!(shard.rows, rows);
     };
@@ -196,9 +196,9 @@ fn removal_without_a_stored_cursor_also_leaves_no_rows() {
     let mut number = 0;
     shard.rows.state.retain(|key, _| {
         number += 1;
-        !matches!(Kind::of(key), Some(Kind::Message | Kind::Attempt)) || number % 2 == 0
+        !matches!(Kind::from_key(key), Some(Kind::Message | Kind::Attempt)) || number % 2 == 0
     });
-    let clearing = shard.rows.state.iter_mut().filter(|(key, _)| Kind::of(key) == Some(Kind::Clearing));
+    let clearing = shard.rows.state.iter_mut().filter(|(key, _)| Kind::from_key(key) == Some(Kind::Clearing));
     clearing.for_each(|(_, mark)| *mark = codec::encode(&()));
     expire_all(&mut shard);
     assert_eq!(rows_of_apps(&shard), 0);

@@ -86,7 +86,7 @@ fn each_change_of_an_operational_endpoint_increments_the_revision() {
     assert!(all(&shard).endpoints[0].spec.disabled);
     let endpoint = EndpointRef::Id(endpoint);
     shard.act(WebhookAction::DeleteEndpoint(DeleteEndpoint { app, endpoint, retention_us: 1 }));
-    assert_eq!(all(&shard), CopyOperational { revision: 5, endpoints: vec![] });
+    assert_eq!(all(&shard), CopyOperationalEndpoints { revision: 5, endpoints: vec![] });
     expire_all(&mut shard);
     assert!(shard.rows.expiry.is_empty());
     // The cluster's operational application can have only endpoints.

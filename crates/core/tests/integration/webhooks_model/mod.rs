@@ -288,7 +288,7 @@ impl ModelRun {
                 self.operational.retain(|id| wanted.contains(id) || !self.copied.contains(id));
                 self.copied.extend(&wanted);
                 let endpoints = wanted.into_iter().map(operational).collect();
-                return vec![Command::CopyOperational(CopyOperational { revision: known + ahead, endpoints })];
+                return vec![Command::CopyOperational(CopyOperationalEndpoints { revision: known + ahead, endpoints })];
             }
             WebhookCall::CreateApp { slot, get_if_exists } => WebhookAction::CreateApp(CreateApp {
                 uid: APPS.get(*slot).map(|uid| name(uid)),
@@ -330,7 +330,7 @@ impl ModelRun {
             }),
         };
         let request = match call {
-            WebhookCall::Publish { request: Some((key, fingerprint)), .. } => Some(RequestKey {
+            WebhookCall::Publish { request: Some((key, fingerprint)), .. } => Some(RequestIdempotencyKey {
                 scope: "scope".to_owned(),
                 key: idempotency::key(["one", "two"][*key]),
                 fingerprint: [*fingerprint; 32],
@@ -422,7 +422,7 @@ impl ModelRun {
 
     /// Returns the number of messages to operational endpoints.
     fn notices(&self) -> usize {
-        self.rows_of(keys::rows_of_app(Kind::Message, AppId::OPERATIONAL)).count()
+        self.rows_of(keys::app_rows_prefix(Kind::Message, AppId::OPERATIONAL)).count()
     }
 
     fn has(&self, row: Bytes) -> bool {
@@ -457,7 +457,7 @@ impl ModelRun {
                 let attempts = found.messages.values().filter_map(|message| message.attempts.get(&endpoint.endpoint));
                 assert_eq!(self.rows_of(keys::endpoint_attempts_prefix(endpoint)).count(), attempts.sum::<usize>());
             }
-            assert_eq!(self.rows_of(keys::rows_of_app(Kind::Message, app)).count(), found.messages.len());
+            assert_eq!(self.rows_of(keys::app_rows_prefix(Kind::Message, app)).count(), found.messages.len());
             for (&id, expected) in &found.messages {
                 assert_eq!(self.has(keys::payload(app, id)), expected.has_payload);
                 assert_eq!(
@@ -500,7 +500,7 @@ impl ModelRun {
         let named = self.reference.apps.values().filter(|app| app.uid.is_some()).count();
         let left = |kind| self.shard.rows_of(kind);
         assert_eq!([left(Kind::App), left(Kind::AppUid)], [self.reference.apps.len(), named]);
-        let operational = self.rows_of(keys::rows_of_app(Kind::Endpoint, AppId::OPERATIONAL)).count();
+        let operational = self.rows_of(keys::app_rows_prefix(Kind::Endpoint, AppId::OPERATIONAL)).count();
         assert_eq!(left(Kind::Endpoint), endpoints + operational);
         assert!(left(Kind::EndpointState) <= endpoints + operational);
         for kind in [

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use onceward_core::{
     command::{Command, Reply},
     format::{Format, RaiseFormat},
-    limits::{AheadCommand, CheckMode, LeaderRows, PolicySpec},
+    limits::{AnswerAheadCommand, AppliedRowsReader, CheckMode, PolicySpec},
     rows::{ReadRows, RowsError},
 };
 
@@ -33,11 +33,11 @@ impl Shard {
     pub fn opened_at(format: Format, spec: PolicySpec) -> Shard {
         let mut shard = Shard::with_leader(spec);
         shard.apply(RaiseFormat { to: format }.into());
-        shard.ahead(AheadCommand::Open);
+        shard.ahead(AnswerAheadCommand::Open);
         shard
     }
 
-    pub fn ahead(&mut self, command: AheadCommand) {
+    pub fn ahead(&mut self, command: AnswerAheadCommand) {
         assert_eq!(self.apply(Command::Ahead(command)), Reply::Ahead);
     }
 
@@ -51,7 +51,7 @@ impl Shard {
     pub fn crash_and_recover(&mut self) {
         self.change_leader();
         self.now += 2 * SECOND;
-        self.ahead(AheadCommand::Open);
+        self.ahead(AnswerAheadCommand::Open);
     }
 
     /// Returns the tokens that a key of `api` has left according to the stored rows.
@@ -60,7 +60,7 @@ impl Shard {
     }
 }
 
-impl LeaderRows for MemoryRows {
+impl AppliedRowsReader for MemoryRows {
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         Some(self.state.get(key).cloned())
     }

@@ -11,7 +11,7 @@ use super::{
 pub const JANUARY: PeriodSelector = PeriodSelector::EndingIn { year: 2026, month: 1, day: None };
 
 pub fn quota_keeping_periods(periods: u64, default: &str, plans: &[(&str, &str)]) -> PolicySpec {
-    PolicyDraft { keep_periods: Some(periods), ..draft("calendar", default, plans) }.check().unwrap()
+    PolicyDraft { keep_periods: Some(periods), ..draft("calendar", default, plans) }.validate().unwrap()
 }
 
 pub fn adding(id: &str, units: u64, expires_ms: Option<u64>) -> AddCredits {

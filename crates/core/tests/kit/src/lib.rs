@@ -23,7 +23,7 @@ use onceward_core::{
     },
     command::{Command, EntryBatch, Reply},
     limits::*,
-    machine::Machine,
+    machine::ShardStateMachine,
     placement::Placement,
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
@@ -93,7 +93,7 @@ impl Rows for MemoryRows {
 
 pub struct Shard {
     pub id: ShardId,
-    pub machine: Machine,
+    pub machine: ShardStateMachine,
     pub rows: MemoryRows,
     pub now: u64,
     /// The term of the leader that makes the entries. 0 stands for one that never answers from memory.
@@ -105,14 +105,14 @@ pub struct Shard {
 
 impl Shard {
     pub fn system() -> Shard {
-        Shard { id: ShardId::SYSTEM, machine: Machine::new(ShardId::SYSTEM), ..Shard::data() }
+        Shard { id: ShardId::SYSTEM, machine: ShardStateMachine::new(ShardId::SYSTEM), ..Shard::data() }
     }
 
     pub fn data() -> Shard {
         let id = ShardId(1);
         Shard {
             id,
-            machine: Machine::new(id),
+            machine: ShardStateMachine::new(id),
             rows: MemoryRows::default(),
             now: 1_000_000,
             term: 0,
@@ -132,7 +132,7 @@ impl Shard {
     pub fn reopened(&self) -> Shard {
         Shard {
             id: self.id,
-            machine: Machine::new(self.id),
+            machine: ShardStateMachine::new(self.id),
             rows: self.rows.clone(),
             now: self.now,
             term: self.term,
@@ -180,19 +180,19 @@ impl Shard {
             rows.map(|(key, _)| &key[..]).take_while(move |key| kinds.contains(&key[0]))
         };
         for row in AT_LEAST_ONCE.into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
-            let is_noted = self.rows.state.contains_key(&keys::indeterminate(row));
+            let is_noted = self.rows.state.contains_key(&keys::indeterminate_index(row));
             assert!(is_noted || filed.binary_search(&row).is_ok(), "{row:?} never comes up");
         }
-        filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
+        filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::from_key(row) == Some(kind)));
         // The removal of a deleted policy's assignments is scheduled under the position that it has reached.
-        filed.retain(|row| !Kind::DELETED_WITH_POLICY.iter().any(|&kind| Kind::of(row) == Some(kind)));
+        filed.retain(|row| !Kind::DELETED_WITH_POLICY.iter().any(|&kind| Kind::from_key(row) == Some(kind)));
         for row in [Kind::Hold, Kind::Outcome].into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
             assert!(
-                self.rows.state.contains_key(&keys::overdue(row)) || filed.contains(&row),
+                self.rows.state.contains_key(&keys::overdue_index(row)) || filed.contains(&row),
                 "{row:?} is never finished"
             );
         }
-        filed.retain(|row| !matches!(Kind::of(row), Some(Kind::Hold | Kind::Outcome)));
+        filed.retain(|row| !matches!(Kind::from_key(row), Some(Kind::Hold | Kind::Outcome)));
         let default_buckets = of_kinds(Kind::DefaultBucket as u8..=Kind::DefaultBucket as u8);
         let of_plans =
             of_kinds(Kind::Quota as u8..=Kind::Leases as u8).chain(of_kinds(Kind::Closer as u8..=Kind::Closer as u8));
@@ -204,7 +204,7 @@ impl Shard {
     /// Returns the items of a queue, and asserts that the row `head` has its first due time.
     fn queue(&self, prefix: &[u8], head: &[u8]) -> Vec<Bytes> {
         let rows = self.rows.scan(Table::State, prefix, None, usize::MAX).unwrap();
-        let items = rows.iter().map(|(key, _)| keys::parse_due(&key.slice(prefix.len()..)).unwrap());
+        let items = rows.iter().map(|(key, _)| keys::parse_expiry_entry(&key.slice(prefix.len()..)).unwrap());
         let (times, items): (Vec<_>, Vec<_>) = items.unzip();
         assert_eq!(self.rows.state.get(head), times.first().map(codec::encode).as_ref());
         items
@@ -214,11 +214,13 @@ impl Shard {
     /// that exactly their applications have a turn.
     fn rows_with_a_queued_batch(&self) -> Vec<Bytes> {
         let (apps, mut rows) = (self.queue(&Kind::Turn.prefix(), &keys::NEXT_TURN), Vec::new());
-        for app in apps.iter().flat_map(|row| keys::ids(row)).map(AppId) {
-            rows.extend(self.queue(&keys::rows_of_app(Kind::Piece, app), &keys::rows_of_app(Kind::NextPiece, app)));
+        for app in apps.iter().flat_map(|row| keys::parse_ids(row)).map(AppId) {
+            rows.extend(
+                self.queue(&keys::app_rows_prefix(Kind::Piece, app), &keys::app_rows_prefix(Kind::NextPiece, app)),
+            );
         }
         assert_eq!((apps.len(), rows.len()), (self.rows_of(Kind::NextPiece), self.rows_of(Kind::Piece)));
-        assert!(rows.iter().all(|row| matches!(Kind::of(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
+        assert!(rows.iter().all(|row| matches!(Kind::from_key(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
         rows.sort_unstable();
         assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");
         rows
@@ -356,12 +358,12 @@ pub fn items_of(items: &[(&str, &str, u64)]) -> Vec<CheckItem> {
 }
 
 pub fn token_bucket(rate: &str, burst: u64) -> PolicySpec {
-    PolicyDraft { rate: Some(rate.into()), burst: Some(burst), ..PolicyDraft::default() }.check().expect("valid")
+    PolicyDraft { rate: Some(rate.into()), burst: Some(burst), ..PolicyDraft::default() }.validate().expect("valid")
 }
 
 pub fn sliding_window(rate: &str) -> PolicySpec {
     let algorithm = Some("sliding_window".into());
-    PolicyDraft { algorithm, rate: Some(rate.into()), ..PolicyDraft::default() }.check().expect("valid")
+    PolicyDraft { algorithm, rate: Some(rate.into()), ..PolicyDraft::default() }.validate().expect("valid")
 }
 
 /// Returns `spec` with a `deny` override for the key.

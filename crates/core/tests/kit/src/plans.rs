@@ -45,16 +45,16 @@ pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDr
 }
 
 pub fn bucket(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
-    draft("token_bucket", default, plans).check().unwrap()
+    draft("token_bucket", default, plans).validate().unwrap()
 }
 
 /// Returns a calendar quota in UTC, with threshold events at 80 % and 100 %.
 pub fn quota(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
-    PolicyDraft { notify_at: vec![80, 100], ..draft("calendar", default, plans) }.check().unwrap()
+    PolicyDraft { notify_at: vec![80, 100], ..draft("calendar", default, plans) }.validate().unwrap()
 }
 
 pub fn slots(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
-    draft("concurrency", default, plans).check().unwrap()
+    draft("concurrency", default, plans).validate().unwrap()
 }
 
 pub fn zone(name: &str, offset_s: i32) -> ZoneOffsets {

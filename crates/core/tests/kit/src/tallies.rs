@@ -9,7 +9,7 @@ use onceward_core::{
         keys::{self, Kind},
     },
     format::{Capability, Format},
-    limits::{Day, PeriodCount, PolicyChain, ShardDate},
+    limits::{Day, PeriodCharges, PolicyChain, ShardDate},
     rows::{ReadRows, Row, Table},
     time::ShardTime,
 };
@@ -40,7 +40,20 @@ struct StoredAccounting(Any, Vec<StoredTally>, #[serde(default)] Any);
 /// The row encoding of a tally: its first epoch, its count and its last day, and near the end the day and the date
 /// under which it is scheduled.
 #[derive(Deserialize)]
-struct StoredTally(u64, Any, PeriodCount, Day, Any, Any, Any, Any, Any, Any, Option<(Day, u64)>, #[serde(default)] Any);
+struct StoredTally(
+    u64,
+    Any,
+    PeriodCharges,
+    Day,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    Option<(Day, u64)>,
+    #[serde(default)] Any,
+);
 
 impl Shard {
     /// Asserts that each period's row is scheduled once, where the closing task will find it in time. From format 8 on,
@@ -58,13 +71,13 @@ impl Shard {
         if let Some((first, _)) = filed.first() {
             self.assert_closer_finds(first);
         }
-        if !Format::of(&self.rows).unwrap().has(Capability::KeptPeriods) {
+        if !Format::load(&self.rows).unwrap().supports(Capability::KeptPeriods) {
             return;
         }
         for (row, chain) in [Kind::PolicyChain, Kind::DeletedChain].iter().flat_map(|it| self.rows_under(&it.prefix()))
         {
             let chain: PolicyChain = codec::decode(&chain).unwrap();
-            let policy = match Kind::of(&row) {
+            let policy = match Kind::from_key(&row) {
                 Some(Kind::PolicyChain) => str::from_utf8(&row[1..]).unwrap(),
                 _ => keys::parse_generation_policy(&row).unwrap(),
             };
@@ -86,9 +99,9 @@ impl Shard {
     fn can_be_complete(&self, policy: &str, chain: &PolicyChain) -> bool {
         let has = |row: Bytes| self.rows.state.contains_key(&row);
         chain.spec().keep_periods() > 0
-            && chain.spec().kind.calendar().is_some_and(|calendar| has(keys::zone(&calendar.time_zone)))
-            && !has(keys::review(policy))
-            && !has(keys::review_of_deleted(policy, chain.created_revision))
+            && chain.spec().kind.calendar().is_some_and(|calendar| has(keys::time_zone(&calendar.time_zone)))
+            && !has(keys::quota_refresh_scan(policy))
+            && !has(keys::deleted_quota_refresh_scan(policy, chain.created_revision))
     }
 
     fn rows_under(&self, prefix: &[u8]) -> Vec<Row> {
@@ -99,7 +112,7 @@ impl Shard {
     /// while.
     fn is_recorded_as_lost(&self, row: &[u8]) -> bool {
         let keys::PeriodKey { policy, created_revision, last_day, .. } = keys::parse_period(row).unwrap();
-        self.rows.state.get(&keys::losses(policy, created_revision)).is_some_and(|losses| {
+        self.rows.state.get(&keys::period_losses(policy, created_revision)).is_some_and(|losses| {
             let (lost, _, _): (BTreeMap<(u16, u8), u32>, Any, Any) = codec::decode(losses).unwrap();
             lost.get(&(last_day.year, last_day.month)).is_some_and(|days| days & 1 << last_day.day != 0)
         })
@@ -109,9 +122,12 @@ impl Shard {
         let closer = self.rows.state.get(&keys::CLOSER).expect("periods are filed, so there is a closer");
         let (due, after): (ShardTime, Bytes) = codec::decode(closer).unwrap();
         assert!(after < *first, "the closer has passed {first:?}");
-        assert!(self.rows.expiry.contains_key(&keys::due(due, &keys::CLOSER)), "the closer is not filed at {due:?}");
+        assert!(
+            self.rows.expiry.contains_key(&keys::expiry_entry(due, &keys::CLOSER)),
+            "the closer is not filed at {due:?}"
+        );
         let (due_ms, _) = keys::parse_due_period(first).unwrap();
-        let date = ShardDate::of(&self.rows).unwrap().unwrap();
+        let date = ShardDate::load(&self.rows).unwrap().unwrap();
         // The date has a resolution of one millisecond.
         let earlier = ShardTime(due.0.saturating_sub(2_000));
         assert!(earlier.0 <= self.now || date.now_ms(earlier) < due_ms, "the closer is late for {first:?}");
@@ -123,8 +139,8 @@ impl Shard {
         for (row, value) in self.rows_under(&keys::generation_key(Kind::Period, policy, chain.created_revision, &[])) {
             let due_ms = *dates.get(&row).unwrap_or_else(|| panic!("{row:?} is never due"));
             let period = keys::parse_period(&row).unwrap();
-            let of_key = keys::period_of_key(policy, chain.created_revision, period.key, period.epoch);
-            let is_final = codec::decode::<Option<PeriodCount>>(&value).unwrap().is_some();
+            let of_key = keys::period_by_key(policy, chain.created_revision, period.key, period.epoch);
+            let is_final = codec::decode::<Option<PeriodCharges>>(&value).unwrap().is_some();
             assert_eq!(self.rows.state.get(&of_key), is_final.then(|| codec::encode(&period.last_day)).as_ref());
             if !is_final {
                 open.insert(row, due_ms);
@@ -136,7 +152,7 @@ impl Shard {
     /// Returns the rows and the due dates that a policy's tallies name.
     fn scheduled_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
         let mut named = BTreeMap::new();
-        for (row, value) in self.rows_under(&chain.quota_row(policy, "")) {
+        for (row, value) in self.rows_under(&chain.quota_row_key(policy, "")) {
             let StoredQuota(created_revision, .., StoredAccounting(_, tallies, _)) = codec::decode(&value).unwrap();
             let (_, key) = keys::parse_counter(&row).unwrap();
             let own = tallies.into_iter().filter(|_| created_revision == chain.created_revision);

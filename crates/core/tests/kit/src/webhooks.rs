@@ -189,7 +189,7 @@ impl Shard {
     /// Applies an action with an `idempotency-key`. The fingerprint identifies the request.
     pub fn act_once(&mut self, scope: &str, key: &str, fingerprint: u8, action: WebhookAction) -> WebhookReply {
         let key = Key::parse(key).expect("a key");
-        let request = RequestKey { scope: scope.to_owned(), key, fingerprint: [fingerprint; 32] };
+        let request = RequestIdempotencyKey { scope: scope.to_owned(), key, fingerprint: [fingerprint; 32] };
         let command = WebhookCommand { request: Some(request), ..self.webhook(action) };
         self.webhook_reply(command)
     }
@@ -355,7 +355,7 @@ impl Shard {
 
     /// Copies these operational endpoints, as of a revision; returns the revision that the shard has then.
     pub fn copy_operational(&mut self, revision: u64, endpoints: Vec<OperationalEndpoint>) -> u64 {
-        match self.apply(Command::CopyOperational(CopyOperational { revision, endpoints })) {
+        match self.apply(Command::CopyOperational(CopyOperationalEndpoints { revision, endpoints })) {
             Reply::CopyOperational { revision } => revision,
             other => panic!("{other:?}"),
         }
@@ -430,19 +430,21 @@ impl Shard {
     }
 
     /// Returns all pending deliveries of an endpoint, due or not.
-    pub fn pending(&self, endpoint: EndpointKey) -> Vec<DueItem> {
-        let (found, _) = due(&self.rows, endpoint, ShardTime(u64::MAX), None, 10_000).expect("memory rows are sound");
+    pub fn pending(&self, endpoint: EndpointKey) -> Vec<DueIndexEntry> {
+        let (found, _) =
+            due_deliveries(&self.rows, endpoint, ShardTime(u64::MAX), None, 10_000).expect("memory rows are sound");
         found.iter().map(|due| due.item).collect()
     }
 
     /// Returns the messages that are due for an endpoint now.
     pub fn due_now(&self, endpoint: EndpointKey) -> Vec<MessageId> {
-        let (found, _) = due(&self.rows, endpoint, ShardTime(self.now), None, 10_000).expect("memory rows are sound");
+        let (found, _) =
+            due_deliveries(&self.rows, endpoint, ShardTime(self.now), None, 10_000).expect("memory rows are sound");
         found.iter().map(|due| due.item.message).collect()
     }
 
     pub fn target_of(&self, endpoint: EndpointKey) -> Option<DeliveryTarget> {
-        target(&self.rows, endpoint, ShardTime(self.now)).expect("memory rows are sound")
+        read_delivery_target(&self.rows, endpoint, ShardTime(self.now)).expect("memory rows are sound")
     }
 
     /// Secrets that a delivery would be signed with at this moment.
@@ -460,7 +462,7 @@ impl Shard {
 
     /// Returns the payloads of the messages to operational endpoints, oldest first.
     pub fn notices(&self) -> Vec<serde_json::Value> {
-        let prefix = keys::rows_of_app(Kind::Payload, AppId::OPERATIONAL);
+        let prefix = keys::app_rows_prefix(Kind::Payload, AppId::OPERATIONAL);
         let rows = self.rows.state.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
         rows.map(|(_, payload)| serde_json::from_slice(payload).expect("JSON")).collect()
     }
@@ -476,7 +478,7 @@ impl Shard {
         let is_there = |endpoint: EndpointKey| self.rows.state.contains_key(&keys::endpoint(endpoint));
         let (mut pending, mut queued) = (0, 0);
         for (row, value) in of_kind(Kind::Delivery) {
-            let ids: Vec<Id> = keys::ids(row).collect();
+            let ids: Vec<Id> = keys::parse_ids(row).collect();
             let (endpoint, message) =
                 (EndpointKey { app: AppId(ids[0]), endpoint: EndpointId(ids[2]) }, MessageId(ids[1]));
             let delivery = StoredDelivery::read(value);
@@ -487,13 +489,13 @@ impl Shard {
             let Some(at) = delivery.due else {
                 let (queue, ticket, blocks) = delivery.place.expect("it is due or waits for others");
                 assert!(
-                    !blocks && self.rows.state.contains_key(&keys::queued(endpoint, &queue, ticket)),
+                    !blocks && self.rows.state.contains_key(&keys::queued_message(endpoint, &queue, ticket)),
                     "{delivery:?}"
                 );
                 queued += 1;
                 continue;
             };
-            let item = DueItem { at, message };
+            let item = DueIndexEntry { at, message };
             assert!(self.rows.state.contains_key(&keys::delivery_due(endpoint, item)), "{delivery:?} is never due");
             assert!(self.rows.state.contains_key(&keys::payload(endpoint.app, message)), "{delivery:?} has no payload");
             pending += 1;
@@ -501,7 +503,7 @@ impl Shard {
         let due = of_kind(Kind::Due).filter_map(|(row, _)| keys::parse_delivery_due(row));
         assert_eq!(due.filter(|(endpoint, _)| is_there(*endpoint)).count(), pending, "nothing else is due");
         let endpoint_of = |row: &Bytes| {
-            let ids: Vec<Id> = keys::ids(row).take(2).collect();
+            let ids: Vec<Id> = keys::parse_ids(row).take(2).collect();
             EndpointKey { app: AppId(ids[0]), endpoint: EndpointId(ids[1]) }
         };
         let waiting = of_kind(Kind::Queued).filter(|(row, _)| is_there(endpoint_of(row)));
@@ -579,7 +581,7 @@ pub fn receiving(event_id: &str, body: &str) -> WebhookAction {
     let message = NewMessage { payload: onceward_core::codec::encode(&request), ..message_with_id(event_id, "") };
     let [gate, name] = ["api", "stripe"].map(|name| InboxName::parse(name).unwrap());
     WebhookAction::Receive(ReceiveEvent {
-        inbox: Inbox::new(&gate, &name),
+        inbox: QualifiedInboxName::new(&gate, &name),
         message,
         retention_us: RETENTION_US,
         digest: None,

@@ -19,7 +19,7 @@ use onceward_core::{
     cluster::ShardId,
     codec::keys::{self, Kind},
     command::{Command, EntryBatch, Reply},
-    machine::Machine,
+    machine::ShardStateMachine,
     query::{Answer, Query, answer},
     rows::{ReadRows, RowsError},
     time::ShardTime,
@@ -36,7 +36,7 @@ use tokio::{
 const DAY_US: u64 = 86_400_000_000;
 
 pub struct FakeShard {
-    state: Mutex<(Machine, MemoryRows)>,
+    state: Mutex<(ShardStateMachine, MemoryRows)>,
     began: Instant,
     /// How far a test has advanced the shard clock, in microseconds.
     ahead_us: AtomicU64,
@@ -70,7 +70,7 @@ impl FakeShard {
 
     pub fn new() -> Arc<FakeShard> {
         let shard = Arc::new(FakeShard {
-            state: Mutex::new((Machine::new(ShardId(1)), MemoryRows::default())),
+            state: Mutex::new((ShardStateMachine::new(ShardId(1)), MemoryRows::default())),
             began: Instant::now(),
             ahead_us: AtomicU64::new(0),
             term: watch::Sender::new(None),
@@ -262,10 +262,10 @@ impl ShardFeed for FakeShard {
 }
 
 fn endpoint_of(row: &[u8]) -> Option<EndpointKey> {
-    if Kind::of(row) != Some(Kind::EndpointState) {
+    if Kind::from_key(row) != Some(Kind::EndpointState) {
         return None;
     }
-    let mut ids = keys::ids(row);
+    let mut ids = keys::parse_ids(row);
     Some(EndpointKey { app: AppId(ids.next()?), endpoint: EndpointId(ids.next()?) })
 }
 

@@ -56,7 +56,7 @@ impl SecretContext<'_> {
     /// Returns the routes that receive webhooks. The list is empty while the cluster's format doesn't support
     /// successors.
     fn receiving(self, routes: &[RouteSpec]) -> Vec<InboxRoute> {
-        let key = self.masks.0.filter(|_| self.format.has(Capability::SubscriberSecrets));
+        let key = self.masks.0.filter(|_| self.format.supports(Capability::SubscriberSecrets));
         let read = |(number, route): (usize, &RouteSpec)| {
             let spec = route.receive.as_deref()?;
             let secrets = SecretFingerprints::of(spec, self.vault, key?)?;
@@ -82,7 +82,7 @@ impl InboxRoute {
 
     /// Returns a hash of the route's path and inbox.
     fn path_and_inbox_hash(&self) -> u64 {
-        let hash = Sha256::of([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
+        let hash = Sha256::hash_parts([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 
@@ -113,14 +113,14 @@ struct EditedRoute<'r> {
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
 /// has several spellings of it.
 fn counterpart<'r>(path: &PathPattern, siblings: &[InboxRoute], others: &'r [InboxRoute]) -> Option<&'r InboxRoute> {
-    let is_spelling = |route: &&InboxRoute| route.path.is_spelling_of(path);
+    let is_spelling = |route: &&InboxRoute| route.path.eq_ignoring_spelling(path);
     let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
 /// Finds, for each written route, the stored routes whose events it inherits.
 fn link<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRoute<'r>> {
-    let covers = |wide: &InboxRoute, narrow: &InboxRoute| match wide.path.is_spelling_of(&narrow.path) {
+    let covers = |wide: &InboxRoute, narrow: &InboxRoute| match wide.path.eq_ignoring_spelling(&narrow.path) {
         true => wide.path.covers(&narrow.path),
         false => wide.path.covers_ignoring_spelling(&narrow.path),
     };
@@ -141,7 +141,7 @@ fn link<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRo
             let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
             let serves_all = match has_path || is_new && is_merged {
                 true => from.path == to.path || keeps_all || !adds_route,
-                false => with_path.is_none() && keeps_all && from.path.may_move_to(&to.path),
+                false => with_path.is_none() && keeps_all && from.path.can_map_paths_to(&to.path),
             };
             // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
             // inbox.

@@ -155,7 +155,7 @@ pub async fn explanation(
     let sender = RequestSource::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.api, gate);
-    said.warnings.extend(gate.spec.mismatches(&used, |_| true).warnings);
+    said.warnings.extend(gate.spec.policy_mismatches(&used, |_| true).warnings);
     said.warnings.extend(policies::unmatchable_key_warnings(gateway, gate, &used));
     said.warnings.extend(policies::untrusted_plan_warning(gateway, &gate.spec));
     match (DryRun { gateway, gates: &gates, gate, deadline }).simulate(&head, sender, &body, &mut said).await {
@@ -267,7 +267,7 @@ impl DryRun<'_> {
         match matched.idempotency().and(plan.account) {
             Some(account) => {
                 let gate = &context.gate.spec;
-                self.key(gate, matched.requires_key(), account, head)
+                self.key(gate, matched.requires_idempotency_key(), account, head)
                     .await
                     .map_err(|it| idempotency::with_key_header_name(gate, it))
             }

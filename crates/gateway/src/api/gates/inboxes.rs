@@ -45,7 +45,7 @@ pub struct InboxOut {
 
 /// Returns the inboxes of a gate that have stored an event.
 pub async fn stored(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
-    if !api.service.format().has(Capability::Inboxes) {
+    if !api.service.format().supports(Capability::Inboxes) {
         return Ok(Vec::new());
     }
     run_query(api, WebhookQuery::Inboxes { gate }, deadline).await
@@ -74,7 +74,7 @@ pub async fn list_inboxes(
         all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());
     }
     for InboxView { inbox, endpoint, stored, waiting } in stored(&gateway.api, name, deadline).await? {
-        let out = all.entry(inbox.names().1.to_owned()).or_default();
+        let out = all.entry(inbox.gate_and_inbox_names().1.to_owned()).or_default();
         (out.app_id, out.endpoint_id) = (Some(endpoint.app.to_string()), Some(endpoint.endpoint.to_string()));
         (out.stored, out.waiting) = (stored, waiting);
     }

@@ -11,7 +11,7 @@ use crate::Gateway;
 /// Fails if a limit of the gate can't work with its policy. Otherwise returns warnings about limits that probably don't
 /// work as intended.
 pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Problem> {
-    let found = spec.mismatches(policies, |_| true);
+    let found = spec.policy_mismatches(policies, |_| true);
     if found.errors.is_empty() { Ok(found.warnings) } else { Err(Problem::invalid_fields(found.errors)) }
 }
 
@@ -21,7 +21,7 @@ pub fn unmatchable_key_warnings(gateway: &Gateway, gate: &Gate, policies: &[Poli
     let here = gateway.api.service.local_gates();
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
     let gates: Vec<&Gate> = [gate].into_iter().chain(others).collect();
-    let used = policies.iter().filter(|policy| gate.spec.uses(policy.name.as_str()));
+    let used = policies.iter().filter(|policy| gate.spec.uses_policy(policy.name.as_str()));
     used.flat_map(|policy| policy_warnings::unmatchable_key_warnings(&gates, policy)).collect()
 }
 

@@ -32,8 +32,8 @@ pub fn warnings(spec: &GateSpec) -> Vec<String> {
 fn exposed_identify_warning(spec: &GateSpec) -> Option<String> {
     let url = Url::parse(&spec.options.identify.as_ref()?.url).ok()?;
     let is_same = |server: Url| server.port() == url.port() && (url.port().is_some() || server.host() == url.host());
-    spec.servers().flat_map(Url::parse).any(is_same).then_some(())?;
-    let route = spec.find("POST", url.path()).ok()??.route;
+    spec.upstream_urls().flat_map(Url::parse).any(is_same).then_some(())?;
+    let route = spec.match_route("POST", url.path()).ok()??.route;
     route.receive.is_none().then(|| {
         let path = url.path();
         format!(
@@ -170,7 +170,7 @@ impl GateAnswerBody {
             warnings: warnings(&spec),
             upstreams: match spec.options.further_upstreams.is_empty() {
                 true => Vec::new(),
-                false => spec.servers().map(str::to_owned).collect(),
+                false => spec.upstream_urls().map(str::to_owned).collect(),
             },
             upstream: spec.upstream,
             host_header: (spec.options.host_header == HostHeader::Upstream).then_some("upstream"),

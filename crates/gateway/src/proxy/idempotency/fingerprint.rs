@@ -42,7 +42,7 @@ impl RequestFingerprints {
             Some(parts) => hash(head.chain(parts)),
             None => hash(head.chain([body.as_ref()])),
         };
-        match format.has(Capability::GateOptions) {
+        match format.supports(Capability::GateOptions) {
             true => RequestFingerprints { current: with_gate, other: of_format_2 },
             false => RequestFingerprints { current: of_format_2, other: with_gate },
         }

@@ -201,7 +201,7 @@ impl IdempotentRequest {
 
     async fn call_and_store(&self, token: u64, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
         let result = match self.with_lease_renewal(token, self.call(token, lease_guard)).await {
-            Ok(answer) if self.spec.is_freed_by(answer.status.as_u16()) => {
+            Ok(answer) if self.spec.status_releases_key(answer.status.as_u16()) => {
                 self.free(token).await;
                 Ok(answer.into())
             }
@@ -303,7 +303,7 @@ impl IdempotentRequest {
     /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
     async fn free(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
-        let retires = self.gateway.api.service.format().has(Capability::RetiredAttempts);
+        let retires = self.gateway.api.service.format().supports(Capability::RetiredAttempts);
         let abandon = AbandonCommand { account, key, token, retires };
         let until = Instant::now() + WRITE_RETRY_TIMEOUT;
         while self.gateway.api.service.abandon(abandon.clone(), Instant::now() + DEADLINE).await.is_err()

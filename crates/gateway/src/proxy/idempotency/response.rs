@@ -205,7 +205,7 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
     for (name, values) in &stored.headers {
         // An operator may have settled the key with a response whose headers are not valid HTTP.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
-        for value in values.all().iter().filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
+        for value in values.as_slice().iter().filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
             headers.append(name.clone(), value);
         }
     }

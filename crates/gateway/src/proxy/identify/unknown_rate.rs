@@ -32,7 +32,7 @@ pub struct UnknownKeyReservation {
 impl UnknownKeyReservation {
     pub fn of(context: &RequestContext<'_>, spec: &IdentifySpec) -> UnknownKeyReservation {
         let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
-        let mut item = CheckItem::new(Policy::name_of_rate(spec.unknown_rate), key, 1);
+        let mut item = CheckItem::new(Policy::implicit_name_for_rate(spec.unknown_rate), key, 1);
         item.options.lease_us = Some(CALL_LEASE_MS * 1_000);
         UnknownKeyReservation { item, request_id: secret_id() }
     }

@@ -51,7 +51,7 @@ impl CostTracker {
     }
 
     pub fn reads_body(&self) -> bool {
-        self.lines.iter().any(|(_, limit)| limit.options.reads_usage())
+        self.lines.iter().any(|(_, limit)| limit.options.reads_usage_from_body())
     }
 
     /// Returns one item for each leased counter. `action` gets the call's cost so far, and whether the lease has a

@@ -155,7 +155,7 @@ impl CallLeases {
         read_on: BackgroundRead,
     ) -> (CheckResult, Admission) {
         let mut items = checks.to_vec();
-        let has_expiry_costs = context.gateway.api.service.format().has(Capability::FailedCalls);
+        let has_expiry_costs = context.gateway.api.service.format().supports(Capability::FailedCalls);
         for (item, limit) in items.iter_mut().zip(limits) {
             item.options.lease_us = self.is_leased(context.gateway, limit).then_some(CALL_LEASE_MS * 1_000);
             item.options.expiry_cost = Some(limit.cost).filter(|cost| has_expiry_costs && *cost < item.cost);

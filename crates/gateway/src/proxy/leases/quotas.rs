@@ -28,7 +28,7 @@ impl QuotaCharges {
             let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, UsageKind::Quota(_)));
             let is_leased = |other: &CheckItem| other.shares_counter_with(item) && other.options.lease_us.is_some();
             if is_quota && !items.iter().any(is_leased) && !taken.iter().any(|other| other.shares_counter_with(item)) {
-                taken.push(CheckItem::new(&item.policy, &item.key, item.cost_among(items)));
+                taken.push(CheckItem::new(&item.policy, &item.key, item.total_cost_on_counter(items)));
             }
         }
         QuotaCharges { items: taken, request_id }

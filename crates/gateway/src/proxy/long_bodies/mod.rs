@@ -59,8 +59,10 @@ impl StreamedFieldChecker {
                 context.apply_method_field(found, field)?;
             }
         }
-        let (names, honours_key) =
-            (Vec::from_iter(found.parameters().chain(method).map(str::to_owned)), found.idempotency().is_some());
+        let (names, honours_key) = (
+            Vec::from_iter(found.query_parameter_names().chain(method).map(str::to_owned)),
+            found.idempotency().is_some(),
+        );
         let splitter = splitter(names.clone())?;
         let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         let (sender, found) = mpsc::unbounded_channel();
@@ -131,7 +133,8 @@ impl StreamedFieldChecker {
         let mut found = context.find()?;
         self.seen.iter().try_for_each(|field| context.apply_method_field(&mut found, field))?;
         let drops_key = !self.honours_key && context.head.headers.contains_key(context.gate.spec.key_header());
-        let has_missed = found.reads_body() || found.parameters().any(|name| self.names.iter().all(|it| it != name));
+        let has_missed =
+            found.reads_body() || found.query_parameter_names().any(|name| self.names.iter().all(|it| it != name));
         if has_missed || (drops_key && found.idempotency().is_some()) {
             return Err(self.invalid(TOO_LATE));
         }

@@ -42,7 +42,7 @@ impl<'g> EventDestination<'g> {
             let substitutes = || RouteSigner::of(spec, vault, gates).ok()?.fingerprints.substitutes(then?);
             has_secret(spec) || substitutes().is_some_and(|all| !all.is_empty())
         };
-        let respell = |route: &RouteSpec| route.path.respell(path, then.map(|then| &then.path));
+        let respell = |route: &RouteSpec| route.path.rewrite_path(path, then.map(|then| &then.path));
         let of_inbox = gate.route_of_inbox(inbox);
         // The event's path may now belong to an unrelated route, while its own route has moved and kept the inbox.
         let has_moved = || of_inbox.is_some_and(|(route, spec)| can_sign(spec) && respell(route).is_some());
@@ -57,7 +57,7 @@ impl<'g> EventDestination<'g> {
             }
         };
         let receiving_at = |path| {
-            let route = gate.find("POST", path).ok()??.route;
+            let route = gate.match_route("POST", path).ok()??.route;
             Some((route, route.receive.as_deref()?))
         };
         let at_path = receiving_at(path);

@@ -9,7 +9,7 @@ use onceward_core::{
     gates::KeyTemplate,
     sha256::Sha256,
     webhooks::{
-        Inbox, Name, NewMessage, ReceiveEvent, ReceivedRequest, RouteAtArrival,
+        Name, NewMessage, QualifiedInboxName, ReceiveEvent, ReceivedRequest, RouteAtArrival,
         bounds::{NAME_BYTES_MAX, ORDERING_KEY_BYTES_MAX},
     },
 };
@@ -44,24 +44,25 @@ impl IncomingWebhook<'_> {
         let owned =
             |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), Bytes::copy_from_slice(value.as_bytes()));
         let headers = headers.iter().filter(|(name, _)| is_kept(name)).map(owned).collect();
-        let route = self.context.gateway.api.service.format().has(Capability::Subscribers).then(|| RouteAtArrival {
-            path: self.found.route.path.clone(),
-            secrets: fingerprints.present.clone(),
-            verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
-        });
+        let route =
+            self.context.gateway.api.service.format().supports(Capability::Subscribers).then(|| RouteAtArrival {
+                path: self.found.route.path.clone(),
+                secrets: fingerprints.present.clone(),
+                verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
+            });
         ReceivedRequest { target, headers, body, route }
     }
 
     pub(super) fn event(
         &self,
-        inbox: &Inbox,
+        inbox: &QualifiedInboxName,
         signer @ RouteSigner { scheme, .. }: &RouteSigner,
         signed_id: Option<&str>,
         request: ReceivedRequest,
     ) -> ReceiveEvent {
         let RequestContext { gates, head, sender, gateway, .. } = self.context;
         let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
-        let fill = |template: &KeyTemplate| self.found.fill(template, &parts, secret);
+        let fill = |template: &KeyTemplate| self.found.render_template(template, &parts, secret);
         let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
         let body = || without_numbers_of(scheme.attempt_member.as_deref(), &request.body);
         let event_id = match &named_id {
@@ -75,7 +76,7 @@ impl IncomingWebhook<'_> {
             .route
             .is_some()
             .then(|| self.digest_of_format5(scheme, (&event_id, &named_type), &request, fill).into());
-        let has_secrets = gateway.api.service.format().has(Capability::SubscriberSecrets);
+        let has_secrets = gateway.api.service.format().supports(Capability::SubscriberSecrets);
         let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
             // The displayed id hashes the URL as it was spelled, but one signature may be valid for several spellings.
             // So duplicates are detected by the body alone.
@@ -117,7 +118,7 @@ fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [
 }
 
 fn hash_as_id<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
-    Name::parse(&format!("sha256-{}", hex::encode(Sha256::of(parts))))
+    Name::parse(&format!("sha256-{}", hex::encode(Sha256::hash_parts(parts))))
         .expect("it has only letters, digits and a hyphen")
 }
 

@@ -47,9 +47,10 @@ impl UnrecordedEdit<'_> {
         let (path, then) = (&self.heir.path, request.route.as_ref());
         let is_rotation = match then {
             Some(then) => {
-                let keeps_all = path.is_spelling_of(&then.path) || then.secrets.len() <= secrets.subscriber_count();
+                let keeps_all =
+                    path.eq_ignoring_spelling(&then.path) || then.secrets.len() <= secrets.subscriber_count();
                 let has_moved = self.at_target.is_some()
-                    && then.path.may_move_to(path)
+                    && then.path.can_map_paths_to(path)
                     && (then.secrets.len() == 1 || keeps_all && !self.is_secret_elsewhere);
                 (then.path == *path || has_moved)
                     && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use onceward_core::{
     gates::{HostHeader, RouteSpec},
     system::Gate,
-    webhooks::{Inbox, bounds::RESPONSE_BYTES_MAX},
+    webhooks::{QualifiedInboxName, bounds::RESPONSE_BYTES_MAX},
 };
 use onceward_dispatch::{ForwardError, InboxEvent, InboxForwarder, InboxLimits};
 use onceward_schemes::{
@@ -42,8 +42,8 @@ impl GateForwarder {
 }
 
 impl InboxForwarder for GateForwarder {
-    fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
-        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.local_gates()?, inbox.names());
+    fn limits(&self, inbox: &QualifiedInboxName) -> Option<InboxLimits> {
+        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.local_gates()?, inbox.gate_and_inbox_names());
         let gate = gates.named(gate)?;
         // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
@@ -59,7 +59,7 @@ impl InboxForwarder for GateForwarder {
 
     fn forward<'a>(
         &'a self,
-        inbox: &'a Inbox,
+        inbox: &'a QualifiedInboxName,
         event: InboxEvent,
     ) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>> {
         Box::pin(async move {
@@ -69,8 +69,12 @@ impl InboxForwarder for GateForwarder {
     }
 }
 
-async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, ForwardError> {
-    let (gates, (gate, name)) = (gateway.api.service.local_gates(), inbox.names());
+async fn forward(
+    gateway: &Gateway,
+    inbox: &QualifiedInboxName,
+    event: InboxEvent,
+) -> Result<Response<Bytes>, ForwardError> {
+    let (gates, (gate, name)) = (gateway.api.service.local_gates(), inbox.gate_and_inbox_names());
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =

@@ -10,7 +10,7 @@ use std::{
 
 use onceward_core::{
     limits::bounds::POLICY_NAME_BYTES_MAX,
-    webhooks::{Inbox, bounds::RECEIVED_BYTES_MAX},
+    webhooks::{QualifiedInboxName, bounds::RECEIVED_BYTES_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub type RejectionsByCause = BTreeMap<RejectionCause, RejectionStats>;
 /// One node's statistics of verifying webhooks for an inbox.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct VerificationStats {
-    pub inbox: Inbox,
+    pub inbox: QualifiedInboxName,
     /// The wall-clock time of the last successful verification, or 0 if there was none.
     pub last_verified_wall_ms: u64,
     pub refusals: RejectionsByCause,
@@ -85,7 +85,7 @@ impl LocalInbox {
 /// inboxes.
 pub struct LocalInboxes {
     buffered_bytes_max: usize,
-    known: Mutex<HashMap<Inbox, Arc<LocalInbox>>>,
+    known: Mutex<HashMap<QualifiedInboxName, Arc<LocalInbox>>>,
 }
 
 impl LocalInboxes {
@@ -98,7 +98,7 @@ impl LocalInboxes {
         }
     }
 
-    pub(super) fn get(&self, inbox: &Inbox) -> Arc<LocalInbox> {
+    pub(super) fn get(&self, inbox: &QualifiedInboxName) -> Arc<LocalInbox> {
         let new = || {
             let buffered = Arc::new(Semaphore::new(self.buffered_bytes_max));
             Arc::new(LocalInbox {
@@ -112,7 +112,7 @@ impl LocalInboxes {
     }
 
     pub fn verifications(&self) -> Vec<VerificationStats> {
-        let of = |(inbox, local): (&Inbox, &Arc<LocalInbox>)| VerificationStats {
+        let of = |(inbox, local): (&QualifiedInboxName, &Arc<LocalInbox>)| VerificationStats {
             inbox: inbox.clone(),
             last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
             refusals: local.refusals.lock().clone(),
@@ -120,7 +120,7 @@ impl LocalInboxes {
         self.known.lock().iter().map(of).collect()
     }
 
-    pub fn refusals(&self, inbox: &Inbox) -> RejectionsByCause {
+    pub fn refusals(&self, inbox: &QualifiedInboxName) -> RejectionsByCause {
         let known = self.known.lock().get(inbox).cloned();
         known.map(|it| it.refusals.lock().clone()).unwrap_or_default()
     }

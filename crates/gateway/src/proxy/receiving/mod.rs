@@ -30,7 +30,9 @@ use inboxes::{LocalInbox, RejectionCause};
 use onceward_core::{
     faults::{self, Fault},
     gates::{ReceiveSpec, RouteMatch},
-    webhooks::{AppId, Inbox, MessageId, ReceiveEvent, WebhookAction, WebhookReply, bounds::RECEIVED_BYTES_MAX},
+    webhooks::{
+        AppId, MessageId, QualifiedInboxName, ReceiveEvent, WebhookAction, WebhookReply, bounds::RECEIVED_BYTES_MAX,
+    },
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
@@ -112,7 +114,7 @@ impl From<Problem> for WebhookRejection {
     }
 }
 
-fn cannot_verify_error(inbox: &Inbox, why: &str) -> Problem {
+fn cannot_verify_error(inbox: &QualifiedInboxName, why: &str) -> Problem {
     warn!(%inbox, why, "a route can't receive");
     Problem::unavailable("not applied: this node can't verify the request; its log says why")
 }
@@ -121,7 +123,8 @@ impl IncomingWebhook<'_> {
     /// Verifies and stores the webhook, and returns the response for the provider. `headers` are those that the
     /// upstream will get.
     pub(super) async fn respond(&self, headers: HeaderMap, body: Body) -> WebhookHandling {
-        let (gateway, inbox) = (self.context.gateway, Inbox::new(&self.context.gate.name, &self.spec.inbox));
+        let (gateway, inbox) =
+            (self.context.gateway, QualifiedInboxName::new(&self.context.gate.name, &self.spec.inbox));
         let (local, signer) =
             (gateway.inboxes.get(&inbox), RouteSigner::of(self.spec, &gateway.api.vault, self.context.gates));
         let taken = match &signer {
@@ -165,7 +168,7 @@ impl IncomingWebhook<'_> {
     async fn verify_and_store(
         &self,
         signer: &RouteSigner<'_>,
-        inbox: &Inbox,
+        inbox: &QualifiedInboxName,
         local: &LocalInbox,
         headers: HeaderMap,
         body: Body,

@@ -40,7 +40,7 @@ impl IncomingWebhook<'_> {
         let is_of_event = |pair: &&str| {
             let name = pair.split('=').next().unwrap_or_default();
             let mut templates = scheme.event_id.iter().chain(&scheme.event_type);
-            name == BODY_HASH || templates.any(|template| template.has(&KeyPart::Query(name.to_owned())))
+            name == BODY_HASH || templates.any(|template| template.uses_part(&KeyPart::Query(name.to_owned())))
         };
         let parameters = Vec::from_iter(query.trim_start_matches('?').split('&').filter(|pair| !is_of_event(pair)));
         let parts = (host, parameters, Vec::from_iter(scheme.subscriber.iter().map(fill)));
@@ -72,5 +72,5 @@ fn decoded<'s>(segments: impl Iterator<Item = &'s str>) -> Vec<Vec<u8>> {
 }
 
 pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
-    Sha256::of([&codec::encode(value)[..]])
+    Sha256::hash_parts([&codec::encode(value)[..]])
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_core::{format::Format, webhooks::Inbox};
+use onceward_core::{format::Format, webhooks::QualifiedInboxName};
 use onceward_dispatch::{DispatchStats, InboxBacklog};
 use onceward_shard::{CheckDecision, Degraded, NodeStats};
 use onceward_transport::BuildInfo;
@@ -43,7 +43,8 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.record_envoy_request("ok", Duration::ZERO);
     metrics.record_unknown_domain("api");
     api.call("GET", "/livez", "").await;
-    let backlogs = vec![InboxBacklog { inbox: Inbox::from_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
+    let backlogs =
+        vec![InboxBacklog { inbox: QualifiedInboxName::from_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
     let build = Some(BuildInfo::own(Format::NEWEST));
     let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.api.service.stats() };
     let text = metrics.render(&stats, &DispatchStats { backlogs, ..DispatchStats::default() });

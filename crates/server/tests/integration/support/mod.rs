@@ -31,9 +31,9 @@ use onceward_core::{
         BanCommand, BanReply, Decision, GiveBackCommand, ItemResult, Policy, PolicyDataSummary, PolicyName, PolicySpec,
         RefundCommand, RefundReply, ResetCommand, ResetReply, RevokeCredits,
     },
-    system::{EnvoyDomain, Gate, GateSet, GatesHead, NodeRecord, NodeReply, ReplaceState},
+    system::{EnvoyDomain, Gate, GateConfigHeader, GateSet, NodeRecord, NodeReply, ReplaceState},
     webhooks::{
-        AppView, ListPage, PageRequest, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply,
+        AppView, EventTypesWithSchema, ListPage, PageRequest, RecordOutcomes, WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_dispatch::SsrfGuard;
@@ -113,7 +113,7 @@ impl FakeService {
     }
 
     pub fn stored(&self) -> Option<Stored> {
-        self.completed().map(|command| command.response.into_plain().unwrap())
+        self.completed().map(|command| command.response.to_uncompressed().unwrap())
     }
 
     /// Records outcomes of deliveries.
@@ -433,7 +433,7 @@ impl GateCalls for FakeService {
     fn local_gates(&self) -> Option<Arc<GateTable>> {
         let script = self.0.lock().unwrap();
         let revision = script.domains.iter().map(|domain| domain.revision).max().unwrap_or(7);
-        let head = GatesHead { revision, secret: HashSecret::new([7; 32]) };
+        let head = GateConfigHeader { revision, secret: HashSecret::new([7; 32]) };
         let (gates, domains) = (script.gates.clone(), script.domains.clone());
         Some(Arc::new(GateTable::new(GateSet { head, gates, domains })))
     }
@@ -452,7 +452,7 @@ impl WebhookCalls for FakeService {
         self.webhook_query(query, deadline)
     }
 
-    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
+    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
         self.0.lock().unwrap().shards.validated_types(known)
     }
 

@@ -10,13 +10,13 @@ use onceward_core::{
     command::{Command, EntryBatch, Reply},
     format::Format,
     limits::{CheckCommand, CheckItem, CheckMode, CheckReply, GiveBackCommand, PeekQuery, RefundReply},
-    machine::Machine,
+    machine::ShardStateMachine,
     query::{Answer, Query, answer},
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
     webhooks::{
-        AppRef, AppView, ListPage, MissingObject, PageRequest, RecordOutcomes, ValidatedTypes, WebhookAction,
-        WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply, validated_types,
+        AppRef, AppView, EventTypesWithSchema, ListPage, MissingObject, PageRequest, RecordOutcomes, WebhookAction,
+        WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply, read_types_with_schema_if_changed,
     },
 };
 use onceward_shard::{CheckDecision, WebhookWrite};
@@ -85,7 +85,7 @@ impl Rows for MemoryRows {
 
 struct MemoryShard {
     id: ShardId,
-    machine: Machine,
+    machine: ShardStateMachine,
     rows: MemoryRows,
 }
 
@@ -93,7 +93,7 @@ impl MemoryShard {
     fn new(id: ShardId) -> MemoryShard {
         let mut rows = MemoryRows::default();
         rows.put(Table::State, codec::keys::FORMAT.clone(), codec::encode(&Format::NEWEST));
-        MemoryShard { id, machine: Machine::new(id), rows }
+        MemoryShard { id, machine: ShardStateMachine::new(id), rows }
     }
 }
 
@@ -178,8 +178,8 @@ impl MemoryShards {
         run_query(shard, query)
     }
 
-    pub fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
-        validated_types(&self.system.rows, known).unwrap()
+    pub fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
+        read_types_with_schema_if_changed(&self.system.rows, known).unwrap()
     }
 
     pub fn apps(&self, page: PageRequest) -> ListPage<AppView> {

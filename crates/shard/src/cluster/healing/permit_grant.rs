@@ -86,10 +86,10 @@ impl HealingCandidate<'_> {
     /// precondition that isn't met yet.
     async fn advance(&self, members: &[NodeRecord]) -> Result<(), String> {
         let (router, id) = (self.router, self.hello.node);
-        if !router.cluster_format().has(Capability::SelfHealing) {
+        if !router.cluster_format().supports(Capability::SelfHealing) {
             return Err("that needs `onceward upgrade finish`".to_owned());
         }
-        match PermitRefusal::check(self.record, members, self.every_us, now(router)) {
+        match PermitRefusal::find_reason(self.record, members, self.every_us, now(router)) {
             // An operator is already replacing this node, and the status reports that.
             Some(PermitRefusal::BeingReplaced(other)) if other == id => return Ok(()),
             Some(PermitRefusal::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),

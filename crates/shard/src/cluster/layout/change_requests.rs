@@ -23,7 +23,7 @@ pub(crate) async fn submit(
     order: &LayoutChange,
     deadline: Instant,
 ) -> Result<Result<Layout, LayoutChangeError>, ServiceError> {
-    if !router.cluster_format().has(Capability::MovingReplicas) {
+    if !router.cluster_format().supports(Capability::MovingReplicas) {
         return Ok(Err(LayoutChangeError::FormatTooOld));
     }
     let layout = read(router, deadline).await?;

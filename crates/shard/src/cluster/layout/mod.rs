@@ -80,7 +80,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError> {
     let (stored, records): (Option<Box<Layout>>, Vec<NodeRecord>) =
         router.query(ShardId::SYSTEM, Query::Layout, deadline).await.into_result()?;
-    Ok(stored.map_or_else(|| Layout::initial(&router.context.manifest), |stored| *stored).with_registry(&records))
+    Ok(stored
+        .map_or_else(|| Layout::initial(&router.context.manifest), |stored| *stored)
+        .with_latest_generations(&records))
 }
 
 /// Stores a changed layout by compare-and-swap. Returns false if another change came first.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use onceward_core::{
     cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
     format::Capability,
-    layout::{ClusterSurvey, Layout, ReplicaMove, ReplicaRole},
+    layout::{ClusterHealthSnapshot, Layout, ReplicaMove, ReplicaRole},
 };
 use onceward_transport::{Request, TrafficClass};
 use tokio::time::{Instant, timeout};
@@ -60,7 +60,7 @@ impl Planner<'_> {
     fn may_change(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
-        layout.is_stored() || (is_asked_for && self.router.cluster_format().has(Capability::MovingReplicas))
+        layout.is_stored() || (is_asked_for && self.router.cluster_format().supports(Capability::MovingReplicas))
     }
 
     /// Makes at most one change to the layout or the leaders, and returns whether more may follow soon.
@@ -89,10 +89,10 @@ impl Planner<'_> {
         let is_unthrottled = self.node.config.tuning.restore_bytes_per_s.is_none();
         let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unthrottled));
         let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
-        next.is_forming &= !next.is_settled();
+        next.is_forming &= !next.is_stable();
         if next == *layout {
             self.record_full_disk_stall(layout, &survey);
-            return !layout.is_settled() || self.balance_leaders(layout, survey).await;
+            return !layout.is_stable() || self.balance_leaders(layout, survey).await;
         }
         match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
             Ok(true) => {
@@ -118,7 +118,7 @@ impl Planner<'_> {
                     Generation(previous.map_or(0, |previous| previous.entry.generation.0).saturating_add(1));
                 let mut entry = probed.entry(*id, generation);
                 entry.peer_address.clone_from(address);
-                layout.admit(entry, zone.clone());
+                layout.admit_node(entry, zone.clone());
             } else if survey::is_from_member(layout, *id, report)
                 && let Some(node) = layout.nodes.get_mut(id)
             {
@@ -136,8 +136,8 @@ impl Planner<'_> {
     }
 
     /// Records, for the cluster's status, that a replica move is stalled if only full disks keep it from starting.
-    fn record_full_disk_stall(&self, layout: &Layout, survey: &ClusterSurvey) {
-        let ignoring_full_disks = ClusterSurvey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
+    fn record_full_disk_stall(&self, layout: &Layout, survey: &ClusterHealthSnapshot) {
+        let ignoring_full_disks = ClusterHealthSnapshot { healthy: &survey.healthy | &survey.full, ..survey.clone() };
         if let Some(ReplicaMove { shard, to: Some(to), .. }) =
             layout.next_move(&ignoring_full_disks).filter(|_| !survey.full.is_empty())
         {
@@ -146,9 +146,9 @@ impl Planner<'_> {
         }
     }
 
-    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &ClusterSurvey) {
+    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &ClusterHealthSnapshot) {
         for shard in layout.shard_ids() {
-            if layout.shard(shard).with_role(ReplicaRole::Joining).all(|node| survey.healthy.contains(&node)) {
+            if layout.shard(shard).nodes_with_role(ReplicaRole::Joining).all(|node| survey.healthy.contains(&node)) {
                 self.stalled.remove(&shard);
             } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT {
                 warn!(%shard, "a move is turned around, because its node is down or has a full disk");
@@ -160,7 +160,7 @@ impl Planner<'_> {
 
     /// Returns whether to postpone new moves because a moving shard has no leader. That is normal during a handover, so
     /// other shards move first only if it lasts longer than [`STALL_TIMEOUT`].
-    fn awaits_leader(&mut self, layout: &Layout, survey: &ClusterSurvey) -> bool {
+    fn awaits_leader(&mut self, layout: &Layout, survey: &ClusterHealthSnapshot) -> bool {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
         self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
@@ -168,7 +168,7 @@ impl Planner<'_> {
     }
 
     /// Requests one handover from a node that leads too many shards, and returns whether it succeeded.
-    async fn balance_leaders(&self, layout: &Layout, mut survey: ClusterSurvey) -> bool {
+    async fn balance_leaders(&self, layout: &Layout, mut survey: ClusterHealthSnapshot) -> bool {
         let map = self.router.context.mesh.map.load_full();
         survey
             .on_probation

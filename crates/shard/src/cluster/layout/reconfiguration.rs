@@ -51,7 +51,7 @@ pub(crate) async fn run(router: Arc<Router>) {
 }
 
 fn members(layout: &Layout, shard: ShardId) -> (BTreeSet<MemberId>, BTreeSet<MemberId>) {
-    let (voters, learners) = layout.members(shard);
+    let (voters, learners) = layout.target_members(shard);
     (voters.into_iter().collect(), learners.into_iter().collect())
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    layout::{ClusterSurvey, Layout},
+    layout::{ClusterHealthSnapshot, Layout},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -56,8 +56,8 @@ pub(super) async fn collect_reports(
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }
 
-pub(super) fn summarize(layout: &Layout, reports: &BTreeMap<NodeId, NodeReport>) -> ClusterSurvey {
-    let mut survey = ClusterSurvey::default();
+pub(super) fn summarize(layout: &Layout, reports: &BTreeMap<NodeId, NodeReport>) -> ClusterHealthSnapshot {
+    let mut survey = ClusterHealthSnapshot::default();
     for (id, report) in reports.iter().filter(|(id, report)| is_from_member(layout, **id, report)) {
         if report.serves {
             if report.probed.disk_is_low { &mut survey.full } else { &mut survey.healthy }.insert(*id);

@@ -7,7 +7,7 @@ use onceward_consensus::format1::convert_log;
 use onceward_core::{
     cluster::ShardId,
     format::Format,
-    format1::{ConversionStats, convert_batch, measure},
+    format1::{ConversionStats, convert_batch, dry_run_conversion},
     rows::RowsError,
 };
 use onceward_storage::{ShardState, Store};
@@ -79,7 +79,7 @@ fn dry_run(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<ConversionStats
     let mut all = ConversionStats::default();
     for &shard in shards {
         let state = ShardState::open(store.clone(), shard)?;
-        let rows = measure(&state).map_err(unreadable(shard))?;
+        let rows = dry_run_conversion(&state).map_err(unreadable(shard))?;
         all.rows += rows.rows;
         all.bytes += rows.bytes + convert_log(store.as_ref(), shard, state.applied())?.bytes() as u64;
     }

@@ -35,7 +35,7 @@ pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsE
     let (stored, records): (Option<Box<Layout>>, Vec<NodeRecord>) = answer.try_into().unwrap_or_default();
     let followed = router.context.layout();
     let newer = stored.as_deref().filter(|stored| stored.revision > followed.revision);
-    Ok((newer.unwrap_or(&followed).with_registry(&records), records))
+    Ok((newer.unwrap_or(&followed).with_latest_generations(&records), records))
 }
 
 /// Returns the message with which members reject a drained node. That node recognizes it by its text.

@@ -56,7 +56,7 @@ pub(crate) fn member_records(router: &Router) -> Vec<NodeRecord> {
 /// Returns the members other than `without` that respond from their registered data directory, and that vote in all
 /// their shards. A node whose replacement is pending doesn't count, because it may be wiped at any moment.
 pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without: NodeId) -> BTreeSet<NodeId> {
-    let (context, layout) = (&router.context, router.context.layout().with_registry(records));
+    let (context, layout) = (&router.context, router.context.layout().with_latest_generations(records));
     let is_live = async |entry: &NodeEntry| {
         let is_in_service = match records.iter().find(|record| record.entry.id == entry.id) {
             Some(record) if record.replace == ReplaceState::Filling => {
@@ -136,7 +136,7 @@ async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant)
 /// has been admitted.
 pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
     let records: Vec<NodeRecord> = router.query(ShardId::SYSTEM, Query::Nodes, deadline).await.into_result()?;
-    let layout = router.context.layout().with_registry(&records);
+    let layout = router.context.layout().with_latest_generations(&records);
     let found = records.into_iter().find(|record| record.entry.id == node && layout.nodes.contains_key(&node));
     let Some(mut record) = found else { return Ok(NodeReply::NotFound) };
     if record.replace == ReplaceState::Awaited {
@@ -179,7 +179,7 @@ pub(crate) async fn run(router: Arc<Router>) {
     let mut membership_changes = JoinSet::new();
     loop {
         let mut records = registry(&router);
-        let layout = router.context.layout().with_registry(&records);
+        let layout = router.context.layout().with_latest_generations(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
         bootstrap::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
@@ -280,7 +280,7 @@ async fn has_joined_all_shards(router: &Router, layout: &Layout, record: &NodeRe
         let Some(replica) = layout.shard(shard).replica_on(record.entry.id) else { continue };
         let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
         let Some(members) = members(router, shard).await else { return false };
-        let place = if replica.role.will_vote() { &members.voters } else { &members.learners };
+        let place = if replica.role.is_voter_after_move() { &members.voters } else { &members.learners };
         let mut all = members.voters.iter().chain(&members.learners);
         if !place.contains(&new.to_u64()) || all.any(|member| is_older(MemberId::from_u64(*member), new)) {
             return false;

@@ -12,8 +12,8 @@ use onceward_core::{
     cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
     format::{Capability, Format},
     layout::Layout,
-    placement::ShardPosition,
-    restore::{CopiedRevisions, DataRewrite, RestoreRecord, rewrite_system},
+    placement::ShardIdAndCount,
+    restore::{CopiedRevisions, DataShardRewriter, RestoreRecord, rewrite_system_shard},
     rows::RowsError,
     seams::Entropy,
     system::{Gate, gate_set_if_newer},
@@ -128,7 +128,7 @@ impl Restoration {
         entropy: &dyn Entropy,
     ) -> Result<(u128, RestoreRecord), RestoreError> {
         for shard in self.shards() {
-            let format = Format::of(&self.open(shard)?)?;
+            let format = Format::load(&self.open(shard)?)?;
             cluster.check_format_supported(format)?;
             self.store.upgrade_format(format)?;
         }
@@ -140,12 +140,12 @@ impl Restoration {
 
         let mut copied = CopiedRevisions::default();
         for shard in self.shards().skip(1) {
-            copied.include(&self.open(shard)?)?;
+            copied.raise_to_shard(&self.open(shard)?)?;
         }
-        let copies = rewrite_system(&mut system, &manifest, &layout, copied, &restored)?;
+        let copies = rewrite_system_shard(&mut system, &manifest, &layout, copied, &restored)?;
         for shard in self.shards().skip(1) {
-            let (mut state, seat) = (self.open(shard)?, ShardPosition { shard, data_shards: self.data_shards });
-            let mut rewrite = DataRewrite::begin(&mut state, seat, &restored, &copies)?;
+            let (mut state, seat) = (self.open(shard)?, ShardIdAndCount { shard, data_shards: self.data_shards });
+            let mut rewrite = DataShardRewriter::begin(&mut state, seat, &restored, &copies)?;
             restored.indeterminate += loop {
                 match rewrite.next_batch(&mut state)? {
                     Some(done) => break done.indeterminate,
@@ -195,7 +195,7 @@ impl RestoreTarget {
 /// indeterminate, so does the new one. Fails unless the new floor for fencing tokens is above the earlier one.
 fn inherit_earlier_restore(restored: &mut RestoreRecord, earlier: Option<RestoreRecord>) -> Result<(), RestoreError> {
     let Some(earlier) = earlier else { return Ok(()) };
-    if earlier.floor() >= restored.floor() {
+    if earlier.token_and_sequence_floor() >= restored.token_and_sequence_floor() {
         let why = "this machine's clock is behind that of the old cluster's own restore, so fencing tokens could be given twice";
         return Err(RestoreError::Refused(why.to_owned()));
     }

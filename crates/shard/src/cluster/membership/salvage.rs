@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use onceward_core::{
-    restore::salvage::{can_fill_from_other_copy, is_kept_with_idempotency_keys, is_loss_contained, repair_batch},
+    restore::salvage::{
+        can_fill_from_other_copy, can_keep_rest_after_losing_range, is_kept_with_idempotency_keys, repair_batch,
+    },
     rows::{Rows, Table},
 };
 use onceward_storage::{RowRange, ShardState, StorageError};
@@ -34,7 +36,7 @@ impl<'s> Salvager<'s> {
         let cost = |RowRange { table, from, to }| match table {
             // In the system shard, the expiry index only schedules deletions, so losing it loses no data.
             Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
-            _ if is_loss_contained(table, &from, &to) => LostRows::SomeKeys,
+            _ if can_keep_rest_after_losing_range(table, &from, &to) => LostRows::SomeKeys,
             _ => LostRows::LimitsAndWebhooks,
         };
         Ok(read(&self.0, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))

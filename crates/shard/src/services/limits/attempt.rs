@@ -32,7 +32,7 @@ pub(super) struct CommitAttempt {
 impl CommitAttempt {
     pub(super) fn new(router: &Router, BorrowedCheck { items, request_id }: BorrowedCheck<'_>) -> CommitAttempt {
         let nonce = router.context.entropy.nonce();
-        let holds_expire = !router.cluster_format().has(Capability::DecidedHolds);
+        let holds_expire = !router.cluster_format().supports(Capability::DecidedHolds);
         CommitAttempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, holds_expire }
     }
 

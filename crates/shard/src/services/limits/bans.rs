@@ -3,7 +3,7 @@
 
 use futures::future::join_all;
 use onceward_core::limits::{
-    BanCause, BanCommand, BanReply, CheckItem, CheckMode, Decision, EnforcementMark, ItemResult,
+    BanCause, BanCommand, BanOrShadowStatus, BanReply, CheckItem, CheckMode, Decision, ItemResult,
 };
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::protocol::outcome::ServiceError;
 pub(super) fn are_required(mode: CheckMode, decision: &Decision) -> bool {
     !decision.allowed
         && mode == CheckMode::Enforce
-        && decision.results.iter().any(|result| result.mark == EnforcementMark::OwesBan)
+        && decision.results.iter().any(|result| result.mark == BanOrShadowStatus::OwesBan)
 }
 
 impl LimitService {
@@ -30,7 +30,7 @@ impl LimitService {
     /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
     pub(super) async fn ban_denied_keys(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
         let results = request.items.iter().zip(&mut answer.decision.results);
-        let owing = results.filter(|(_, result)| result.mark == EnforcementMark::OwesBan);
+        let owing = results.filter(|(_, result)| result.mark == BanOrShadowStatus::OwesBan);
         join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;
         answer
     }
@@ -38,7 +38,7 @@ impl LimitService {
     async fn ban_key(&self, item: &CheckItem, result: &mut ItemResult, deadline: Instant) {
         let command = BanCommand { policy: item.policy.clone(), key: item.key.clone(), cause: BanCause::Refusal };
         if let Ok(BanReply::Banned { left_us }) = self.ban(&command, deadline).await {
-            *result = std::mem::take(result).banned_for(left_us);
+            *result = std::mem::take(result).with_ban(left_us);
         }
     }
 }

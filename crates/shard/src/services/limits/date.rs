@@ -94,7 +94,7 @@ pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPo
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
     zones.is_empty()
-        || !router.cluster_format().has(Capability::DatedQuotas)
+        || !router.cluster_format().supports(Capability::DatedQuotas)
         || set_with_zones(router, shard, &zones, deadline).await
 }
 
@@ -164,19 +164,20 @@ pub(crate) async fn keep_in_sync(router: Arc<Router>) {
 }
 
 fn date_of(shard: &Shard) -> Option<ShardDate> {
-    shard.group.read(|rows| ShardDate::of(rows)).ok()?
+    shard.group.read(|rows| ShardDate::load(rows)).ok()?
 }
 
 async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
     shard.check_leader().ok()?;
     let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
     let wall_ms = if date.is_too_far_from(wall_ms, now) { date.now_ms(now) } else { wall_ms };
-    let is_logged = date.expected_ms(date.set_at) % LOG_EVERY_MS + now.since_us(date.set_at) / 1_000 < LOG_EVERY_MS;
-    let is_right = date.expected_ms(now).abs_diff(wall_ms) <= DRIFT_MS_MAX && is_logged;
+    let is_logged =
+        date.expected_wall_ms(date.set_at) % LOG_EVERY_MS + now.since_us(date.set_at) / 1_000 < LOG_EVERY_MS;
+    let is_right = date.expected_wall_ms(now).abs_diff(wall_ms) <= DRIFT_MS_MAX && is_logged;
     if is_right && date.term == shard.group.leadership().borrow().term {
         return None;
     }
-    let zones: Vec<String> = shard.group.read(ShardDate::zones).ok()?.into_iter().map(|zone| zone.name).collect();
+    let zones: Vec<String> = shard.group.read(ShardDate::load_zones).ok()?.into_iter().map(|zone| zone.name).collect();
     Some(submit(router, shard.id, set_date_command(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await)
 }
 

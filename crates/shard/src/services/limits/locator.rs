@@ -51,7 +51,7 @@ impl BucketLocator<'_> {
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
     /// refund or a settlement may have to go there.
     pub(super) fn other_shard(&mut self, policy: &str, key: &str) -> Option<ShardId> {
-        if !self.router.cluster_format().has(Capability::Namesakes) || !self.has_deleted_generation(policy) {
+        if !self.router.cluster_format().supports(Capability::Namesakes) || !self.has_deleted_generation(policy) {
             return None;
         }
         let (own, shards) = (self.shard(policy, key), self.router.context.manifest.data_shards);
@@ -72,10 +72,10 @@ impl BucketLocator<'_> {
     pub(super) fn shard(&mut self, policy: &str, key: &str) -> ShardId {
         let assumed = match self.policies.stored(policy) {
             Some(policy) => policy.placement,
-            None if Policy::rate_in_name(policy).is_some() => Placement::PolicyAndKey,
-            None => *self.default_placement.get_or_insert_with(|| Placement::at(self.router.cluster_format())),
+            None if Policy::rate_from_implicit_name(policy).is_some() => Placement::PolicyAndKey,
+            None => *self.default_placement.get_or_insert_with(|| Placement::for_format(self.router.cluster_format())),
         };
-        let placement = if self.is_corrected(policy) != self.is_reversed { assumed.other() } else { assumed };
+        let placement = if self.is_corrected(policy) != self.is_reversed { assumed.opposite() } else { assumed };
         placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 

@@ -282,7 +282,7 @@ async fn back_off_before(deadline: Instant) -> bool {
 fn shard_timeout(policies: &PolicySnapshot, items: &[CheckItem]) -> Duration {
     let timeout_ms = |item: &CheckItem| match policies.stored(&item.policy) {
         Some(policy) => Some(policy.spec.timeout_ms),
-        None => Policy::rate_in_name(&item.policy).map(|_| TIMEOUT_MS_MAX),
+        None => Policy::rate_from_implicit_name(&item.policy).map(|_| TIMEOUT_MS_MAX),
     };
     items.iter().filter_map(timeout_ms).min().map_or(UNKNOWN_POLICY_TIMEOUT, |ms| Duration::from_millis(ms.into()))
 }

@@ -34,7 +34,7 @@ async fn finish_all(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
     let mut after = None;
     loop {
         let now = shard.clock_now()?;
-        let page = shard.group.read(|rows| OverdueCheck::page(rows, after.as_deref(), PAGE, now)).ok()?;
+        let page = shard.group.read(|rows| OverdueCheck::list_page(rows, after.as_deref(), PAGE, now)).ok()?;
         after = Some(page.last()?.0.clone());
         join_all(page.into_iter().map(|(_, overdue)| finish_one(router, shard.id, overdue))).await;
     }

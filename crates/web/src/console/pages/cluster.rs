@@ -103,7 +103,7 @@ fn changes(status: &ClusterStatus) -> Vec<String> {
     let draining = layout.nodes.iter().filter(|(_, node)| node.is_draining);
     let draining = draining.map(|(node, _)| format!("Node {node} is being drained."));
     let moves = layout.shard_ids().filter_map(|shard| {
-        let with = |role| layout.shard(shard).with_role(role).next();
+        let with = |role| layout.shard(shard).nodes_with_role(role).next();
         Some(match (with(ReplicaRole::Leaving), with(ReplicaRole::Joining)) {
             (Some(from), Some(to)) => format!("Shard {shard} moves from node {from} to node {to}."),
             (None, Some(to)) => format!("Shard {shard} gets a voter on node {to}."),
@@ -112,7 +112,7 @@ fn changes(status: &ClusterStatus) -> Vec<String> {
         })
     });
     let down =
-        status.nodes.iter().filter(|node| !node.reachable && !is_draining(status, node.id) && !layout.is_settled());
+        status.nodes.iter().filter(|node| !node.reachable && !is_draining(status, node.id) && !layout.is_stable());
     let down = down.map(|node| format!("Moves may wait for node {}, which is unreachable.", node.id));
     awaited.chain(draining).chain(moves).chain(down).collect()
 }

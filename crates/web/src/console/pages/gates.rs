@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::{
     gates::{GateSpec, LimitSpec},
     system::Gate,
-    webhooks::Inbox,
+    webhooks::QualifiedInboxName,
 };
 use onceward_gateway::{
     api::gates::{explain::ExplanationBody, warnings},
@@ -89,7 +89,7 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, repor
                         td data-label="Methods" { (or(&route.methods.join(", "), "All")) }
                         td.lines data-label="Limits" {
                             @if let Some(spec) = &route.receive {
-                                @let inbox = Inbox::new(name, &spec.inbox);
+                                @let inbox = QualifiedInboxName::new(name, &spec.inbox);
                                 div {
                                     "Receives from " (inbox::provider(spec)) " into "
                                     a href=(inbox::path(&inbox)) { (spec.inbox) }
@@ -138,11 +138,11 @@ fn counted(limit: &LimitSpec) -> Markup {
 
 fn upstreams(gate: &GateSpec) -> Markup {
     html! {
-        @for (at, server) in gate.servers().enumerate() {
+        @for (at, server) in gate.upstream_urls().enumerate() {
             @if at > 0 { ", " }
             code { (server) }
         }
-        @if gate.servers().count() > 1 { " in turn" }
+        @if gate.upstream_urls().count() > 1 { " in turn" }
     }
 }
 

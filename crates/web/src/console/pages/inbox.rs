@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 use onceward_core::{
     gates::{ReceiveSpec, RouteSpec, SignedBy},
-    webhooks::{AttemptView, Inbox, InboxView, ListPage, MessageId, MessageView, bounds::WAITING_COUNTED_MAX},
+    webhooks::{
+        AttemptView, InboxView, ListPage, MessageId, MessageView, QualifiedInboxName, bounds::WAITING_COUNTED_MAX,
+    },
 };
 use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionsByCause};
 
@@ -21,7 +23,7 @@ use crate::{
     },
 };
 
-pub fn path(inbox: &Inbox) -> String {
+pub fn path(inbox: &QualifiedInboxName) -> String {
     format!("/console/inbox/{inbox}")
 }
 
@@ -33,7 +35,7 @@ pub fn provider(spec: &ReceiveSpec) -> &str {
 }
 
 pub struct InboxPage<'p> {
-    pub inbox: &'p Inbox,
+    pub inbox: &'p QualifiedInboxName,
     pub route: Option<(&'p RouteSpec, &'p ReceiveSpec)>,
     pub stored: Option<&'p InboxView>,
     pub refusals: &'p RejectionsByCause,
@@ -128,7 +130,7 @@ fn event_id(event: &MessageView) -> &str {
     event.event_id.as_ref().map_or(NONE, |id| id.as_str())
 }
 
-pub fn event(inbox: &Inbox, event: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
+pub fn event(inbox: &QualifiedInboxName, event: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
     let actions = html! {
         form method="post" { button name="action" value="skip" { "Skip" } }
         form method="post" { button.primary name="action" value="resend" { "Resend" } }

@@ -61,5 +61,5 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
 
 /// Returns whether this names a stored policy. A check or an Envoy descriptor may have an inline rate instead.
 fn is_stored(policy: &str) -> bool {
-    Policy::rate_in_name(policy).is_none()
+    Policy::rate_from_implicit_name(policy).is_none()
 }

@@ -1,7 +1,7 @@
 //! The page *Deliveries*: the attempts of the last minutes, and the endpoints that fail.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AppId, Inbox};
+use onceward_core::webhooks::{AppId, QualifiedInboxName};
 
 use super::{
     chart::{Chart, Series},
@@ -97,7 +97,7 @@ pub fn slowed(rows: &[SlowedEndpointRow], more: usize) -> Markup {
 }
 
 fn row(FailingEndpointRow { reported, address, account, is_disabled }: &FailingEndpointRow) -> Markup {
-    let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::from_url(&reported.url));
+    let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, QualifiedInboxName::from_url(&reported.url));
     html! {
         tr {
             td.name { (address) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }

@@ -22,11 +22,11 @@ impl Bucket {
     /// Returns whether `cost` is denied purely because of what the key has spent, which is the only kind of denial that
     /// may lead to a ban. Tokens that are merely reserved, or withheld after a leader's crash, count as available. A
     /// cost above the capacity never qualifies.
-    pub(crate) fn is_used_up_for(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
+    pub(crate) fn is_exhausted_by_own_usage(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         let mut fill = self.fill.clone();
-        if let reserved @ 1.. = self.outstanding() {
+        if let reserved @ 1.. = self.reserved_tokens() {
             fill.release_reserved(reserved, 0);
         }
-        cost <= effective_limit.burst() && cost > fill.left(effective_limit, self.as_of, 0)
+        cost <= effective_limit.burst() && cost > fill.remaining(effective_limit, self.as_of, 0)
     }
 }

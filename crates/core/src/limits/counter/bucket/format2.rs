@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::PendingDebit;
-use crate::limits::counter::{Bucket, LeaderSuccession};
+use crate::limits::counter::{Bucket, LeaderChangeHistory};
 use crate::limits::policy::{Algorithm, EffectiveLimit, EffectiveRule, Escrow};
 use crate::time::ShardTime;
 
@@ -31,9 +31,9 @@ impl Bucket {
         &mut self,
         effective_limit: &EffectiveLimit,
         escrow: Escrow,
-        succession: &LeaderSuccession,
+        succession: &LeaderChangeHistory,
     ) {
-        if gives_row_advance(succession, self.as_of) {
+        if should_grant_row_advance(succession, self.as_of) {
             let tokens = row_advance(effective_limit, escrow);
             self.advance = (tokens > 0).then_some(RowAdvance { term: succession.term, tokens });
         } else if succession.was_ever_open() && self.row_debit.is_none() {
@@ -49,7 +49,7 @@ impl Bucket {
     /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader,
     /// which may have used it without logging. The leader that switched the shard to the scheme of later formats uses
     /// no such allowance, and neither do its successors.
-    pub(super) fn schedule_row_debit(&mut self, succession: &LeaderSuccession) {
+    pub(super) fn schedule_row_debit(&mut self, succession: &LeaderChangeHistory) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.predecessor_silent_at);
         self.row_debit =
@@ -58,7 +58,7 @@ impl Bucket {
 
     /// Refills the bucket until `until`, and deducts a previous format 2 leader's allowance if that falls due. The
     /// caller handles the deductions of later formats.
-    pub(super) fn elapse_between_debits(&mut self, allowance: EffectiveRule, until: ShardTime) {
+    pub(super) fn refill_and_pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
         self.pay_row_debit(allowance, until);
         self.refill(allowance, until);
     }
@@ -76,12 +76,12 @@ impl Bucket {
 
     /// Returns until when a format 2 leader may admit from memory on a row written at `written_at`, or `None` if the
     /// row doesn't allow that.
-    pub(crate) fn advance_used_until(&self, written_at: ShardTime) -> Option<ShardTime> {
+    pub(crate) fn advance_valid_until(&self, written_at: ShardTime) -> Option<ShardTime> {
         self.advance.map(|_| written_at.plus_us(ROW_ADVANCE_AGE_US))
     }
 }
 
-fn gives_row_advance(succession: &LeaderSuccession, now: ShardTime) -> bool {
+fn should_grant_row_advance(succession: &LeaderChangeHistory, now: ShardTime) -> bool {
     let has_paused = succession.predecessor_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
     succession.term > 0 && has_paused && !succession.was_ever_open()
 }
@@ -92,5 +92,5 @@ fn row_advance(effective_limit: &EffectiveLimit, escrow: Escrow) -> u64 {
         (Escrow::Auto, Algorithm::TokenBucket) => effective_limit.burst() / 8,
         (Escrow::Auto, Algorithm::SlidingWindow) => effective_limit.burst() / 16,
     };
-    share.min(effective_limit.refilled_in(1_000_000).max(1))
+    share.min(effective_limit.tokens_refilled_in(1_000_000).max(1))
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::BucketAccounting;
 use crate::faults::{self, Fault};
-use crate::limits::counter::{Bucket, Claim, Fill, PlanState};
+use crate::limits::counter::{Bucket, Claim, FillLevel, PlanState};
 use crate::limits::items::HoldId;
 use crate::limits::policy::{EffectiveLimit, PolicyChain};
 use crate::time::ShardTime;
@@ -46,15 +46,15 @@ impl Bucket {
 
     /// Converts the level to the algorithm of `to` as formats 2 and 3 did, if the policy was last changed under one of
     /// them. Those formats don't carry a debt over.
-    pub(super) fn convert_by_old_rules(&mut self, chain: &PolicyChain, to: &EffectiveLimit) {
-        if !chain.carries_debts() {
-            self.fill.convert_without_debt(to, self.as_of, self.outstanding());
+    pub(super) fn convert_algorithm_without_debt(&mut self, chain: &PolicyChain, to: &EffectiveLimit) {
+        if !chain.keeps_debt_on_limit_change() {
+            self.fill.convert_without_debt(to, self.as_of, self.reserved_tokens());
         }
     }
 
     /// Fills the bucket for a reset, except for the tokens that unfinished multi-shard checks have reserved.
     pub(super) fn refill_except_grants(&mut self, effective_limit: &EffectiveLimit) {
-        self.fill = Fill::Full;
+        self.fill = FillLevel::Full;
         if let granted @ 1.. = self.granted() {
             self.fill.reserve(effective_limit, self.as_of, granted);
         }
@@ -62,15 +62,15 @@ impl Bucket {
 
     /// Returns how many tokens would come back if all undecided multi-shard checks were aborted, counting only the
     /// estimates that the older storage format 3 has charged for them in advance.
-    pub(super) fn listed_in_holds(&self) -> u64 {
-        self.accounting.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
+    pub(super) fn tokens_precharged_by_holds(&self) -> u64 {
+        self.accounting.listed.tokens_in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
     }
 
     pub(super) fn granted(&self) -> u64 {
         self.grants.iter().fold(0, |sum, grant| sum.saturating_add(grant.outstanding()))
     }
 
-    pub(super) fn first_grant_end(&self) -> Option<ShardTime> {
+    pub(super) fn earliest_grant_expiry(&self) -> Option<ShardTime> {
         self.grants.first().map(|grant| grant.ends_at)
     }
 
@@ -82,7 +82,7 @@ impl Bucket {
     }
 
     /// Reserves `cost` for a multi-shard check. Unless it is released before `ends_at`, it counts as spent.
-    pub(crate) fn grant(
+    pub(crate) fn add_grant(
         &mut self,
         effective_limit: &EffectiveLimit,
         id: HoldId,
@@ -95,18 +95,18 @@ impl Bucket {
             let soonest = self.grants.remove(0);
             self.fill.spend_reserved(self.as_of, self.as_of, soonest.outstanding());
         }
-        self.insert(Grant { id, holder, granted: cost, spent_total: 0, ends_at });
+        self.insert_grant(Grant { id, holder, granted: cost, spent_total: 0, ends_at });
     }
 
     /// Passes an existing reservation to a retry of the same check, with a new expiry time.
     pub(crate) fn transfer_grant(&mut self, id: HoldId, holder: u128, ends_at: ShardTime) {
         if let Some(at) = self.grants.iter().position(|grant| grant.id == id) {
             let grant = self.grants.remove(at);
-            self.insert(Grant { holder, ends_at, ..grant });
+            self.insert_grant(Grant { holder, ends_at, ..grant });
         }
     }
 
-    fn insert(&mut self, grant: Grant) {
+    fn insert_grant(&mut self, grant: Grant) {
         let at = self.grants.partition_point(|other| other.ends_at <= grant.ends_at);
         self.grants.insert(at, grant);
     }
@@ -119,7 +119,7 @@ impl Bucket {
         if spent {
             self.fill.spend_reserved(self.as_of, self.as_of, grant.outstanding());
         } else {
-            let reserved = self.outstanding();
+            let reserved = self.reserved_tokens();
             let times = if faults::active(Fault::AbortTwice) { 2 } else { 1 };
             self.fill.release_reserved(grant.outstanding() * times, reserved);
         }

@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::ban::Ban;
 use self::{format2::RowAdvance, format3::Grant};
-use super::{Claim, ClaimPurpose, Fill, LeaderSuccession, LimitSubject, ledger::Ledger};
+use super::{Claim, ClaimPurpose, FillLevel, KeyWithPolicy, LeaderChangeHistory, ledger::Ledger};
 use crate::faults::{self, Fault};
 use crate::format::Format;
 use crate::limits::bounds::BURST_MAX;
@@ -64,7 +64,7 @@ pub struct Bucket {
     pub(crate) epoch: u64,
     /// The time up to which the refill and all other events have been applied.
     pub(crate) as_of: ShardTime,
-    pub(crate) fill: Fill,
+    pub(crate) fill: FillLevel,
     /// The tokens reserved by multi-shard checks in storage formats 2 and 3, ordered by expiry time.
     grants: Vec<Grant>,
     #[serde(default)]
@@ -132,13 +132,13 @@ pub(crate) enum PlanState {
 impl BucketAccounting {
     /// Returns whether the key has no plan, lease or ban, so that its results need no usage details unless it is in
     /// debt. Holds of multi-shard checks are too brief to count.
-    fn is_plain(&self) -> bool {
+    fn has_no_plan_lease_or_ban(&self) -> bool {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0 && self.ban.is_none()
     }
 
     /// Returns how many `unused` tokens of an expired lease the refill has already given back during `since_expiry`, so
     /// that a late settlement doesn't refund them again. Each refilled token is attributed to at most one lease.
-    fn claim_refill(
+    fn attribute_refill_to_expired_lease(
         &mut self,
         effective_limit: &EffectiveLimit,
         since_expiry: std::ops::Range<ShardTime>,
@@ -147,7 +147,7 @@ impl BucketAccounting {
         let overlapping = self.refilled_late.filter(|(_, until, _)| since_expiry.start < *until);
         let (from, claimed) =
             overlapping.map_or((since_expiry.start, 0), |(from, _, got)| (from.min(since_expiry.start), got));
-        let since = |start| effective_limit.refilled_in(since_expiry.end.since_us(start));
+        let since = |start| effective_limit.tokens_refilled_in(since_expiry.end.since_us(start));
         let own = unused.min(since(since_expiry.start)).min(since(from).saturating_sub(claimed));
         if own > 0 {
             self.refilled_late = Some((from, since_expiry.end, claimed + own));
@@ -155,7 +155,7 @@ impl BucketAccounting {
         own
     }
 
-    fn leased(&self) -> u64 {
+    fn leased_tokens(&self) -> u64 {
         self.listed.reserved.total().saturating_add(self.ledger.reserved.total())
     }
 }
@@ -170,7 +170,7 @@ pub(super) struct PendingDebit {
 
 impl PendingDebit {
     /// Merges two scheduled deductions into one, which is due at the later of their times.
-    fn sum(one: Option<PendingDebit>, other: Option<PendingDebit>) -> Option<PendingDebit> {
+    fn merge(one: Option<PendingDebit>, other: Option<PendingDebit>) -> Option<PendingDebit> {
         let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
         Some(PendingDebit {
             tokens: one.tokens.saturating_add(other.tokens),
@@ -185,10 +185,10 @@ impl Bucket {
     /// Usually that is a copy of its plan's `default` bucket. A key with an override, or whose plan has no default
     /// bucket, was full when the policy last changed. Either way, it pays for the leaders that have crashed since.
     pub(crate) fn without_row(
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         plan: Option<&str>,
         default: Option<Bucket>,
-        succession: &LeaderSuccession,
+        succession: &LeaderChangeHistory,
         now: ShardTime,
     ) -> Bucket {
         let (chain, counted, pays) = (&*of.chain, of.counter_rule(plan), !faults::active(Fault::DebitOnlyRows));
@@ -196,9 +196,9 @@ impl Bucket {
             bucket.catch_up(chain, DEFAULT_KEY, succession, now);
             return bucket;
         }
-        let paying = counted.effective_limit().filter(|effective_limit| pays && effective_limit.advance() > 0);
+        let paying = counted.effective_limit().filter(|effective_limit| pays && effective_limit.advance_tokens() > 0);
         let since = |effective_limit: EffectiveLimit| {
-            ShardTime(now.0.saturating_sub(effective_limit.debit_lasts_us())).max(chain.changed_at())
+            ShardTime(now.0.saturating_sub(effective_limit.debit_recovery_us())).max(chain.changed_at())
         };
         let mut bucket = Bucket {
             created_revision: chain.created_revision,
@@ -207,7 +207,7 @@ impl Bucket {
             accounting: BucketAccounting { plan: plan.map(str::to_owned), ..BucketAccounting::default() },
             ..Bucket::default()
         };
-        bucket.elapse(counted, chain, succession, now);
+        bucket.refill_and_pay_debits(counted, chain, succession, now);
         bucket
     }
 
@@ -217,7 +217,7 @@ impl Bucket {
         &mut self,
         chain: &PolicyChain,
         key: &str,
-        succession: &LeaderSuccession,
+        succession: &LeaderChangeHistory,
         now: ShardTime,
     ) -> bool {
         self.schedule_row_debit(succession);
@@ -226,29 +226,29 @@ impl Bucket {
             self.replay_policy_changes(chain, key, succession);
             self.revision = chain.revision();
         }
-        self.elapse(chain.spec().counter_rule(key, self.plan()), chain, succession, now);
+        self.refill_and_pay_debits(chain.spec().counter_rule(key, self.plan()), chain, succession, now);
         lagged
     }
 
-    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &LeaderSuccession) {
+    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &LeaderChangeHistory) {
         let course = chain.rule_history(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
             // The shard may have forgotten which limit applied in this span. Then assume the worst: nothing refilled,
             // and any leader's crash emptied the bucket.
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
-            self.elapse(before.unwrap_or(EffectiveRule::Deny), chain, succession, stamp);
+            self.refill_and_pay_debits(before.unwrap_or(EffectiveRule::Deny), chain, succession, stamp);
             if loses_all {
-                self.take(&chain.spec().effective_limit(), BURST_MAX);
+                self.take(&chain.spec().default_limit(), BURST_MAX);
             }
             // A full bucket stays full under the next limit, even a larger one. That is only safe if no tokens are
             // reserved and no deduction is pending.
-            if matches!(before, Some(EffectiveRule::Limit(_))) && self.is_settled() {
+            if matches!(before, Some(EffectiveRule::Limit(_))) && self.has_no_reservations_or_row_debit() {
                 self.fill.normalize_if_full(self.as_of);
             }
             if let EffectiveRule::Limit(effective_limit) = counted {
-                self.convert_by_old_rules(chain, &effective_limit);
-                self.fill.change_limit(&effective_limit, self.as_of, self.outstanding());
+                self.convert_algorithm_without_debt(chain, &effective_limit);
+                self.fill.change_limit(&effective_limit, self.as_of, self.reserved_tokens());
             }
             before = Some(counted);
         }
@@ -256,36 +256,36 @@ impl Bucket {
 
     /// Refills the bucket until `until` under one unchanging limit, and applies the deductions for crashed leaders that
     /// fall due on the way. Later ones are noted as pending.
-    pub(crate) fn elapse(
+    pub(crate) fn refill_and_pay_debits(
         &mut self,
         allowance: EffectiveRule,
         chain: &PolicyChain,
-        succession: &LeaderSuccession,
+        succession: &LeaderChangeHistory,
         until: ShardTime,
     ) {
         self.pending_debits = None;
         let debits = succession.debits_after(self.as_of);
         if let EffectiveRule::Limit(effective_limit) = allowance
             && !debits.is_empty()
-            && let advance @ 1.. = effective_limit.advance()
+            && let advance @ 1.. = effective_limit.advance_tokens()
         {
-            if let Some(due) = succession.forgotten_after(self.as_of)
+            if let Some(due) = succession.forgotten_debit_after(self.as_of)
                 && !chain.had_escrow_off(self.as_of, due)
             {
-                self.elapse_between_debits(allowance, due.min(until));
+                self.refill_and_pay_row_debit(allowance, due.min(until));
                 self.take(&effective_limit, effective_limit.burst());
             }
             for &due in debits.iter().filter(|&&due| !chain.had_escrow_off(ShardTime(due.0.saturating_sub(1)), due)) {
                 let debit = PendingDebit { tokens: advance, taken_at: due };
                 if due > until {
-                    self.pending_debits = PendingDebit::sum(self.pending_debits, Some(debit));
+                    self.pending_debits = PendingDebit::merge(self.pending_debits, Some(debit));
                 } else {
                     self.pay_row_debit(allowance, due);
                     self.pay_debit(&effective_limit, debit);
                 }
             }
         }
-        self.elapse_between_debits(allowance, until);
+        self.refill_and_pay_row_debit(allowance, until);
         self.accounting.listed.expire(until);
         let is_forgotten = faults::active(Fault::ForgetBan)
             && allowance.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
@@ -302,9 +302,9 @@ impl Bucket {
     /// leader's memory count as used.
     pub(crate) fn switch_plan(
         &mut self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         without_row: &Bucket,
-        succession: &LeaderSuccession,
+        succession: &LeaderChangeHistory,
         format: Format,
     ) {
         let (from, to) = (of.effective_limit(self.plan()), of.effective_limit(without_row.plan()));
@@ -323,26 +323,26 @@ impl Bucket {
         let pending_debits = self.pending_debits.map_or(0, |pending_debits| pending_debits.tokens);
         let mut paid = self.take_up_to(&from, pending_debits.saturating_sub(before));
         if faults::active(Fault::SwitchRefills) {
-            self.fill = Fill::Full;
+            self.fill = FillLevel::Full;
         }
-        self.convert_by_old_rules(&of.chain, &to);
-        self.fill.switch_plan(&to, self.as_of, self.outstanding());
+        self.convert_algorithm_without_debt(&of.chain, &to);
+        self.fill.switch_plan(&to, self.as_of, self.reserved_tokens());
         paid += self.take_up_to(&to, without_row.deficit(&to).saturating_sub(before));
         self.accounting.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
-        self.elapse(EffectiveRule::Limit(to), &of.chain, succession, self.as_of);
+        self.refill_and_pay_debits(EffectiveRule::Limit(to), &of.chain, succession, self.as_of);
     }
 
     /// Returns how many tokens the bucket would have if its limit changed to `effective_limit` now.
-    pub(crate) fn left_under(&self, effective_limit: &EffectiveLimit) -> u64 {
+    pub(crate) fn remaining_under_limit(&self, effective_limit: &EffectiveLimit) -> u64 {
         let mut fill = self.fill.clone();
-        fill.change_limit(effective_limit, self.as_of, self.outstanding());
-        fill.left(effective_limit, self.as_of, self.outstanding())
+        fill.change_limit(effective_limit, self.as_of, self.reserved_tokens());
+        fill.remaining(effective_limit, self.as_of, self.reserved_tokens())
     }
 
     /// Takes at most `tokens`, but no more than the bucket has. Returns how many it took.
     fn take_up_to(&mut self, effective_limit: &EffectiveLimit, tokens: u64) -> u64 {
-        let tokens = tokens.min(self.fill.left(effective_limit, self.as_of, self.outstanding()));
+        let tokens = tokens.min(self.fill.remaining(effective_limit, self.as_of, self.reserved_tokens()));
         self.charge(effective_limit, tokens);
         tokens
     }
@@ -353,7 +353,7 @@ impl Bucket {
     pub(crate) fn must_delay_settlement(&self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.pending_debits.is_some() || self.held > 0)
-            && cost.saturating_sub(claim.cost) > self.left(effective_limit)
+            && cost.saturating_sub(claim.cost) > self.remaining(effective_limit)
     }
 
     /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
@@ -369,10 +369,10 @@ impl Bucket {
     /// that a refill can reach, and count as spent once they expire.
     fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
         loop {
-            let ends = [self.first_grant_end(), self.accounting.ledger.first_expiry()];
+            let ends = [self.earliest_grant_expiry(), self.accounting.ledger.first_expiry()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
             if let EffectiveRule::Limit(effective_limit) = allowance {
-                self.fill.refill(&effective_limit, (self.as_of, next), self.outstanding());
+                self.fill.refill(&effective_limit, (self.as_of, next), self.reserved_tokens());
             }
             self.as_of = next;
             self.expire_grants();
@@ -388,40 +388,40 @@ impl Bucket {
     }
 
     /// Returns the total of the tokens that the row reserves for leases and undecided checks.
-    fn outstanding(&self) -> u64 {
+    fn reserved_tokens(&self) -> u64 {
         self.granted().saturating_add(self.accounting.ledger.total())
     }
 
     /// Returns whether the row has no reserved tokens, and no pending deduction for a format 2 leader.
-    fn is_settled(&self) -> bool {
+    fn has_no_reservations_or_row_debit(&self) -> bool {
         self.grants.is_empty() && self.accounting.ledger.total() == 0 && self.row_debit.is_none()
     }
 
     /// Returns the tokens that no check may take, because a previous leader may have admitted them without logging.
-    fn withheld(&self) -> u64 {
-        let owed = PendingDebit::sum(self.row_debit, self.pending_debits);
+    fn tokens_withheld_for_debits(&self) -> u64 {
+        let owed = PendingDebit::merge(self.row_debit, self.pending_debits);
         owed.filter(|_| !faults::active(Fault::KeepNothingBack)).map_or(0, |owed| owed.tokens)
     }
 
     /// Returns how many whole tokens are available as of the bucket's last update. It ignores a ban.
-    pub(crate) fn left(&self, effective_limit: &EffectiveLimit) -> u64 {
-        self.left_with_held(effective_limit).saturating_sub(self.held)
+    pub(crate) fn remaining(&self, effective_limit: &EffectiveLimit) -> u64 {
+        self.remaining_including_held(effective_limit).saturating_sub(self.held)
     }
 
-    fn left_with_held(&self, effective_limit: &EffectiveLimit) -> u64 {
-        let left = self.fill.left(effective_limit, self.as_of, self.outstanding());
-        left.saturating_sub(self.withheld()).min(effective_limit.burst())
+    fn remaining_including_held(&self, effective_limit: &EffectiveLimit) -> u64 {
+        let left = self.fill.remaining(effective_limit, self.as_of, self.reserved_tokens());
+        left.saturating_sub(self.tokens_withheld_for_debits()).min(effective_limit.burst())
     }
 
     /// Returns how far the level is below the bucket's capacity, rounded up to whole tokens.
     pub(crate) fn deficit(&self, effective_limit: &EffectiveLimit) -> u64 {
-        effective_limit.burst().saturating_sub(self.fill.left(effective_limit, self.as_of, self.outstanding()))
+        effective_limit.burst().saturating_sub(self.fill.remaining(effective_limit, self.as_of, self.reserved_tokens()))
     }
 
     pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> CheckVerdict {
         match cost {
             _ if self.accounting.ban.is_some() => CheckVerdict::Denied,
-            _ if cost <= self.left(effective_limit) => CheckVerdict::Fits,
+            _ if cost <= self.remaining(effective_limit) => CheckVerdict::Fits,
             _ if cost <= effective_limit.burst() && self.fits_without_holds(effective_limit, cost) => {
                 CheckVerdict::AwaitsHolds
             }
@@ -431,14 +431,14 @@ impl Bucket {
 
     /// Returns whether `cost` would fit if all undecided multi-shard checks released their reservations.
     fn fits_without_holds(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
-        let cost = cost.saturating_sub(self.listed_in_holds());
-        let held = self.granted().saturating_add(self.accounting.ledger.in_holds()).min(self.outstanding());
+        let cost = cost.saturating_sub(self.tokens_precharged_by_holds());
+        let held = self.granted().saturating_add(self.accounting.ledger.tokens_in_holds()).min(self.reserved_tokens());
         if self.grants.is_empty() && held == 0 {
-            return cost <= self.left_with_held(effective_limit);
+            return cost <= self.remaining_including_held(effective_limit);
         }
-        let (mut fill, reserved) = (self.fill.clone(), self.outstanding() - held);
+        let (mut fill, reserved) = (self.fill.clone(), self.reserved_tokens() - held);
         fill.release_reserved(held, reserved);
-        cost <= fill.left(effective_limit, self.as_of, reserved).saturating_sub(self.withheld())
+        cost <= fill.remaining(effective_limit, self.as_of, reserved).saturating_sub(self.tokens_withheld_for_debits())
     }
 
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
@@ -464,7 +464,7 @@ impl Bucket {
         if claim.is_listed {
             return self.settle_format3_lease(effective_limit, claim, cost);
         }
-        let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
+        let (unused, reserved) = (claim.cost.saturating_sub(cost), self.reserved_tokens());
         let is_own = self.ledger_for(claim).is_some();
         if is_own && claim.ends_at > self.as_of {
             // A sliding window needs the time of spending. A multi-shard check spends when it commits, and a lease when
@@ -476,9 +476,11 @@ impl Bucket {
             // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill
             // hasn't replaced yet.
             let refilled = match effective_limit.algorithm() {
-                Algorithm::TokenBucket => {
-                    self.accounting.claim_refill(effective_limit, claim.ends_at..self.as_of, unused)
-                }
+                Algorithm::TokenBucket => self.accounting.attribute_refill_to_expired_lease(
+                    effective_limit,
+                    claim.ends_at..self.as_of,
+                    unused,
+                ),
                 Algorithm::SlidingWindow => 0,
             };
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
@@ -505,7 +507,7 @@ impl Bucket {
         if epoch != self.epoch {
             return 0;
         }
-        self.fill.refund(self.as_of, taken_at, cost, self.outstanding())
+        self.fill.refund(self.as_of, taken_at, cost, self.reserved_tokens())
     }
 
     /// Fills the bucket, and drops its reservations and its ban. The plan stays, and so do the tokens that multi-shard
@@ -524,8 +526,12 @@ impl Bucket {
     /// the state of a key without a row can be rebuilt.
     pub(crate) fn is_full(&self, allowance: EffectiveRule) -> bool {
         let is_at_capacity =
-            || allowance.effective_limit().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
+            || allowance.effective_limit().map_or(self.fill == FillLevel::Full, |it| self.full_after_us(&it) == 0);
         let BucketAccounting { listed, ledger, ban, .. } = &self.accounting;
-        self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
+        self.has_no_reservations_or_row_debit()
+            && listed.is_empty()
+            && ledger.is_empty()
+            && ban.is_none()
+            && is_at_capacity()
     }
 }

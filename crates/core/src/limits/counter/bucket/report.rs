@@ -5,7 +5,7 @@ use crate::format::Format;
 use crate::limits::bounds::RESERVATION_RETRY_US;
 use crate::limits::counter::Bucket;
 use crate::limits::policy::{EffectiveLimit, EffectiveRule};
-use crate::limits::results::{EnforcementMark, ItemResult, Usage};
+use crate::limits::results::{BanOrShadowStatus, ItemResult, Usage};
 
 impl Bucket {
     /// Returns the microseconds until the bucket has `tokens`, if nothing else takes any. Returns `None` if it never
@@ -19,19 +19,24 @@ impl Bucket {
             spent.take(effective_limit, self.held);
             return spent.wait_us(effective_limit, tokens);
         }
-        let Some(owed) = PendingDebit::sum(self.row_debit, self.pending_debits) else {
-            return self.wait_without_owed_us(effective_limit, tokens);
+        let Some(owed) = PendingDebit::merge(self.row_debit, self.pending_debits) else {
+            return self.wait_ignoring_debits_us(effective_limit, tokens);
         };
-        let before = self.wait_without_owed_us(effective_limit, tokens.saturating_add(owed.tokens));
+        let before = self.wait_ignoring_debits_us(effective_limit, tokens.saturating_add(owed.tokens));
         before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
             let mut later = Bucket { row_debit: Some(owed), ..self.clone() };
-            later.elapse_between_debits(EffectiveRule::Limit(*effective_limit), owed.taken_at);
-            Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(effective_limit, tokens)?))
+            later.refill_and_pay_row_debit(EffectiveRule::Limit(*effective_limit), owed.taken_at);
+            Some(
+                later
+                    .as_of
+                    .since_us(self.as_of)
+                    .saturating_add(later.wait_ignoring_debits_us(effective_limit, tokens)?),
+            )
         })
     }
 
-    fn wait_without_owed_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
-        let reserved = self.outstanding();
+    fn wait_ignoring_debits_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
+        let reserved = self.reserved_tokens();
         let leased = self.accounting.ledger.reserved.total();
         // Leases usually last a while, so assume that they stay reserved, if the tokens can fit beside them. Otherwise
         // assume that all reservations are spent now.
@@ -59,15 +64,15 @@ impl Bucket {
 
     /// Builds a check's result from the bucket's current state. If the check is not `allowed`, the result says when
     /// `cost` will fit.
-    pub(crate) fn report(
+    pub(crate) fn to_item_result(
         &self,
         effective_limit: &EffectiveLimit,
         cost: u64,
         allowed: bool,
         format: Format,
     ) -> ItemResult {
-        let remaining = self.left(effective_limit);
-        let has_usage = !format.has_short_results();
+        let remaining = self.remaining(effective_limit);
+        let has_usage = !format.omits_usage_in_results();
         let result = ItemResult {
             allowed,
             exempt: false,
@@ -75,20 +80,20 @@ impl Bucket {
             remaining,
             retry_after_us: if allowed { Some(0) } else { self.retry_after_us(effective_limit, cost) },
             reset_after_us: self.full_after_us(effective_limit),
-            window_us: effective_limit.fill_us(),
+            window_us: effective_limit.time_to_fill_us(),
             more_after_us: if has_usage { self.wait_us(effective_limit, remaining + 1) } else { None },
             usage: if has_usage { self.usage(effective_limit, remaining, (!allowed).then_some(cost)) } else { None },
-            mark: EnforcementMark::None,
+            mark: BanOrShadowStatus::None,
         };
         match self.ban_left_us() {
-            Some(left_us) => result.banned_for(left_us),
+            Some(left_us) => result.with_ban(left_us),
             None => result,
         }
     }
 
     fn usage(&self, effective_limit: &EffectiveLimit, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
-        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.accounting.leased());
-        if self.accounting.is_plain() && debt == 0 {
+        let (debt, reserved) = (self.fill.debt(self.as_of, self.reserved_tokens()), self.accounting.leased_tokens());
+        if self.accounting.has_no_plan_lease_or_ban() && debt == 0 {
             return None;
         }
         let used = (effective_limit.burst() - remaining).saturating_add(debt).saturating_sub(reserved);

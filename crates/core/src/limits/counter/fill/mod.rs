@@ -41,7 +41,7 @@ use crate::time::ShardTime;
 /// The level of a bucket. It includes its own units and capacity, so it can be converted to another limit without
 /// knowing the policy that it was computed under.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fill {
+pub enum FillLevel {
     /// The bucket is full. This state has no number, so it stays full when the policy's capacity changes.
     #[default]
     #[serde(rename = "f")]
@@ -52,15 +52,15 @@ pub enum Fill {
     Window(WindowCounter),
 }
 
-impl Fill {
+impl FillLevel {
     /// Returns the level of a full bucket from which `taken` tokens were taken at the time `at`.
-    pub(crate) fn full_minus(effective_limit: &EffectiveLimit, at: ShardTime, taken: u64) -> Fill {
+    pub(crate) fn full_minus(effective_limit: &EffectiveLimit, at: ShardTime, taken: u64) -> FillLevel {
         match effective_limit.algorithm() {
-            Algorithm::TokenBucket => Fill::Tokens(TokenLevel::full(effective_limit, taken)),
+            Algorithm::TokenBucket => FillLevel::Tokens(TokenLevel::full_minus(effective_limit, taken)),
             Algorithm::SlidingWindow => {
                 let mut window = WindowCounter::empty(effective_limit, at);
-                window.count(at, taken);
-                Fill::Window(window)
+                window.add_tokens(at, taken);
+                FillLevel::Window(window)
             }
         }
     }
@@ -74,20 +74,20 @@ impl Fill {
         reserved: u64,
     ) {
         match self {
-            Fill::Full => {}
-            Fill::Tokens(own) => {
-                own.gain(u128::from(effective_limit.amount()) * u128::from(until.since_us(from)), reserved)
+            FillLevel::Full => {}
+            FillLevel::Tokens(own) => {
+                own.add_units(u128::from(effective_limit.amount()) * u128::from(until.since_us(from)), reserved)
             }
-            Fill::Window(window) => _ = window.pay_debt(until, reserved),
+            FillLevel::Window(window) => _ = window.pay_debt(until, reserved),
         }
     }
 
     /// Returns how many whole tokens are available at the time `at`.
-    pub(crate) fn left(&self, effective_limit: &EffectiveLimit, at: ShardTime, reserved: u64) -> u64 {
+    pub(crate) fn remaining(&self, effective_limit: &EffectiveLimit, at: ShardTime, reserved: u64) -> u64 {
         match self {
-            Fill::Full => effective_limit.burst().saturating_sub(reserved),
-            Fill::Tokens(tokens) => tokens.whole_tokens(),
-            Fill::Window(window) => window.left(at, reserved),
+            FillLevel::Full => effective_limit.burst().saturating_sub(reserved),
+            FillLevel::Tokens(tokens) => tokens.whole_tokens(),
+            FillLevel::Window(window) => window.remaining(at, reserved),
         }
     }
 
@@ -96,10 +96,10 @@ impl Fill {
     pub(crate) fn take(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64) {
         self.materialize(effective_limit, at);
         match self {
-            Fill::Full => {}
-            Fill::Tokens(tokens) if tokens.debt > 0 => tokens.charge(tokens.units(cost)),
-            Fill::Tokens(tokens) => tokens.level = tokens.level.saturating_sub(tokens.units(cost)),
-            Fill::Window(window) => window.count(at, cost),
+            FillLevel::Full => {}
+            FillLevel::Tokens(tokens) if tokens.debt > 0 => tokens.charge(tokens.tokens_to_units(cost)),
+            FillLevel::Tokens(tokens) => tokens.level = tokens.level.saturating_sub(tokens.tokens_to_units(cost)),
+            FillLevel::Window(window) => window.add_tokens(at, cost),
         }
     }
 
@@ -108,7 +108,7 @@ impl Fill {
     pub(crate) fn charge(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64) {
         self.materialize(effective_limit, at);
         match self {
-            Fill::Tokens(tokens) => tokens.charge(tokens.units(cost)),
+            FillLevel::Tokens(tokens) => tokens.charge(tokens.tokens_to_units(cost)),
             _ => self.take(effective_limit, at, cost),
         }
     }
@@ -124,7 +124,7 @@ impl Fill {
     ) {
         self.materialize(effective_limit, at);
         match self {
-            Fill::Window(window) => window.charge(at, cost, reserved),
+            FillLevel::Window(window) => window.charge(at, cost, reserved),
             _ => self.charge(effective_limit, at, cost),
         }
     }
@@ -132,10 +132,10 @@ impl Fill {
     /// Returns the bucket's debt: how many tokens must refill before its level is back at zero, rounded up.
     pub(crate) fn debt(&self, at: ShardTime, reserved: u64) -> u64 {
         match self {
-            Fill::Full => 0,
-            Fill::Tokens(tokens) => tokens.whole_debt(),
-            Fill::Window(window) => {
-                let owed = window.counted(at).saturating_add(reserved).saturating_add(window.debt);
+            FillLevel::Full => 0,
+            FillLevel::Tokens(tokens) => tokens.whole_debt(),
+            FillLevel::Window(window) => {
+                let owed = window.tokens_in_window(at).saturating_add(reserved).saturating_add(window.debt);
                 owed.saturating_sub(window.limit)
             }
         }
@@ -144,36 +144,36 @@ impl Fill {
     /// Converts the level to another plan's limit, and keeps the number of used tokens. For example, 70 left of 100
     /// become 970 left of 1000.
     pub(crate) fn switch_plan(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
-        let (Fill::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
+        let (FillLevel::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
             return self.change_limit(to, at, reserved);
         };
         tokens.rescale(to.window_us());
         let before = std::mem::replace(&mut tokens.burst, to.burst());
-        tokens.charge(tokens.units(before.saturating_sub(to.burst())));
-        tokens.gain(tokens.units(to.burst().saturating_sub(before)), reserved);
+        tokens.charge(tokens.tokens_to_units(before.saturating_sub(to.burst())));
+        tokens.add_units(tokens.tokens_to_units(to.burst().saturating_sub(before)), reserved);
     }
 
     /// Reserves tokens. A token bucket subtracts them from its level. The caller must add them to the `reserved` that
     /// it passes from now on.
     pub(crate) fn reserve(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, granted: u64) {
         self.materialize(effective_limit, at);
-        if let Fill::Tokens(tokens) = self {
-            tokens.level = tokens.level.saturating_sub(tokens.units(granted));
+        if let FillLevel::Tokens(tokens) = self {
+            tokens.level = tokens.level.saturating_sub(tokens.tokens_to_units(granted));
         }
     }
 
     /// Turns reserved tokens into tokens spent at `taken_at`. Only a sliding window has to record that, because a token
     /// bucket subtracted them when they were reserved.
     pub(crate) fn spend_reserved(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
-        if let Fill::Window(window) = self {
-            window.count_since(at, taken_at, tokens);
+        if let FillLevel::Window(window) = self {
+            window.add_tokens_taken_at(at, taken_at, tokens);
         }
     }
 
     /// Releases reserved tokens unspent. `reserved` is the total that stays reserved afterwards.
     pub(crate) fn release_reserved(&mut self, tokens: u64, reserved: u64) {
-        if let Fill::Tokens(own) = self {
-            own.gain(own.units(tokens), reserved);
+        if let FillLevel::Tokens(own) = self {
+            own.add_units(own.tokens_to_units(tokens), reserved);
         }
     }
 
@@ -181,28 +181,28 @@ impl Fill {
     /// added, rounded up, so that the caller is never told of less than it got.
     pub(crate) fn refund(&mut self, at: ShardTime, taken_at: ShardTime, cost: u64, reserved: u64) -> u64 {
         match self {
-            Fill::Full => 0,
-            Fill::Tokens(tokens) => {
+            FillLevel::Full => 0,
+            FillLevel::Tokens(tokens) => {
                 let headroom = tokens.max_level(reserved).saturating_sub(tokens.level).saturating_add(tokens.debt);
-                let given = tokens.units(cost).min(headroom);
+                let given = tokens.tokens_to_units(cost).min(headroom);
                 tokens.level = tokens.level.saturating_add(given.saturating_sub(tokens.debt));
                 tokens.debt = tokens.debt.saturating_sub(given);
                 u64::try_from(given.div_ceil(u128::from(tokens.window_us))).unwrap_or(cost)
             }
-            Fill::Window(window) => window.uncount(at, taken_at, cost),
+            FillLevel::Window(window) => window.refund_tokens(at, taken_at, cost),
         }
     }
 
-    /// Replaces a level that is at capacity with [`Fill::Full`], so that the bucket stays full if its capacity grows.
+    /// Replaces a level that is at capacity with [`FillLevel::Full`], so that the bucket stays full if its capacity grows.
     /// The caller has checked that nothing is reserved.
     pub(crate) fn normalize_if_full(&mut self, at: ShardTime) {
         let full = match self {
-            Fill::Full => true,
-            Fill::Tokens(tokens) => tokens.level >= tokens.max_level(0),
-            Fill::Window(window) => window.counted(at) == 0 && window.debt == 0,
+            FillLevel::Full => true,
+            FillLevel::Tokens(tokens) => tokens.level >= tokens.max_level(0),
+            FillLevel::Window(window) => window.tokens_in_window(at) == 0 && window.debt == 0,
         };
         if full {
-            *self = Fill::Full;
+            *self = FillLevel::Full;
         }
     }
 
@@ -215,29 +215,29 @@ impl Fill {
     /// A debt stays a debt. Reserved tokens stay subtracted in full, so releasing them later can't create tokens.
     pub(crate) fn change_limit(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         let (taken, debt) = match (&mut *self, to.algorithm()) {
-            (Fill::Full, _) => return,
-            (Fill::Tokens(tokens), Algorithm::TokenBucket) => {
+            (FillLevel::Full, _) => return,
+            (FillLevel::Tokens(tokens), Algorithm::TokenBucket) => {
                 tokens.rescale(to.window_us());
                 tokens.burst = to.burst();
                 tokens.level = tokens.level.min(tokens.max_level(reserved));
                 return;
             }
-            (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
+            (FillLevel::Tokens(tokens), Algorithm::SlidingWindow) => {
                 // If the bucket's capacity exceeds the window's limit, don't count all used tokens. The window then
                 // starts with what the bucket had left, up to its limit.
                 let headroom = tokens.burst.min(to.burst()).saturating_sub(reserved);
                 (headroom.saturating_sub(tokens.whole_tokens()), tokens.whole_debt())
             }
-            (Fill::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
+            (FillLevel::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
                 window.limit = to.burst();
                 return;
             }
-            (Fill::Window(window), Algorithm::SlidingWindow) => (window.counted(at), window.debt),
-            (Fill::Window(window), Algorithm::TokenBucket) => {
-                (window.counted(at), window.debt.saturating_add(reserved))
+            (FillLevel::Window(window), Algorithm::SlidingWindow) => (window.tokens_in_window(at), window.debt),
+            (FillLevel::Window(window), Algorithm::TokenBucket) => {
+                (window.tokens_in_window(at), window.debt.saturating_add(reserved))
             }
         };
-        *self = Fill::full_minus(to, at, taken);
+        *self = FillLevel::full_minus(to, at, taken);
         self.charge_with_debt(to, at, debt, reserved);
     }
 
@@ -252,17 +252,17 @@ impl Fill {
     ) -> Option<u64> {
         match self {
             _ if tokens.saturating_add(reserved) > effective_limit.burst() => None,
-            Fill::Full => Some(0),
-            Fill::Tokens(own) => own.wait_us(effective_limit, tokens),
-            Fill::Window(own) => own.wait_us(at, tokens, reserved),
+            FillLevel::Full => Some(0),
+            FillLevel::Tokens(own) => own.wait_us(effective_limit, tokens),
+            FillLevel::Window(own) => own.wait_us(at, tokens, reserved),
         }
     }
 
-    /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens can be
+    /// Replaces [`FillLevel::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens can be
     /// subtracted from it.
     pub(crate) fn materialize(&mut self, effective_limit: &EffectiveLimit, at: ShardTime) {
-        if *self == Fill::Full {
-            *self = Fill::full_minus(effective_limit, at, 0);
+        if *self == FillLevel::Full {
+            *self = FillLevel::full_minus(effective_limit, at, 0);
         }
     }
 }

@@ -21,7 +21,7 @@ pub struct TokenLevel {
 }
 
 impl TokenLevel {
-    pub(super) fn full(effective_limit: &EffectiveLimit, taken: u64) -> TokenLevel {
+    pub(super) fn full_minus(effective_limit: &EffectiveLimit, taken: u64) -> TokenLevel {
         let empty =
             TokenLevel { level: 0, window_us: effective_limit.window_us(), burst: effective_limit.burst(), debt: 0 };
         TokenLevel { level: empty.max_level(taken), ..empty }
@@ -29,10 +29,10 @@ impl TokenLevel {
 
     /// Returns the highest level that the bucket can refill to: its capacity less the `reserved` tokens.
     pub(super) fn max_level(&self, reserved: u64) -> u128 {
-        self.units(self.burst.saturating_sub(reserved))
+        self.tokens_to_units(self.burst.saturating_sub(reserved))
     }
 
-    pub(super) fn units(&self, tokens: u64) -> u128 {
+    pub(super) fn tokens_to_units(&self, tokens: u64) -> u128 {
         u128::from(tokens) * u128::from(self.window_us)
     }
 
@@ -42,7 +42,7 @@ impl TokenLevel {
 
     /// Adds `units` to the bucket. They pay off any debt first, and the rest raises the level, up to the capacity less
     /// `reserved`.
-    pub(super) fn gain(&mut self, units: u128, reserved: u64) {
+    pub(super) fn add_units(&mut self, units: u128, reserved: u64) {
         self.level = self.level.saturating_add(units.saturating_sub(self.debt)).min(self.max_level(reserved));
         self.debt = self.debt.saturating_sub(units);
     }
@@ -68,7 +68,10 @@ impl TokenLevel {
     }
 
     pub(super) fn wait_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
-        match (self.units(tokens).saturating_add(self.debt).saturating_sub(self.level), effective_limit.amount()) {
+        match (
+            self.tokens_to_units(tokens).saturating_add(self.debt).saturating_sub(self.level),
+            effective_limit.amount(),
+        ) {
             (0, _) => Some(0),
             (_, 0) => None,
             _ if tokens > self.burst => None,

@@ -93,7 +93,7 @@ impl BalanceChange {
 
 impl JournalStep {
     /// Returns whether this charge, with this payment, sets the plan on its period's billing line.
-    pub(super) fn is_billed(&self, payment: &PaymentSources) -> bool {
+    pub(super) fn sets_billed_plan(&self, payment: &PaymentSources) -> bool {
         self.had_cost || payment.sum(PaymentSource::is_any) > 0
     }
 }
@@ -108,7 +108,7 @@ impl QuotaBalance {
             BalanceChange::Revocation(revocation) => self.revoke(revocation, step.date_ms),
             &mut BalanceChange::Renewal { skipped, forgiven } => {
                 let paid = step.limit.saturating_add(step.overage_cap).saturating_mul(skipped);
-                self.renew(step.epoch, self.debt().saturating_sub(paid).saturating_sub(forgiven));
+                self.start_new_period(step.epoch, self.debt().saturating_sub(paid).saturating_sub(forgiven));
             }
             BalanceChange::Reset => {
                 (self.epoch, self.taken, self.debt, self.carried) = (step.epoch, 0, 0, CarriedDebts::default());
@@ -133,21 +133,21 @@ impl QuotaBalance {
                 payment.credits().for_each(|(expires_ms, units)| self.credits.remove(expires_ms, units));
                 payment.clone()
             }
-            None => self.spend(self.debt(), step),
+            None => self.spend_credits_and_overage(self.debt(), step),
         };
         if let paid @ 1.. = payment.sum(PaymentSource::is_any) {
             (self.debt, self.taken) = (self.debt().saturating_sub(paid), self.taken.saturating_sub(paid));
             self.sources.pop(paid, PaymentSource::is_allowance);
             self.sources.append(payment.clone());
         }
-        if step.is_billed(&payment) {
+        if step.sets_billed_plan(&payment) {
             self.billed_plan = Some(step.plan.clone());
         }
         payment
     }
 
     /// Spends credits and then overage, together at most `units`.
-    fn spend(&mut self, mut units: u64, step: &JournalStep) -> PaymentSources {
+    fn spend_credits_and_overage(&mut self, mut units: u64, step: &JournalStep) -> PaymentSources {
         let mut payment = Vec::new();
         while let Some((expires_ms, spent)) = self.credits.spend(units, step.date_ms) {
             payment.push((PaymentSource::Credits { expires_ms }, spent));
@@ -159,14 +159,14 @@ impl QuotaBalance {
 
     fn revoke(&mut self, revocation: &mut Revocation, date_ms: u64) {
         let Revocation { expires_ms, units, later, .. } = *revocation;
-        let pool = self.credits.with_expiry(expires_ms);
+        let pool = self.credits.units_expiring_at(expires_ms);
         let left = pool.saturating_sub(later).min(units);
         self.credits.remove(expires_ms, left);
-        self.sources.forfeit(expires_ms, later.saturating_sub(pool), units - left);
+        self.sources.mark_credits_revoked(expires_ms, later.saturating_sub(pool), units - left);
         revocation.revoked = if expires_ms > date_ms { left } else { 0 };
     }
 
-    fn renew(&mut self, epoch: u64, debt: u64) {
+    fn start_new_period(&mut self, epoch: u64, debt: u64) {
         self.carried.carry_over(self.epoch, debt);
         (self.epoch, self.taken, self.debt) = (epoch, debt, debt.saturating_sub(self.limit));
         (self.sources, self.before_reset, self.billed_plan) =
@@ -198,7 +198,7 @@ impl CarriedDebts {
 
     /// Gives units back to the past period that began at `epoch`. Returns by how much that lowers the debt that it
     /// passed on to the current one.
-    pub(super) fn lower(&mut self, epoch: u64, units: u64) -> u64 {
+    pub(super) fn refund_to_past_period(&mut self, epoch: u64, units: u64) -> u64 {
         let Some(at) = self.0.iter().position(|(own, _)| *own == epoch) else { return 0 };
         let given = units.min(self.0[at].1);
         self.0[at..].iter_mut().for_each(|(_, debt)| *debt = debt.saturating_sub(given));

@@ -13,7 +13,7 @@ use crate::time::ShardTime;
 
 impl Quota {
     /// Returns how many units can still be admitted, from the allowance, the credits and the overage, less any debt.
-    pub(crate) fn left(&self, limit: u64) -> u64 {
+    pub(crate) fn remaining(&self, limit: u64) -> u64 {
         limit
             .saturating_sub(self.taken)
             .saturating_add(self.credits_and_overage_left())
@@ -26,17 +26,17 @@ impl Quota {
     }
 
     pub(super) fn overage_left(&self) -> u64 {
-        self.read.overage_cap.saturating_sub(self.paid_by(PaymentSource::is_overage))
+        self.read.overage_cap.saturating_sub(self.units_paid_by(PaymentSource::is_overage))
     }
 
     /// Returns how many units of the current count were paid by the sources that `is_selected` accepts.
-    pub(super) fn paid_by(&self, is_selected: fn(PaymentSource) -> bool) -> u64 {
+    pub(super) fn units_paid_by(&self, is_selected: fn(PaymentSource) -> bool) -> u64 {
         self.accounting.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_selected))
     }
 
     /// Returns whether `cost` would fit if `coming_back` units were given back first.
-    pub(crate) fn fits_without(&self, limit: u64, cost: u64, coming_back: u64) -> bool {
-        cost <= self.with_units_returned(coming_back).left(limit)
+    pub(crate) fn would_fit_after_refund(&self, limit: u64, cost: u64, coming_back: u64) -> bool {
+        cost <= self.with_units_returned(coming_back).remaining(limit)
     }
 
     /// Returns a copy of the quota in which the most recently charged `units` are given back.
@@ -64,7 +64,7 @@ impl Quota {
 
     /// Returns the key's unexpired credits, as pairs of an expiry date and a number of units.
     pub(crate) fn credits_by_expiry(&self) -> &[(u64, u64)] {
-        self.accounting.credits.valid(self.read.date_ms)
+        self.accounting.credits.unexpired(self.read.date_ms)
     }
 
     /// Charges a cost even if it doesn't fit. The part that no source can pay becomes a debt.
@@ -75,7 +75,7 @@ impl Quota {
         if let Some(PeriodTally { count, .. }) = self.ensure_tally(limit) {
             count.charged = count.charged.saturating_add(cost);
         }
-        self.record_step(self.step(limit, BalanceChange::Charge(cost)));
+        self.record_step(self.build_journal_step(limit, BalanceChange::Charge(cost)));
     }
 
     /// Pays as much of the debt as the credits and the overage can, and returns whether that has changed the row.
@@ -83,9 +83,9 @@ impl Quota {
     /// An open estimate can hide a debt, or tie up the credits that would pay it. The journal then gets the step
     /// anyway, so that a replay pays the debt at this point once the estimate is lowered.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
-        let step = self.step(limit, BalanceChange::Charge(0));
+        let step = self.build_journal_step(limit, BalanceChange::Charge(0));
         let is_needed = match self.debt(limit).min(self.credits_and_overage_left()) {
-            0 => step.epoch != self.last_epoch() && self.may_reveal_debt(),
+            0 => step.epoch != self.last_epoch() && self.replay_may_reveal_debt(),
             _ => self.ensure_tally(limit).is_some(),
         };
         if is_needed {
@@ -102,7 +102,7 @@ impl Quota {
             () if credits.balance(date_ms).saturating_add(units) > BURST_MAX => Err(CreditsRefusal::TooMany),
             () if !credits.has_capacity_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
-                self.record_step(self.step(limit, BalanceChange::Purchase { expires_ms, units }));
+                self.record_step(self.build_journal_step(limit, BalanceChange::Purchase { expires_ms, units }));
                 self.pay_debt(limit);
                 self.record_purchase();
                 Ok(())
@@ -111,7 +111,7 @@ impl Quota {
     }
 
     pub(crate) fn revoke_credits(&mut self, revocation: Revocation) {
-        self.record_step(self.step(self.read.limit, BalanceChange::Revocation(Box::new(revocation))));
+        self.record_step(self.build_journal_step(self.read.limit, BalanceChange::Revocation(Box::new(revocation))));
     }
 
     /// Takes the list of revocations whose amounts have changed since the row was read.
@@ -120,7 +120,7 @@ impl Quota {
     }
 
     /// Builds the journal step for a change, with the current plan, limits and date.
-    pub(super) fn step(&self, limit: u64, change: BalanceChange) -> JournalStep {
+    pub(super) fn build_journal_step(&self, limit: u64, change: BalanceChange) -> JournalStep {
         let mut step = JournalStep {
             epoch: self.epoch,
             had_cost: matches!(change, BalanceChange::Charge(1..)),
@@ -133,7 +133,7 @@ impl Quota {
             plan: BilledPlan { name: self.plan.clone(), limit },
         };
         if !self.lacks_journal() {
-            step.epoch = self.accounting.prepaid.journal.shared_epoch(&step).unwrap_or(self.next_epoch());
+            step.epoch = self.accounting.prepaid.journal.mergeable_step_epoch(&step).unwrap_or(self.next_epoch());
         }
         step
     }
@@ -144,7 +144,7 @@ impl Quota {
         }
         // A period without a tally is final as soon as it ends, so fix its payments now.
         if matches!(step.change, BalanceChange::Renewal { .. }) && self.accounting.current_tally().is_none() {
-            self.accounting.prepaid.journal.fix_period(step.epoch);
+            self.accounting.prepaid.journal.freeze_period_payments(step.epoch);
         }
         let (before, epoch, now) = (self.balance(), step.epoch, self.read.now);
         let step = self.apply_step(step);
@@ -153,7 +153,7 @@ impl Quota {
         // Reservations that are older than the journal change the balance before its first step, so keep the steps
         // while those are open.
         for tally in self.accounting.tallies.iter().filter(|_| was_empty) {
-            self.accounting.prepaid.journal.keep_until(epoch, now.plus_us(tally.may_change_for_us(now)));
+            self.accounting.prepaid.journal.keep_until(epoch, now.plus_us(tally.until_final_us(now)));
         }
     }
 
@@ -195,16 +195,16 @@ impl Quota {
         }
         if let Some(tally) = self.accounting.current_tally() {
             (tally.sources, tally.before_reset) = (sources, before_reset);
-            tally.bill_under(billed_plan);
+            tally.set_billed_plan(billed_plan);
         }
     }
 
     /// Lowers the cost that was charged in `epoch` at `taken_at`, and replays the journal. Returns by how much the
     /// current count has fallen. Passing the epoch of the next charge gives back the most recent units.
-    pub(crate) fn give_back(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+    pub(crate) fn refund(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
         let epoch = if faults::active(Fault::RefundToNextPeriod) { self.next_charge_epoch() } else { epoch };
         if self.lacks_journal() {
-            return self.give_back_without_journal((epoch, taken_at), cost);
+            return self.refund_without_journal((epoch, taken_at), cost);
         }
         // The epoch is not one of this quota: the policy was of another kind when it admitted this cost.
         if epoch > self.next_epoch() {
@@ -214,8 +214,8 @@ impl Quota {
         let tally =
             if epoch >= self.epoch { self.accounting.current_tally() } else { self.accounting.tally_for_epoch(epoch) };
         tally.into_iter().for_each(|tally| tally.count.charged = tally.count.charged.saturating_sub(cost));
-        if epoch < self.next_epoch() && self.accounting.prepaid.journal.has_forgotten(epoch) {
-            self.give_back_before_journal(&mut start, (epoch, taken_at), cost);
+        if epoch < self.next_epoch() && self.accounting.prepaid.journal.has_dropped_step(epoch) {
+            self.refund_before_journal(&mut start, (epoch, taken_at), cost);
         } else {
             let free =
                 start.remove_units(self.accounting.prepaid.journal.lower_cost(epoch, cost), PaymentSources::pop_latest);

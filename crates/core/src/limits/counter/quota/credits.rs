@@ -14,7 +14,7 @@ pub(crate) struct Credits(Vec<(u64, u64)>);
 
 impl Credits {
     /// Returns the entries that have not expired at this date.
-    pub(super) fn valid(&self, date_ms: u64) -> &[(u64, u64)] {
+    pub(super) fn unexpired(&self, date_ms: u64) -> &[(u64, u64)] {
         &self.0[self.expired_count(date_ms)..]
     }
 
@@ -23,11 +23,11 @@ impl Credits {
     }
 
     pub(super) fn balance(&self, date_ms: u64) -> u64 {
-        self.valid(date_ms).iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
+        self.unexpired(date_ms).iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
     }
 
     /// Returns the units that expire at this date, even if it has passed.
-    pub(super) fn with_expiry(&self, expires_ms: u64) -> u64 {
+    pub(super) fn units_expiring_at(&self, expires_ms: u64) -> u64 {
         self.0.iter().find(|(own, _)| *own == expires_ms).map_or(0, |(_, units)| *units)
     }
 
@@ -36,7 +36,7 @@ impl Credits {
     }
 
     pub(super) fn has_capacity_for(&self, expires_ms: u64, date_ms: u64) -> bool {
-        let valid = self.valid(date_ms);
+        let valid = self.unexpired(date_ms);
         valid.len() < CREDIT_EXPIRIES_MAX || valid.iter().any(|&(own, _)| own == expires_ms)
     }
 

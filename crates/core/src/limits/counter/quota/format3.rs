@@ -23,11 +23,11 @@ impl Quota {
         set_back: DateSetBack,
         zone: impl Fn() -> Result<Option<ZoneOffsets>, RowsError>,
     ) -> Result<bool, RowsError> {
-        let is_upgraded = !Format::of(schedule.rows)?.has_undated_edits();
+        let is_upgraded = !Format::load(schedule.rows)?.has_undated_edits();
         if is_upgraded && self.try_upgrade_row(schedule) {
             return Ok(true);
         }
-        if !self.renew_undated(schedule, date_ms, &zone)? {
+        if !self.renew_format3_period(schedule, date_ms, &zone)? {
             return Ok(false);
         }
         if is_upgraded {
@@ -41,7 +41,7 @@ impl Quota {
         Ok(true)
     }
 
-    fn renew_undated(
+    fn renew_format3_period(
         &mut self,
         PeriodContext { of, calendar, anchor, now, .. }: PeriodContext<'_>,
         date_ms: u64,
@@ -50,7 +50,7 @@ impl Quota {
         let schedule = xxh3_64(&codec::encode(&(calendar.unit, &calendar.time_zone, anchor.map(|it| it.local_s))));
         if schedule != self.schedule || date_ms >= self.period.end_ms {
             let Some(zone) = zone()? else { return Ok(false) };
-            let period = calendar.unit.period(&zone, anchor, date_ms);
+            let period = calendar.unit.period_containing(&zone, anchor, date_ms);
             if schedule != self.schedule {
                 self.period.number = period.number - 1;
             }
@@ -73,7 +73,7 @@ impl Quota {
         let is_near = |other: Period| {
             own.start_ms.abs_diff(other.start_ms).max(own.end_ms.abs_diff(other.end_ms)) < ZONES_APART_MS
         };
-        let near = unit.period(&utc, anchor, own.start_ms).number;
+        let near = unit.period_containing(&utc, anchor, own.start_ms).number;
         let fits = own.number.abs_diff(near) <= 1 && is_near(unit.period_by_number(&utc, anchor, own.number));
         self.history = fits.then(QuotaHistory::default);
         if fits {
@@ -90,7 +90,7 @@ impl Quota {
         unit: PeriodUnit,
         revision: u64,
     ) {
-        let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
+        let (charged, limit) = (self.taken, of.chain.limit_at_revision(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_expiry().unwrap_or(now).plus_us(LATE_SETTLE_US);
         self.mark_published(self.published_thresholds, limit);
         self.read.calendar = Some((unit, anchor));

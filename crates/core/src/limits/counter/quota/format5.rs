@@ -18,14 +18,14 @@ use crate::time::ShardTime;
 /// The boundaries between the runs of payment sources: for each run but the first, when it began and how many units
 /// come before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SourceRuns(Vec<(ShardTime, u64)>);
+pub(super) struct PaymentRunBoundaries(Vec<(ShardTime, u64)>);
 
 /// Revoked credits that open calls had reserved, and that must not return to the key when those calls are settled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct WithheldCredits(Vec<Withholding>);
+pub(super) struct WithheldCredits(Vec<RevokedReservedCredits>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Withholding {
+struct RevokedReservedCredits {
     at: ShardTime,
     expires_ms: u64,
     /// The spent units of later purchases. Credits come back in the reverse order of purchase, so these return before
@@ -35,14 +35,19 @@ struct Withholding {
 }
 
 pub(super) fn lacks_journals(format: Format) -> bool {
-    !format.has(Capability::Journals)
+    !format.supports(Capability::Journals)
 }
 
-impl SourceRuns {
-    /// Works like [`SourceRuns::give_back`] for units that are older than the journal. Without runs, it frees the most
+impl PaymentRunBoundaries {
+    /// Works like [`PaymentRunBoundaries::refund_units`] for units that are older than the journal. Without runs, it frees the most
     /// expensive sources.
-    fn give_back_late(&mut self, sources: &mut PaymentSources, taken_at: ShardTime, units: u64) -> PaymentSources {
-        if self.0.is_empty() { sources.pop_most_expensive(units) } else { self.give_back(sources, taken_at, units) }
+    fn refund_pre_journal_units(
+        &mut self,
+        sources: &mut PaymentSources,
+        taken_at: ShardTime,
+        units: u64,
+    ) -> PaymentSources {
+        if self.0.is_empty() { sources.pop_most_expensive(units) } else { self.refund_units(sources, taken_at, units) }
     }
 
     /// Starts a new run if the source `next` is cheaper than one that the last run has used.
@@ -53,18 +58,18 @@ impl SourceRuns {
             units > start && source > next
         };
         if sources.0.iter().any(is_more_expensive) {
-            self.begin(now, sources.sum(PaymentSource::is_any));
+            self.start_run(now, sources.sum(PaymentSource::is_any));
         }
     }
 
-    fn begin(&mut self, at: ShardTime, start: u64) {
+    fn start_run(&mut self, at: ShardTime, start: u64) {
         self.0.retain(|&(began_at, own)| began_at < at && own < start);
         self.0.drain(..self.0.len().saturating_sub(SOURCES_MAX));
         self.0.push((at, start));
     }
 
     /// Removes units that were taken at `taken_at`, and returns the sources that this frees.
-    fn give_back(&mut self, sources: &mut PaymentSources, taken_at: ShardTime, units: u64) -> PaymentSources {
+    fn refund_units(&mut self, sources: &mut PaymentSources, taken_at: ShardTime, units: u64) -> PaymentSources {
         let mut later = Vec::new();
         while let Some((at, start)) = self.0.pop_if(|(at, _)| *at > taken_at) {
             later.push((
@@ -77,7 +82,7 @@ impl SourceRuns {
             run.0.extend(free.0);
             run.0.sort_unstable();
             free = run.pop(units, PaymentSource::is_any);
-            self.begin(at, sources.sum(PaymentSource::is_any));
+            self.start_run(at, sources.sum(PaymentSource::is_any));
             sources.append(run);
         }
         self.0.retain(|(_, start)| *start < sources.sum(PaymentSource::is_any));
@@ -103,7 +108,7 @@ impl WithheldCredits {
 
 impl PeriodTally {
     /// Moves the current count's sources and runs to the end of those from before the last reset.
-    fn join_counts(&mut self) {
+    fn move_count_to_before_reset(&mut self) {
         self.join_runs();
         self.before_reset.append(std::mem::take(&mut self.sources));
     }
@@ -111,11 +116,11 @@ impl PeriodTally {
     fn join_runs(&mut self) {
         let earlier = self.before_reset.sum(PaymentSource::is_any);
         for (at, start) in std::mem::take(&mut self.runs.0).0 {
-            self.runs.1.begin(at, start.saturating_add(earlier));
+            self.runs.1.start_run(at, start.saturating_add(earlier));
         }
     }
 
-    fn sources_for_epoch(&mut self, epoch: u64) -> (&mut PaymentSources, &mut SourceRuns) {
+    fn sources_for_epoch(&mut self, epoch: u64) -> (&mut PaymentSources, &mut PaymentRunBoundaries) {
         match epoch == self.epoch {
             true => (&mut self.sources, &mut self.runs.0),
             false => (&mut self.before_reset, &mut self.runs.1),
@@ -161,7 +166,7 @@ impl Quota {
     }
 
     /// Gives back a cost that is older than the journal, by changing the balance before the journal's first step.
-    pub(super) fn give_back_before_journal(
+    pub(super) fn refund_before_journal(
         &mut self,
         start: &mut QuotaBalance,
         (epoch, taken_at): (u64, ShardTime),
@@ -169,7 +174,10 @@ impl Quota {
     ) {
         let (mut arriving, start_epoch) = (cost, start.epoch);
         if epoch < start.epoch {
-            arriving = start.carried.period_containing(epoch).map_or(0, |first| start.carried.lower(first, cost));
+            arriving = start
+                .carried
+                .period_containing(epoch)
+                .map_or(0, |first| start.carried.refund_to_past_period(first, cost));
             for tally in
                 self.accounting.tallies.iter_mut().filter(|it| (epoch + 1..=start.epoch).contains(&it.first_epoch))
             {
@@ -177,21 +185,21 @@ impl Quota {
             }
             let free = self.accounting.tally_for_epoch(epoch).map(|tally| {
                 if !tally.contains_epoch(start.epoch) {
-                    tally.join_counts();
+                    tally.move_count_to_before_reset();
                 }
                 let sources =
                     if tally.contains_epoch(start.epoch) { &mut start.before_reset } else { &mut tally.before_reset };
                 sources.pop(arriving, PaymentSource::is_allowance);
-                tally.runs.1.give_back_late(sources, taken_at, cost - arriving)
+                tally.runs.1.refund_pre_journal_units(sources, taken_at, cost - arriving)
             });
             let left = self.unrevoked_credits(&free.unwrap_or_default(), taken_at).map(|(expires_ms, units)| {
                 let valid = if expires_ms > self.read.date_ms { units } else { 0 };
-                (expires_ms, units - start.sources.cover_overage(PaymentSource::Credits { expires_ms }, valid))
+                (expires_ms, units - start.sources.reassign_overage(PaymentSource::Credits { expires_ms }, valid))
             });
             start.credits.restore(left);
         }
         let free = start.remove_units(arriving, |sources, units| match self.accounting.tally_for_epoch(start_epoch) {
-            Some(tally) => tally.runs.0.give_back_late(sources, taken_at, units),
+            Some(tally) => tally.runs.0.refund_pre_journal_units(sources, taken_at, units),
             None => sources.pop_latest(units),
         });
         start.credits.restore(self.unrevoked_credits(&free, taken_at));
@@ -201,7 +209,7 @@ impl Quota {
         match step.change {
             BalanceChange::Charge(cost) => {
                 if let Some(tally) = self.ensure_tally(step.limit) {
-                    tally.bill_under(Some(step.plan));
+                    tally.set_billed_plan(Some(step.plan));
                 }
                 self.charge_without_journal(step.limit, cost);
             }
@@ -211,7 +219,7 @@ impl Quota {
                 let spent_of_later = it.later.saturating_sub(valid.map_or(0, |(_, units)| *units));
                 self.accounting.credits.remove(expires_ms, it.revoked);
                 let WithheldCredits(all) = &mut self.accounting.prepaid.withheld;
-                all.extend((spent > 0).then_some(Withholding { at, expires_ms, spent_of_later, spent }));
+                all.extend((spent > 0).then_some(RevokedReservedCredits { at, expires_ms, spent_of_later, spent }));
                 all.drain(..all.len().saturating_sub(CREDIT_EXPIRIES_MAX));
             }
             BalanceChange::Reset => {
@@ -232,32 +240,32 @@ impl Quota {
             self.pay_with_credits_and_overage(paid);
         }
         let included = cost.min(limit.saturating_sub(self.taken));
-        self.pay(PaymentSource::Allowance, included);
+        self.pay_from_source(PaymentSource::Allowance, included);
         if let owed @ 1.. = self.pay_with_credits_and_overage(cost - included) {
             self.debt = self.debt(limit).saturating_add(owed);
-            self.count(PaymentSource::Allowance, owed);
+            self.add_to_count(PaymentSource::Allowance, owed);
         }
     }
 
     /// Pays units with credits and then with overage. Returns how many are left unpaid.
     fn pay_with_credits_and_overage(&mut self, mut units: u64) -> u64 {
         while let Some((expires_ms, spent)) = self.accounting.credits.spend(units, self.read.date_ms) {
-            self.pay(PaymentSource::Credits { expires_ms }, spent);
+            self.pay_from_source(PaymentSource::Credits { expires_ms }, spent);
             units -= spent;
         }
         let overage = units.min(self.overage_left());
-        self.pay(PaymentSource::Overage, overage);
+        self.pay_from_source(PaymentSource::Overage, overage);
         units - overage
     }
 
-    fn pay(&mut self, source: PaymentSource, units: u64) {
+    fn pay_from_source(&mut self, source: PaymentSource, units: u64) {
         if let Some(tally) = self.accounting.current_tally().filter(|_| units > 0 && !self.read.has_inexact_billing()) {
             tally.runs.0.start_run_if_cheaper(&tally.sources, source, self.read.now);
         }
-        self.count(source, units);
+        self.add_to_count(source, units);
     }
 
-    fn count(&mut self, source: PaymentSource, units: u64) {
+    fn add_to_count(&mut self, source: PaymentSource, units: u64) {
         if source.is_allowance() {
             self.taken = self.taken.saturating_add(units);
         }
@@ -270,22 +278,22 @@ impl Quota {
         let debt = if self.read.has_inexact_billing() { 0 } else { self.debt(self.read.limit).min(units) };
         let free = self.accounting.current_tally().map(|tally| {
             let forgiven = tally.sources.pop(debt, PaymentSource::is_allowance).sum(PaymentSource::is_any);
-            (forgiven, tally.runs.0.give_back(&mut tally.sources, taken_at, units - forgiven))
+            (forgiven, tally.runs.0.refund_units(&mut tally.sources, taken_at, units - forgiven))
         });
         let (forgiven, free) = free.unwrap_or((units.min(self.taken), Default::default()));
         let included = forgiven.saturating_add(free.sum(PaymentSource::is_allowance)).min(self.taken);
         (self.taken, self.debt) = (self.taken - included, self.debt.saturating_sub(included));
-        self.restore(&free, taken_at, false);
+        self.return_credits(&free, taken_at, false);
         forgiven.saturating_add(free.sum(PaymentSource::is_any))
     }
 
     /// Returns credits that were spent at `taken_at` to the key. If that was in an earlier epoch, the current one had
     /// to do without them, so they first replace its overage.
-    fn restore(&mut self, free: &PaymentSources, taken_at: ShardTime, is_earlier: bool) {
+    fn return_credits(&mut self, free: &PaymentSources, taken_at: ShardTime, is_earlier: bool) {
         for (expires_ms, mut units) in self.unrevoked_credits(free, taken_at) {
             let covers = is_earlier && !self.read.has_inexact_billing() && expires_ms > self.read.date_ms;
             if let Some(tally) = self.accounting.current_tally().filter(|_| covers) {
-                units -= tally.sources.cover_overage(PaymentSource::Credits { expires_ms }, units);
+                units -= tally.sources.reassign_overage(PaymentSource::Credits { expires_ms }, units);
             }
             if units > 0 {
                 self.accounting.credits.add(expires_ms, units);
@@ -293,10 +301,13 @@ impl Quota {
         }
     }
 
-    pub(super) fn give_back_without_journal(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+    pub(super) fn refund_without_journal(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
         let is_present = epoch == self.epoch;
-        let arriving =
-            if is_present { cost } else { self.history.as_mut().map_or(0, |it| it.carried.lower(epoch, cost)) };
+        let arriving = if is_present {
+            cost
+        } else {
+            self.history.as_mut().map_or(0, |it| it.carried.refund_to_past_period(epoch, cost))
+        };
         for PeriodTally { count, .. } in self.accounting.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
             count.carried_debt = count.carried_debt.saturating_sub(arriving);
         }
@@ -305,8 +316,8 @@ impl Quota {
             if !is_present {
                 let (sources, runs) = tally.sources_for_epoch(epoch);
                 sources.pop(arriving, PaymentSource::is_allowance);
-                let free = runs.give_back(sources, taken_at, cost - arriving);
-                self.restore(&free, taken_at, true);
+                let free = runs.refund_units(sources, taken_at, cost - arriving);
+                self.return_credits(&free, taken_at, true);
             }
         }
         self.remove_units_without_journal(taken_at, arriving)

@@ -27,13 +27,13 @@ pub(super) struct Journal {
 impl Journal {
     /// Returns the epoch of the last step if the charge `next` can be merged into it, because both would be paid in the
     /// same way.
-    pub(super) fn shared_epoch(&self, next: &JournalStep) -> Option<u64> {
+    pub(super) fn mergeable_step_epoch(&self, next: &JournalStep) -> Option<u64> {
         let (last, start) = self.steps.last().zip(self.start.as_ref())?;
         let bought = self.steps.iter().filter_map(|step| match step.change {
             BalanceChange::Purchase { expires_ms, .. } => Some(expires_ms),
             _ => None,
         });
-        let earlier = start.credits.valid(0).iter().copied().chain(start.sources.credits());
+        let earlier = start.credits.unexpired(0).iter().copied().chain(start.sources.credits());
         let mut expiries = earlier.map(|(expires_ms, _)| expires_ms).chain(bought);
         let is_alike = matches!((&last.change, &next.change), (BalanceChange::Charge(_), BalanceChange::Charge(_)))
             && last.fixed_payment.is_none()
@@ -73,11 +73,11 @@ impl Journal {
             return self.drop_first_steps(1);
         };
         let epoch = self.steps[first].epoch;
-        self.fix_payments(epoch..=self.steps[second].epoch);
+        self.freeze_payments(epoch..=self.steps[second].epoch);
         let (later, joined) = (self.steps.remove(second), &mut self.steps[first]);
         joined.change = BalanceChange::Charge(cost.saturating_add(later_cost));
         (joined.limit, joined.open_until) = (joined.limit.max(later.limit), joined.open_until.max(later.open_until));
-        if later.fixed_payment.as_ref().is_some_and(|payment| later.is_billed(payment)) {
+        if later.fixed_payment.as_ref().is_some_and(|payment| later.sets_billed_plan(payment)) {
             (joined.plan, joined.had_cost) = (later.plan, joined.had_cost || later.had_cost);
         }
         joined.fixed_payment.get_or_insert_default().merge(later.fixed_payment.unwrap_or_default());
@@ -114,7 +114,7 @@ impl Journal {
     }
 
     /// Returns whether the step of this epoch has been dropped from the journal.
-    pub(super) fn has_forgotten(&self, epoch: u64) -> bool {
+    pub(super) fn has_dropped_step(&self, epoch: u64) -> bool {
         self.steps.first().is_none_or(|first| epoch < first.epoch)
     }
 
@@ -155,7 +155,7 @@ impl Journal {
     }
 
     /// Returns the index of the first step from this epoch on after which the key had a debt.
-    fn first_debt(&self, from_epoch: u64) -> Option<usize> {
+    fn first_step_with_debt(&self, from_epoch: u64) -> Option<usize> {
         let mut balance = self.start.clone()?;
         self.steps.iter().cloned().position(|mut step| {
             balance.apply_step(&mut step);
@@ -164,15 +164,15 @@ impl Journal {
     }
 
     /// Fixes the payment sources of the period whose last step has this epoch, so that replays can't change them.
-    pub(super) fn fix_period(&mut self, last_epoch: u64) {
+    pub(super) fn freeze_period_payments(&mut self, last_epoch: u64) {
         let is_start =
             |step: &&JournalStep| step.epoch <= last_epoch && matches!(step.change, BalanceChange::Renewal { .. });
-        self.fix_payments(self.steps.iter().rfind(is_start).map_or(0, |step| step.epoch)..=last_epoch);
+        self.freeze_payments(self.steps.iter().rfind(is_start).map_or(0, |step| step.epoch)..=last_epoch);
     }
 
     /// Fixes the payment sources of the charges in these epochs, so that they don't change when an earlier estimate is
     /// lowered.
-    fn fix_payments(&mut self, epochs: RangeInclusive<u64>) {
+    fn freeze_payments(&mut self, epochs: RangeInclusive<u64>) {
         let Some(mut balance) = self.start.clone() else { return };
         for step in self.steps.iter_mut().take_while(|step| step.epoch <= *epochs.end()) {
             let payment = balance.apply_step(step);
@@ -198,10 +198,10 @@ impl Quota {
     /// Returns whether a replay may uncover a debt: an estimate may still be lowered, and the key has had a debt since
     /// the first step. Lower costs can leave more of that debt, because a cost beyond a larger limit replaces the debt
     /// under a smaller one.
-    pub(super) fn may_reveal_debt(&self) -> bool {
+    pub(super) fn replay_may_reveal_debt(&self) -> bool {
         let (journal, settled_until) = (&self.accounting.prepaid.journal, self.open_step_cutoff());
         journal.steps.iter().any(|step| step.open_until > settled_until)
-            && (journal.start.as_ref().is_some_and(|start| start.debt > 0) || journal.first_debt(0).is_some())
+            && (journal.start.as_ref().is_some_and(|start| start.debt > 0) || journal.first_step_with_debt(0).is_some())
     }
 
     /// Replays all steps from `balance`, and stores the result in the current count and the tallies.
@@ -212,7 +212,7 @@ impl Quota {
             let (before, is_renewal) = (step.change.clone(), matches!(step.change, BalanceChange::Renewal { .. }));
             if let Some(ended) = self.accounting.tally_for_epoch(balance.epoch).filter(|_| is_renewal) {
                 (ended.sources, ended.before_reset) = (balance.sources.clone(), balance.before_reset.clone());
-                ended.bill_under(balance.billed_plan.clone());
+                ended.set_billed_plan(balance.billed_plan.clone());
             }
             balance.apply_step(step);
             if let Some(PeriodTally { count, .. }) = self.accounting.tally_for_epoch(step.epoch).filter(|_| is_renewal)
@@ -249,7 +249,7 @@ impl Quota {
     pub(crate) fn trim_journal(&mut self) {
         let settled_until = self.open_step_cutoff();
         let (now, tallies, journal) = (self.read.now, &self.accounting.tallies, &mut self.accounting.prepaid.journal);
-        let may_change = tallies.iter().any(|tally| tally.may_change_for_us(now) > 0);
+        let may_change = tallies.iter().any(|tally| tally.until_final_us(now) > 0);
         let is_needed = |step: &JournalStep| match &step.change {
             // Keep the revocation of a partly spent purchase until the count ends, because the spent part can be given
             // back until then.
@@ -258,9 +258,12 @@ impl Quota {
         };
         // Keep the steps from the first debt on. A larger plan can hide a debt, which a give-back without a
         // `request_id` must lower before it frees credits or overage.
-        let debt = if self.read.drops_steps_with_debt() { None } else { journal.first_debt(self.epoch) };
+        let debt = if self.read.drops_steps_with_debt() { None } else { journal.first_step_with_debt(self.epoch) };
         let unneeded = debt.unwrap_or(journal.steps.len());
         journal.drop_first_steps(journal.steps[..unneeded].iter().position(is_needed).unwrap_or(unneeded));
-        tallies.iter().filter(|tally| tally.is_final(now)).for_each(|tally| journal.fix_period(tally.epoch));
+        tallies
+            .iter()
+            .filter(|tally| tally.is_final(now))
+            .for_each(|tally| journal.freeze_period_payments(tally.epoch));
     }
 }

@@ -75,7 +75,7 @@ use self::{
     credits::Credits, format5::WithheldCredits, journal::Journal, payment_sources::PaymentSource,
     shortage_events::ShortageState,
 };
-use super::{LimitSubject, ShardDate, ledger::Ledger};
+use super::{KeyWithPolicy, ShardDate, ledger::Ledger};
 use crate::limits::bounds::BUCKET_RECHECK_US;
 use crate::limits::policy::{Period, PeriodAnchor, PeriodUnit, UNLIMITED};
 use crate::{codec, format::Format, time::ShardTime};
@@ -182,13 +182,13 @@ pub(super) struct QuotaReadContext {
 
 /// Returns how much overage each period spends on a debt even if the key is idle. That is the whole cap if it is finite
 /// and exceeds the allowance, which alone would take too long. Otherwise it is 0.
-fn idle_overage(limit: u64, cap: u64) -> u64 {
+fn idle_overage_per_period(limit: u64, cap: u64) -> u64 {
     if limit < cap && cap < UNLIMITED { cap } else { 0 }
 }
 
 impl QuotaReadContext {
     fn overage_pays_debts(&self) -> bool {
-        !self.has_inexact_billing() && idle_overage(self.limit, self.overage_cap) > 0
+        !self.has_inexact_billing() && idle_overage_per_period(self.limit, self.overage_cap) > 0
     }
 
     fn longest_period_ms(&self) -> u64 {
@@ -212,12 +212,12 @@ impl Quota {
         Some((self.read.date.as_ref()?, self.read.date_ms))
     }
 
-    pub(crate) fn switch_plan(&mut self, of: &LimitSubject<'_>, plan: Option<&str>) {
+    pub(crate) fn switch_plan(&mut self, of: &KeyWithPolicy<'_>, plan: Option<&str>) {
         self.plan = plan.map(str::to_owned);
         self.load_limits(of);
     }
 
-    fn load_limits(&mut self, of: &LimitSubject<'_>) {
+    fn load_limits(&mut self, of: &KeyWithPolicy<'_>) {
         self.read.limit = of.effective_limit(self.plan.as_deref()).limit();
         self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
         if !self.lacks_journal() {
@@ -227,20 +227,20 @@ impl Quota {
 
     /// Returns how much overage pays off a debt in each period in which the row is never read. It is 0 if the policy
     /// keeps periods, because that overage must appear on the period's own billing line.
-    fn overage_in_unread_periods(&self, of: &LimitSubject<'_>) -> u64 {
+    fn overage_in_unread_periods(&self, of: &KeyWithPolicy<'_>) -> u64 {
         let (limit, cap) =
             (of.effective_limit(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
-        if of.spec().keep_periods() == 0 { idle_overage(limit, cap) } else { 0 }
+        if of.spec().keep_periods() == 0 { idle_overage_per_period(limit, cap) } else { 0 }
     }
 
     /// Starts a new count with nothing used. Credits stay, and thresholds that were published are not published again.
     pub(crate) fn reset(&mut self, now: ShardTime) {
-        self.record_step(self.new_count_step(self.read.limit, BalanceChange::Reset, now));
+        self.record_step(self.step_starting_new_count(self.read.limit, BalanceChange::Reset, now));
     }
 
     /// Returns a step that starts a new count, for a reset or a new period.
-    fn new_count_step(&self, limit: u64, change: BalanceChange, now: ShardTime) -> JournalStep {
-        JournalStep { epoch: now.0.max(self.next_epoch()), ..self.step(limit, change) }
+    fn step_starting_new_count(&self, limit: u64, change: BalanceChange, now: ShardTime) -> JournalStep {
+        JournalStep { epoch: now.0.max(self.next_epoch()), ..self.build_journal_step(limit, change) }
     }
 
     /// Returns the epoch of the latest step.
@@ -254,7 +254,7 @@ impl Quota {
 
     /// Returns the epoch that a charge would have now.
     pub(crate) fn next_charge_epoch(&self) -> u64 {
-        self.step(self.read.limit, BalanceChange::Charge(0)).epoch
+        self.build_journal_step(self.read.limit, BalanceChange::Charge(0)).epoch
     }
 
     /// Returns whether an epoch belongs to the current count, which began with the last reset or new period.
@@ -274,22 +274,22 @@ impl Quota {
 
     /// Returns the units of the current count from all sources, including reservations.
     fn total_charged(&self) -> u64 {
-        self.taken.saturating_add(self.paid_by(|it| it != PaymentSource::Allowance))
+        self.taken.saturating_add(self.units_paid_by(|it| it != PaymentSource::Allowance))
     }
 
     /// Returns the time until expiry should next check the row, or `None` if deleting it would lose nothing.
-    pub(crate) fn needed_for_us(&self) -> Option<u64> {
+    pub(crate) fn until_expiry_check_us(&self) -> Option<u64> {
         // The period closer handles kept periods in batches. Checking every row at its period's end would close them
         // all at once.
-        if self.accounting.has_credits() || self.accounting.tallies.iter().any(|tally| tally.filed.is_some()) {
+        if self.accounting.has_credits() || self.accounting.tallies.iter().any(|tally| tally.scheduled.is_some()) {
             return Some(BUCKET_RECHECK_US);
         }
         let most_us = if self.history.is_some() { BUCKET_RECHECK_US } else { u64::MAX };
         (self.taken > 0 || self.published_thresholds != 0 || !self.accounting.tallies.is_empty())
-            .then(|| self.until_end_us().min(most_us))
+            .then(|| self.until_period_end_us().min(most_us))
     }
 
-    fn until_end_us(&self) -> u64 {
+    fn until_period_end_us(&self) -> u64 {
         self.period.end_ms.saturating_sub(self.read.date_ms).saturating_mul(1_000)
     }
 }

@@ -63,22 +63,22 @@ impl PaymentSources {
     }
 
     /// Reassigns up to `units` of the earliest overage to the source `by`, and returns how many it reassigned.
-    pub(super) fn cover_overage(&mut self, by: PaymentSource, units: u64) -> u64 {
+    pub(super) fn reassign_overage(&mut self, by: PaymentSource, units: u64) -> u64 {
         let covered = self.sum(PaymentSource::is_overage).min(units);
-        self.replace(PaymentSource::Overage, 0..units, by);
+        self.reassign_units(PaymentSource::Overage, 0..units, by);
         covered
     }
 
     /// Marks `units` of the spent credits with this expiry as revoked, so that they can't be given back. They are the
     /// ones just before the last `later` units.
-    pub(super) fn forfeit(&mut self, expires_ms: u64, later: u64, units: u64) {
+    pub(super) fn mark_credits_revoked(&mut self, expires_ms: u64, later: u64, units: u64) {
         let credits = PaymentSource::Credits { expires_ms };
         let end = self.sum(|source| source == credits).saturating_sub(later);
-        self.replace(credits, end.saturating_sub(units)..end, FORFEITED);
+        self.reassign_units(credits, end.saturating_sub(units)..end, FORFEITED);
     }
 
     /// Reassigns some units of the source `target` to the source `by`. `positions` counts only the units of `target`.
-    fn replace(&mut self, target: PaymentSource, positions: Range<u64>, by: PaymentSource) {
+    fn reassign_units(&mut self, target: PaymentSource, positions: Range<u64>, by: PaymentSource) {
         let mut passed = 0_u64;
         for (source, own) in std::mem::take(&mut self.0) {
             let replaceable = if source == target { own } else { 0 };

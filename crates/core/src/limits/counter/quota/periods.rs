@@ -8,7 +8,7 @@
 use super::balance::{BalanceChange, JournalStep};
 use super::{QuotaReadContext, format5};
 use crate::limits::bounds::SKIPPED_PERIODS_MAX;
-use crate::limits::counter::{DateSetBack, LimitSubject, Quota, ShardDate};
+use crate::limits::counter::{DateSetBack, KeyWithPolicy, Quota, ShardDate};
 use crate::limits::policy::{Calendar, PeriodAnchor, PeriodUnit, ZoneOffsets};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, format::Format, time::ShardTime};
@@ -16,7 +16,7 @@ use crate::{codec::keys, format::Format, time::ShardTime};
 /// The inputs that determine a quota's periods, besides its own row.
 #[derive(Clone, Copy)]
 pub(crate) struct PeriodContext<'a> {
-    pub(crate) of: &'a LimitSubject<'a>,
+    pub(crate) of: &'a KeyWithPolicy<'a>,
     pub(crate) calendar: &'a Calendar,
     pub(crate) anchor: Option<PeriodAnchor>,
     pub(crate) rows: &'a dyn ReadRows,
@@ -31,14 +31,14 @@ impl Quota {
         let PeriodContext { calendar, rows, now, .. } = schedule;
         self.ledger.expire(now);
         self.accounting.tallies.iter_mut().for_each(|tally| tally.expire(now));
-        let format = Format::of(rows)?;
+        let format = Format::load(rows)?;
         let lacks_journals = format5::lacks_journals(format);
         self.read = QuotaReadContext { now, lacks_journals, ..QuotaReadContext::default() };
-        let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
+        let Some(date) = ShardDate::load(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
         self.read.date_ms = date_ms;
         self.accounting.credits.forget_expired(date_ms);
-        let zone = || read::<ZoneOffsets>(rows, &keys::zone(&calendar.time_zone));
+        let zone = || read::<ZoneOffsets>(rows, &keys::time_zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
         if self.history.is_none() && !self.catch_up_format3_row(schedule, date_ms, set_back, zone)? {
             return Ok(());
@@ -84,12 +84,12 @@ impl Quota {
         let followed = std::mem::replace(&mut history.revision, of.chain.revision());
         let edits = of.chain.quota_edits();
         let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
-        let back_to_s = next_edit.map_or_else(|| zone.reached_local_s(set_back.to_ms), |edit| edit.set_back_s);
+        let back_to_s = next_edit.map_or_else(|| zone.monotonic_local_s(set_back.to_ms), |edit| edit.set_back_s);
         let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.previous_unit);
         let mut has_moved = std::mem::replace(&mut history.set_backs, set_back.count) != set_back.count;
         if has_moved {
             let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
-            self.period.number = self.period.number.min(unit.number_at(anchor, back_to_s));
+            self.period.number = self.period.number.min(unit.period_number_at(anchor, back_to_s));
         }
         // The policy chain doesn't store earlier overage caps. The row stores its own, and is revisited after each edit
         // that may change it.
@@ -101,12 +101,12 @@ impl Quota {
                 if std::mem::replace(&mut has_moved, true) {
                     self.update_tally_bounds(edit.previous_unit, &ZoneOffsets::fixed(edit.previous_offset_s), anchor);
                 }
-                let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
-                self.begin_period(edit.previous_unit.number_at(anchor, local_s), (limit, overage), now);
+                let limit = of.chain.limit_at_revision(of.key, self.plan.as_deref(), edit.revision - 1);
+                self.begin_period(edit.previous_unit.period_number_at(anchor, local_s), (limit, overage), now);
                 let edited_s = local_s.min(edit.local_s).saturating_sub(edit.previous_offset_s.into());
                 self.read.edited_ms = u64::try_from(edited_s).map_or(0, |s| (s + 1).saturating_mul(1_000));
                 if unit_at(at + 1) != edit.previous_unit {
-                    self.period.number = unit_at(at + 1).number_at(anchor, local_s);
+                    self.period.number = unit_at(at + 1).period_number_at(anchor, local_s);
                 }
             }
         }
@@ -123,8 +123,8 @@ impl Quota {
         keeps_count: bool,
     ) {
         let PeriodContext { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
-        let reached = reached_s.map_or(i64::MIN, |local_s| unit.number_at(anchor, local_s));
-        let number = unit.period(zone, anchor, self.read.date_ms).number.max(reached);
+        let reached = reached_s.map_or(i64::MIN, |local_s| unit.period_number_at(anchor, local_s));
+        let number = unit.period_containing(zone, anchor, self.read.date_ms).number.max(reached);
         if keeps_count {
             self.period.number = number;
         }
@@ -163,7 +163,7 @@ impl Quota {
     /// the past, the period ends at the edit.
     fn update_tally_bounds(&mut self, unit: PeriodUnit, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>) {
         if let Some(tally) = self.accounting.current_tally() {
-            let number = unit.bounded(anchor, self.period.number);
+            let number = unit.clamp_to_valid_range(anchor, self.period.number);
             let mut period = unit.period_by_number(zone, anchor, number);
             period.end_ms = period.end_ms.max(self.read.edited_ms);
             tally.set_bounds((unit, period, unit.last_day(anchor, number)));
@@ -177,7 +177,7 @@ impl Quota {
         self.history.iter_mut().for_each(|history| history.published_under_limit.clear());
         self.accounting.prepaid.shortages.begin_period();
         let renewal = BalanceChange::Renewal { skipped: passed - 1, forgiven: 0 };
-        self.record_step(JournalStep { overage_cap, ..self.new_count_step(limit, renewal, now) });
+        self.record_step(JournalStep { overage_cap, ..self.step_starting_new_count(limit, renewal, now) });
         (self.published_thresholds, self.period.number) = (0, number);
     }
 }

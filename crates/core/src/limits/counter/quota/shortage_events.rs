@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{PeriodTally, Quota, payment_sources::PaymentSource};
-use crate::limits::{LimitEvent, LimitNotice, counter::LimitSubject};
+use crate::limits::{LimitEvent, LimitNotice, counter::KeyWithPolicy};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShortageState {
@@ -25,15 +25,15 @@ impl ShortageState {
 impl Quota {
     /// Returns the remaining credits and the used overage as they would be if all reservations were released.
     fn settled_credits_and_overage(&self) -> (u64, u64) {
-        let of = |quota: &Quota| (quota.credits(), quota.paid_by(PaymentSource::is_overage));
+        let of = |quota: &Quota| (quota.credits(), quota.units_paid_by(PaymentSource::is_overage));
         let (credits, overage) =
             if self.ledger.is_empty() { of(self) } else { of(&self.with_units_returned(self.ledger.total())) };
-        (credits.saturating_add(self.reserved_earlier()), overage)
+        (credits.saturating_add(self.credits_reserved_before_current_count()), overage)
     }
 
     /// Returns the most credits that reservations from before the last reset, or from earlier periods, may still give
     /// back.
-    fn reserved_earlier(&self) -> u64 {
+    fn credits_reserved_before_current_count(&self) -> u64 {
         let of_tally = |tally: &PeriodTally| {
             let (unsettled, before_reset) =
                 (tally.unsettled.total(), tally.before_reset.sum(PaymentSource::is_returnable_credit));
@@ -70,26 +70,30 @@ impl Quota {
 
     /// Returns whether denying `cost` must publish that the credits are exhausted, and whether it must publish that the
     /// overage is capped. A cost that could never fit triggers neither.
-    pub(super) fn shortages_at_refusal(&self, cost: u64) -> [bool; 2] {
+    pub(super) fn shortage_events_for_denial(&self, cost: u64) -> [bool; 2] {
         let (ShortageState { funded, is_exhaustion_published, published_cap, .. }, read) =
             (&self.accounting.prepaid.shortages, &self.read);
         let unpublished = [*funded > 0 && !is_exhaustion_published, *published_cap < read.overage_cap];
         let is_short = unpublished.contains(&true)
             && !read.lacks_shortage_events()
             && cost <= read.limit.saturating_add(*funded).saturating_add(read.overage_cap)
-            && !self.fits_without(read.limit, cost.saturating_sub(self.reserved_earlier()), self.ledger.total());
+            && !self.would_fit_after_refund(
+                read.limit,
+                cost.saturating_sub(self.credits_reserved_before_current_count()),
+                self.ledger.total(),
+            );
         unpublished.map(|is_unpublished| is_unpublished && is_short)
     }
 
     /// Returns the shortage events that are due, and marks them as published. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn take_shortage_events(&mut self, of: &LimitSubject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
-        let (cap, has_overage) = (self.read.overage_cap, self.paid_by(PaymentSource::is_overage) > 0);
+    pub(crate) fn take_shortage_events(&mut self, of: &KeyWithPolicy<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
+        let (cap, has_overage) = (self.read.overage_cap, self.units_paid_by(PaymentSource::is_overage) > 0);
         let may_be_short = self.accounting.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
         if !may_be_short || self.read.lacks_shortage_events() {
             return Vec::new();
         }
-        let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortages_at_refusal(cost));
+        let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortage_events_for_denial(cost));
         let ((credits, overage), threshold) = (self.settled_credits_and_overage(), of.spec().notify_below());
         let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
         let (known, mut events) = (&mut self.accounting.prepaid.shortages, Vec::new());
@@ -108,7 +112,7 @@ impl Quota {
             known.published_cap = cap;
             events.push(LimitEvent::OverageCapped { plan: self.plan.clone(), cap, overage, period: self.period });
         }
-        let notice = |event| Some(self.read.date.as_ref()?.notice(self.read.date_ms, of, event));
+        let notice = |event| Some(self.read.date.as_ref()?.build_limit_notice(self.read.date_ms, of, event));
         events.into_iter().filter_map(notice).collect()
     }
 }

@@ -4,13 +4,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::balance::BilledPlan;
-use super::format5::SourceRuns;
+use super::format5::PaymentRunBoundaries;
 use super::payment_sources::{PaymentSource, PaymentSources};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::LATE_SETTLE_US;
 use crate::limits::counter::{Claim, ClaimPurpose, ExpiringAmounts};
 use crate::limits::policy::{Day, Period, PeriodUnit};
-use crate::limits::results::PeriodCount;
+use crate::limits::results::PeriodCharges;
 use crate::time::ShardTime;
 
 /// The granularity to which the settlement deadlines of leases are rounded up, so that their list stays short.
@@ -23,7 +23,7 @@ pub(crate) struct PeriodTally {
     /// The period's latest epoch.
     pub(super) epoch: u64,
     /// The period's totals. Its `prepaid` and `overage` are not maintained here, but computed from the sources.
-    pub(super) count: PeriodCount,
+    pub(super) count: PeriodCharges,
     pub(crate) last_day: Day,
     pub(crate) has_ended: bool,
     /// The sources that paid for the units since the last reset, including the debt that the period began with.
@@ -36,10 +36,10 @@ pub(crate) struct PeriodTally {
     /// The time until which a refund, or the settlement of a format 3 lease, can still arrive.
     open_until: ShardTime,
     /// The day under which the period is indexed, and the date at which the period closer next visits it.
-    pub(crate) filed: Option<(Day, u64)>,
+    pub(crate) scheduled: Option<(Day, u64)>,
     /// Format 5's run boundaries for `sources`, and for `before_reset`.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
-    pub(super) runs: (SourceRuns, SourceRuns),
+    pub(super) runs: (PaymentRunBoundaries, PaymentRunBoundaries),
 }
 
 impl PeriodTally {
@@ -48,7 +48,7 @@ impl PeriodTally {
         PeriodTally {
             first_epoch: epoch,
             epoch,
-            count: PeriodCount {
+            count: PeriodCharges {
                 start_ms,
                 end_ms,
                 unit,
@@ -66,7 +66,7 @@ impl PeriodTally {
             unsettled: ExpiringAmounts::default(),
             holds: 0,
             open_until: ShardTime::ZERO,
-            filed: None,
+            scheduled: None,
             runs: Default::default(),
         }
     }
@@ -80,11 +80,11 @@ impl PeriodTally {
         }
     }
 
-    pub(crate) fn count(&self) -> PeriodCount {
+    pub(crate) fn count(&self) -> PeriodCharges {
         let sum = |is_selected: fn(PaymentSource) -> bool| {
             self.sources.sum(is_selected).saturating_add(self.before_reset.sum(is_selected))
         };
-        PeriodCount {
+        PeriodCharges {
             prepaid: sum(PaymentSource::is_credits),
             overage: sum(PaymentSource::is_overage),
             ..self.count.clone()
@@ -96,7 +96,7 @@ impl PeriodTally {
     }
 
     /// Sets the plan on the period's billing line. `None` leaves it unchanged.
-    pub(super) fn bill_under(&mut self, plan: Option<BilledPlan>) {
+    pub(super) fn set_billed_plan(&mut self, plan: Option<BilledPlan>) {
         if let Some(BilledPlan { name, limit }) = plan {
             (self.count.plan, self.count.limit) = (name, limit);
         }
@@ -112,7 +112,7 @@ impl PeriodTally {
 
     /// Moves the period's start so that it doesn't overlap the previous period, unless the date was set back into that
     /// one.
-    pub(crate) fn begin_after(&mut self, earlier_end_ms: u64, date_ms: u64, shortest_ms: u64) {
+    pub(crate) fn clamp_start_to_previous_end(&mut self, earlier_end_ms: u64, date_ms: u64, shortest_ms: u64) {
         // Allow for one second, because a policy edit ends a period at the next full second.
         if earlier_end_ms <= date_ms + 1_000 && earlier_end_ms + shortest_ms <= self.count.end_ms {
             self.count.start_ms = self.count.start_ms.max(earlier_end_ms);
@@ -149,20 +149,20 @@ impl PeriodTally {
 
     /// Returns for how long a refund or a settlement may still change the totals. A hold has no known end, so it counts
     /// as at least [`SETTLE_ROUNDING_US`].
-    pub(crate) fn may_change_for_us(&self, now: ShardTime) -> u64 {
+    pub(crate) fn until_final_us(&self, now: ShardTime) -> u64 {
         let until = self.unsettled.last_expiry().map_or(self.open_until, |end| end.max(self.open_until));
         let us = until.since_us(now).max(if self.has_holds() { SETTLE_ROUNDING_US } else { 0 });
         if faults::active(Fault::CloseEarly) { 0 } else { us }
     }
 
     pub(crate) fn is_final(&self, now: ShardTime) -> bool {
-        self.has_ended && self.may_change_for_us(now) == 0
+        self.has_ended && self.until_final_us(now) == 0
     }
 
     /// Returns the next date at which the period may have become final. It is rounded up to whole seconds, so that it
     /// stays the same from one command to the next.
-    pub(crate) fn due_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
-        let quiet_ms = if self.has_ended { date_ms + self.may_change_for_us(now) / 1_000 } else { date_ms };
+    pub(crate) fn next_close_check_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
+        let quiet_ms = if self.has_ended { date_ms + self.until_final_us(now) / 1_000 } else { date_ms };
         self.count.end_ms.max((quiet_ms + 1).next_multiple_of(1_000))
     }
 }

@@ -2,7 +2,7 @@
 //! period, and again only under a higher limit.
 
 use super::Quota;
-use crate::limits::{LimitEvent, LimitNotice, counter::LimitSubject};
+use crate::limits::{LimitEvent, LimitNotice, counter::KeyWithPolicy};
 
 impl Quota {
     /// Returns the policy's thresholds that can still be published under this limit, as a bit set in which bit n stands
@@ -18,13 +18,13 @@ impl Quota {
         self.published_thresholds |= thresholds;
         if let Some(history) = &mut self.history {
             history.published_under_limit.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
-            history.published_under_limit.extend(percentages(thresholds).map(|percent| (percent, limit)));
+            history.published_under_limit.extend(percentages_from_bits(thresholds).map(|percent| (percent, limit)));
         }
     }
 
     /// Returns whether denying `cost` has to publish an event.
     pub(crate) fn denial_needs_event(&self, limit: u64, cost: u64) -> bool {
-        self.denial_reaches_threshold(limit, cost) || self.shortages_at_refusal(cost).contains(&true)
+        self.denial_reaches_threshold(limit, cost) || self.shortage_events_for_denial(cost).contains(&true)
     }
 
     /// Returns whether denying `cost` has to publish the threshold of 100 %.
@@ -33,13 +33,13 @@ impl Quota {
         let can_fit = cost <= limit || limit == 0 || self.history.is_none();
         can_fit
             && self.unpublished_thresholds(limit) & 1 << 100 != 0
-            && !self.fits_without(limit, cost, self.ledger.total())
+            && !self.would_fit_after_refund(limit, cost, self.ledger.total())
     }
 
     /// Returns an event for each threshold that is newly reached, and marks those as published.
     pub(crate) fn take_threshold_events(
         &mut self,
-        of: &LimitSubject<'_>,
+        of: &KeyWithPolicy<'_>,
         limit: u64,
         refused: Option<u64>,
     ) -> Vec<LimitNotice> {
@@ -52,12 +52,12 @@ impl Quota {
         let notice = |threshold| {
             let (plan, period) = (self.plan.clone(), self.period);
             let event = LimitEvent::ThresholdReached { plan, threshold, limit, used, period };
-            date.notice(self.read.date_ms, of, event)
+            date.build_limit_notice(self.read.date_ms, of, event)
         };
-        percentages(reached).map(notice).collect()
+        percentages_from_bits(reached).map(notice).collect()
     }
 }
 
-fn percentages(bits: u128) -> impl Iterator<Item = u8> {
+fn percentages_from_bits(bits: u128) -> impl Iterator<Item = u8> {
     (1..=100).filter(move |percent| bits & 1 << percent != 0)
 }

@@ -80,9 +80,9 @@ impl LimitService {
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
         let has_advance = |item: &CheckItem| {
             policies.get(&item.policy).is_none_or(|policy| {
-                match policy.spec.resolve_without_assignment(&item.key, &item.options.plan) {
+                match policy.spec.resolve_rule_without_assignment(&item.key, &item.options.plan) {
                     EffectiveRule::Limit(effective_limit) => {
-                        let may_fit = item.cost <= effective_limit.advance() || !policy.spec.plans.is_empty();
+                        let may_fit = item.cost <= effective_limit.advance_tokens() || !policy.spec.plans.is_empty();
                         policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
                     }
                     EffectiveRule::Exempt | EffectiveRule::Deny => true,
@@ -351,18 +351,18 @@ impl Coordinator {
             // The policy alone decides exempt and blocked keys, so they don't need the shard, and aren't marked as
             // degraded.
             let EffectiveRule::Limit(effective_limit) =
-                policy.spec.resolve_without_assignment(&item.key, &item.options.plan)
+                policy.spec.resolve_rule_without_assignment(&item.key, &item.options.plan)
             else {
                 continue;
             };
-            let (cost, burst) = (item.cost_among(&part.items), effective_limit.burst());
+            let (cost, burst) = (item.total_cost_on_counter(&part.items), effective_limit.burst());
             if policy.spec.kind == PolicyKind::Slots
                 && item.options.lease_us.is_none()
                 && self.request.mode != CheckMode::Peek
             {
                 return Err(CheckError::Refused(LimitRefusal::NeedsLease { policy: item.policy.clone() }));
             }
-            if policy.spec.never_admits(&effective_limit, cost) {
+            if policy.spec.cost_exceeds_capacity(&effective_limit, cost) {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(LimitRefusal::CostExceedsBurst { policy, key, cost, burst }));
             }
