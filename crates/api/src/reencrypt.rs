@@ -65,7 +65,7 @@ pub async fn reencrypt(
         from.ok_or_else(|| Problem::invalid("the query must be empty, or cursor= and `next` of the last answer"))?;
     let no_key =
         || Problem::new(Code::Conflict, "this node has no key to encrypt with: set webhooks.keys on all nodes");
-    let key = app.vault.current_key().ok_or_else(no_key)?;
+    let key = app.vault.current_key_id().ok_or_else(no_key)?;
     let unreadable = AtomicU32::new(0);
     let encrypt = |of: SecretPurpose, value: &SealedSecret| {
         if app.vault.is_current(value) {

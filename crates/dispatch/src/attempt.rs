@@ -33,7 +33,7 @@ use crate::{
     stats::DispatchCounters,
     upstreams::{self, ForwardError, InboxEvent},
     vault::{SecretPurpose, Vault, VaultError},
-    verdict::{apply_chat_rules, inbox_verdict, verdict},
+    verdict::{apply_chat_service_rules, inbox_verdict, verdict},
 };
 
 /// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
@@ -171,11 +171,11 @@ impl DispatchContext {
         if found.delivery.tries == 0 {
             self.stats.record_lag(Duration::from_micros(now.since_us(delivery.item.at)));
         }
-        if !feed.leads() {
+        if !feed.is_leader() {
             return Err(AttemptResult::NotLeading);
         }
         let started_wall_ms = self.clock.wall_ms();
-        let outgoing = self.outgoing(delivery.item.message, &found, started_wall_ms).map_err(|why| {
+        let outgoing = self.build_request(delivery.item.message, &found, started_wall_ms).map_err(|why| {
             error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
             AttemptResult::Crashed
         })?;
@@ -186,7 +186,7 @@ impl DispatchContext {
         Ok(PreparedAttempt { found, outgoing, is_probe: now < delivery.item.at, renewal, started_wall_ms })
     }
 
-    fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
+    fn build_request(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
         let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
         if let Some(inbox) = QualifiedInboxName::from_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
@@ -222,10 +222,10 @@ impl DispatchContext {
         renewal: RenewalContext,
     ) -> AttemptResponse {
         let post_with = async |token: &AccessToken| {
-            let (authorization, mut post) = (token.authorization(), post.clone());
+            let (authorization, mut post) = (token.authorization_header(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
             let mut answered = self.sender.post(&post).await;
-            token.mask(&mut answered);
+            token.mask_in_response(&mut answered);
             answered
         };
         let posted = async {
@@ -308,7 +308,7 @@ impl DispatchContext {
                 };
                 let attempted = AttemptInfo { message: item.message, is_asked: renewal.asked_at.is_some(), began };
                 self.backoffs.record_response((endpoint, &target.url), attempted, &answered);
-                (apply_chat_rules(answered, target.options.preset), true)
+                (apply_chat_service_rules(answered, target.options.preset), true)
             }
             AttemptRequest::ToUpstream(inbox, request) => {
                 drop(delivery.payload);

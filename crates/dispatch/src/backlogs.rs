@@ -39,17 +39,19 @@ pub(crate) async fn count_periodically(node: Weak<DispatchContext>, feeds: Vec<W
     loop {
         sleep(pause).await;
         let Some(node) = node.upgrade() else { return };
-        let led: Vec<Arc<dyn ShardFeed>> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.leads()).collect();
+        let led: Vec<Arc<dyn ShardFeed>> =
+            feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.is_leader()).collect();
         let began = Instant::now();
         // Errors are ignored: a replica that is being moved can't be read, and the next leader will do the counting.
-        let counting = spawn_blocking(move || led.iter().flat_map(|feed| count(&**feed).unwrap_or_default()).collect());
+        let counting =
+            spawn_blocking(move || led.iter().flat_map(|feed| count_backlogs(&**feed).unwrap_or_default()).collect());
         let counted = counting.await.unwrap_or_default();
         *node.stats.backlogs.lock() = counted;
         pause = COUNT_EVERY.max(began.elapsed() * PAUSE_FACTOR);
     }
 }
 
-fn count(feed: &dyn ShardFeed) -> Result<Vec<InboxBacklog>, RowsError> {
+fn count_backlogs(feed: &dyn ShardFeed) -> Result<Vec<InboxBacklog>, RowsError> {
     let Some(now) = feed.now() else { return Ok(Vec::new()) };
     let count = |(inbox, endpoint)| {
         let (mut backlog, mut reached) = (InboxBacklog { inbox, events: 0, oldest_s: 0 }, None);

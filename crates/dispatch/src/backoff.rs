@@ -148,7 +148,7 @@ impl EndpointBackoffs {
         }
     }
 
-    pub(crate) fn slowed(&self) -> Vec<SlowedEndpoint> {
+    pub(crate) fn slowed_endpoints(&self) -> Vec<SlowedEndpoint> {
         let (now, all) = (Instant::now(), self.all.lock());
         let slowed = all.iter().filter(|(_, backoff)| backoff.is_slowed(now));
         let slowed = slowed.map(|(endpoint, backoff)| SlowedEndpoint {
@@ -196,7 +196,7 @@ impl EndpointBackoff {
     }
 
     fn is_slowed(&self, now: Instant) -> bool {
-        now < self.resumes_at || (now < self.limited_until && self.doublings(now) < DOUBLINGS_MAX)
+        now < self.resumes_at || (now < self.limited_until && self.rate_doublings(now) < DOUBLINGS_MAX)
     }
 
     fn next_start_at(&self) -> Instant {
@@ -204,7 +204,7 @@ impl EndpointBackoff {
         spaced.map_or(self.resumes_at, |spaced| spaced.max(self.resumes_at))
     }
 
-    fn doublings(&self, now: Instant) -> f64 {
+    fn rate_doublings(&self, now: Instant) -> f64 {
         let seconds = now.saturating_duration_since(self.resumes_at.max(self.set_at)).as_secs_f64();
         self.doubling.map_or(seconds, |doubling| (seconds / doubling.as_secs_f64()).powi(2))
     }
@@ -218,7 +218,7 @@ impl EndpointBackoff {
         if self.doubling.is_some() && now >= self.limited_until {
             self.set_rate(self.rate, None, now);
         }
-        let doublings = self.doublings(now);
+        let doublings = self.rate_doublings(now);
         self.rate = if doublings < DOUBLINGS_MAX { self.base_rate * doublings.exp2() } else { f64::INFINITY };
         push_bounded(&mut self.history, false, HISTORY_KEPT);
         push_bounded(&mut self.successes, now, SUCCESSES_KEPT);

@@ -63,7 +63,7 @@ impl Connection {
         tls: Option<(&TlsConnector, ServerName<'static>)>,
     ) -> Result<Connection, AttemptFailure> {
         Connection::from_stream(
-            TcpStream::connect(address).await.map_err(|error| AttemptFailure::connect(&error))?,
+            TcpStream::connect(address).await.map_err(|error| AttemptFailure::from_connect_error(&error))?,
             tls,
         )
         .await
@@ -79,7 +79,8 @@ impl Connection {
         match tls {
             None => Connection::handshake_http1(stream).await,
             Some((connector, name)) => {
-                let stream = connector.connect(name, stream).await.map_err(|error| AttemptFailure::tls(&error))?;
+                let stream =
+                    connector.connect(name, stream).await.map_err(|error| AttemptFailure::from_tls_error(&error))?;
                 match stream.get_ref().1.alpn_protocol() {
                     Some(HTTP2) => Connection::handshake_http2(stream).await,
                     _ => Connection::handshake_http1(stream).await,
@@ -96,7 +97,7 @@ impl Connection {
         // Tolerate these flaws in a response, or a receiver that has accepted the message would get it again.
         builder.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         let (requests, driver) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
+            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::from_http_error(&error))?;
         Ok(Connection::new(RequestSender::Http1(requests), ConnectionDriver::new(driver)))
     }
 
@@ -106,7 +107,7 @@ impl Connection {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.max_header_list_size(HEAD_BYTES_MAX as u32);
         let (requests, driver) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
+            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::from_http_error(&error))?;
         Ok(Connection::new(RequestSender::Http2(requests), ConnectionDriver::new(driver)))
     }
 
@@ -121,7 +122,7 @@ impl Connection {
             RequestSender::Http2(requests) => {
                 is_rewritten = true;
                 let unusable = SendError { failure: AttemptFailure::Url, closed_before_response: false, unsent: None };
-                let request = for_http2(request).ok_or(unusable)?;
+                let request = to_http2_request(request).ok_or(unusable)?;
                 self.driver.run(requests.try_send_request(request)).await
             }
         };
@@ -130,7 +131,11 @@ impl Connection {
             let error = error.into_error();
             let ended = error.is_canceled() || error.is_closed() || error.is_incomplete_message();
             let reset = std::error::Error::source(&error).is_some_and(|source| source.is::<std::io::Error>());
-            SendError { failure: AttemptFailure::exchange(&error), closed_before_response: ended || reset, unsent }
+            SendError {
+                failure: AttemptFailure::from_http_error(&error),
+                closed_before_response: ended || reset,
+                unsent,
+            }
         })
     }
 
@@ -163,7 +168,7 @@ impl PoolableConnection for Connection {
 }
 
 /// Moves the `Host` header into the URI, where HTTP/2 expects it.
-fn for_http2(mut request: OutgoingRequest) -> Option<OutgoingRequest> {
+fn to_http2_request(mut request: OutgoingRequest) -> Option<OutgoingRequest> {
     let host = request.headers_mut().remove(HOST)?;
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let uri = Uri::builder().scheme(Scheme::HTTPS).authority(host.as_bytes()).path_and_query(path).build();

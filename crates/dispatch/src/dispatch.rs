@@ -98,17 +98,17 @@ impl DispatchService {
     }
 
     pub fn stats(&self) -> DispatchStats {
-        self.node.stats.read()
+        self.node.stats.snapshot()
     }
 
     /// Returns the endpoints whose last attempt failed, as far as this node knows, the longest-failing first.
-    pub fn failing(&self) -> Vec<FailingEndpoint> {
+    pub fn failing_endpoints(&self) -> Vec<FailingEndpoint> {
         self.node.failing.list()
     }
 
     /// Returns the endpoints that this node slows down because their receivers responded with 429.
-    pub fn slowed(&self) -> Vec<SlowedEndpoint> {
-        self.node.backoffs.slowed()
+    pub fn slowed_endpoints(&self) -> Vec<SlowedEndpoint> {
+        self.node.backoffs.slowed_endpoints()
     }
 
     /// Ends the endpoint's cooldown, so that its OAuth token is renewed the next time that the receiver rejects it.

@@ -45,7 +45,7 @@ use crate::{
     permits::{EndpointHealth, PayloadBytesGuard, Permit},
     report_writer::ReportWriter,
     scheduler::EndpointScheduler,
-    throttle::{Throttle, take_all},
+    throttle::{Throttle, try_acquire_all},
 };
 
 /// The stateless ractor behaviour of a dispatcher. The state is in [`Dispatcher`].
@@ -178,9 +178,9 @@ impl Actor for DispatcherActor {
         match signal {
             DispatcherEvent::Term(term) => state.change_term(term, &myself),
             DispatcherEvent::CaughtUp { term, covered } => state.on_caught_up(term, covered, &myself),
-            DispatcherEvent::Load { term, after } => state.load(term, after, &myself)?,
-            DispatcherEvent::ScanFailures { term, after } => state.scan_failures(term, after, &myself)?,
-            DispatcherEvent::Touched(touched) => state.touched(touched, &myself),
+            DispatcherEvent::Load { term, after } => state.load_pending_endpoints(term, after, &myself)?,
+            DispatcherEvent::ScanFailures { term, after } => state.load_failing_endpoints(term, after, &myself)?,
+            DispatcherEvent::Touched(touched) => state.on_endpoints_changed(touched, &myself),
             DispatcherEvent::Tick => {
                 state.timer = None;
                 state.on_tick();
@@ -188,7 +188,7 @@ impl Actor for DispatcherActor {
             DispatcherEvent::Permit(health, permit) => {
                 state.permit_requests[health as usize] = PermitRequest { granted: Some(permit), waits: false };
             }
-            DispatcherEvent::Ended(delivery, ended) => state.ended(delivery, ended),
+            DispatcherEvent::Ended(delivery, ended) => state.on_attempt_ended(delivery, ended),
             DispatcherEvent::Recorded { applied } => state.on_report_finished(applied),
             DispatcherEvent::Stop(stopped) => (state.stopping, state.stopped) = (true, Some(stopped)),
         }
@@ -210,7 +210,7 @@ impl Drop for Dispatcher {
 }
 
 impl Dispatcher {
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         matches!(self.phase, LeadershipPhase::Leading(_))
     }
 
@@ -268,7 +268,7 @@ impl Dispatcher {
     }
 
     /// Reads one page of endpoints to learn which were failing before this node took over, and schedules the next page.
-    fn scan_failures(
+    fn load_failing_endpoints(
         &self,
         term: u64,
         after: Option<EndpointKey>,
@@ -283,7 +283,7 @@ impl Dispatcher {
     }
 
     /// Reads one page of the endpoints that have pending deliveries, starts tracking each, and schedules the next page.
-    fn load(
+    fn load_pending_endpoints(
         &mut self,
         term: u64,
         after: Option<EndpointKey>,
@@ -315,10 +315,10 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn touched(&mut self, touched: ChangedEndpoints, myself: &ActorRef<DispatcherEvent>) {
+    fn on_endpoints_changed(&mut self, on_endpoints_changed: ChangedEndpoints, myself: &ActorRef<DispatcherEvent>) {
         self.changes_received.notify_one();
         let LeadershipPhase::Leading(term) = self.phase else { return };
-        let endpoints = match touched {
+        let endpoints = match on_endpoints_changed {
             ChangedEndpoints::Endpoints(endpoints) => endpoints.into_iter().collect(),
             ChangedEndpoints::All => {
                 let _ = myself.cast(DispatcherEvent::Load { term, after: None });
@@ -345,13 +345,13 @@ impl Dispatcher {
     /// Starts delivery attempts, round-robin over the endpoints, until none is ready or no concurrency permit is left
     /// for those that are. It starts none unless this node leads with a majority and is not shutting down.
     fn start_attempts(&mut self, myself: &ActorRef<DispatcherEvent>) -> Result<(), RowsError> {
-        let may_start = self.leads() && !self.stopping && self.has_majority();
+        let may_start = self.is_leader() && !self.stopping && self.has_majority();
         for health in EndpointHealth::ALL {
             while may_start && self.scheduler.has_ready(health) {
-                let Some(permit) = self.permit(health, myself) else { break };
+                let Some(permit) = self.acquire_or_request_permit(health, myself) else { break };
                 let Some(endpoint) = self.scheduler.next_ready(health) else { break };
                 if let Some(delivery) = self.try_start_next(endpoint)? {
-                    self.start(delivery, permit, myself);
+                    self.spawn_attempt(delivery, permit, myself);
                 }
                 self.scheduler.reschedule(endpoint);
             }
@@ -366,7 +366,7 @@ impl Dispatcher {
     /// would keep reading its rows and starting an attempt, only to find the same.
     fn has_majority(&mut self) -> bool {
         let has_ready = EndpointHealth::ALL.into_iter().any(|health| self.scheduler.has_ready(health));
-        if self.paused_until.is_none() && has_ready && !self.feed.leads() {
+        if self.paused_until.is_none() && has_ready && !self.feed.is_leader() {
             self.paused_until = Some(Instant::now() + NO_QUORUM_BACKOFF);
         }
         self.paused_until.is_none()
@@ -374,14 +374,18 @@ impl Dispatcher {
 
     /// Returns a permit for one concurrent attempt if the node has one free. Otherwise it starts waiting for one, which
     /// arrives as [`DispatcherEvent::Permit`].
-    fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<DispatcherEvent>) -> Option<Permit> {
+    fn acquire_or_request_permit(
+        &mut self,
+        health: EndpointHealth,
+        myself: &ActorRef<DispatcherEvent>,
+    ) -> Option<Permit> {
         let node = self.node.clone();
         let request = &mut self.permit_requests[health as usize];
-        let permit = request.granted.take().or_else(|| node.permits.try_take(health));
+        let permit = request.granted.take().or_else(|| node.permits.try_acquire(health));
         if permit.is_none() && !std::mem::replace(&mut request.waits, true) {
             let myself = myself.clone();
             tokio::spawn(async move {
-                let permit = node.permits.take(health).await;
+                let permit = node.permits.acquire(health).await;
                 let _ = myself.cast(DispatcherEvent::Permit(health, permit));
             });
         }
@@ -391,14 +395,14 @@ impl Dispatcher {
     /// Returns the endpoint's next due delivery and marks it as running, unless a concurrency limit or a rate limit
     /// says to wait.
     fn try_start_next(&mut self, endpoint: EndpointKey) -> Result<Option<StartedDelivery>, RowsError> {
-        self.refresh(endpoint)?;
+        self.refresh_endpoint(endpoint)?;
         self.sync_route_limits(endpoint);
-        self.probe(endpoint)?;
+        self.queue_probe_if_due(endpoint)?;
         let now = Instant::now();
-        if !self.scheduler.get(endpoint).is_some_and(|queue| queue.may_start() && queue.next().is_some()) {
+        if !self.scheduler.get(endpoint).is_some_and(|queue| queue.may_start() && queue.peek_next().is_some()) {
             return Ok(None);
         }
-        if !self.scheduler.has_share(endpoint) || !self.pending_outcomes.has_share(endpoint.app) {
+        if !self.scheduler.is_within_fair_share(endpoint) || !self.pending_outcomes.has_capacity_for(endpoint.app) {
             self.scheduler.hold_back(endpoint);
             return Ok(None);
         }
@@ -409,7 +413,7 @@ impl Dispatcher {
             queue.pause(now + wait);
             return Ok(None);
         }
-        Ok(self.scheduler.start(endpoint, now))
+        Ok(self.scheduler.start_attempt(endpoint, now))
     }
 
     /// If the endpoint forwards webhooks that a gate has received, updates its rate and concurrency from the gate's
@@ -426,7 +430,7 @@ impl Dispatcher {
 
     /// Rereads the endpoint's settings if they may have changed, and reads more of its due deliveries if none are left
     /// in memory.
-    fn refresh(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+    fn refresh_endpoint(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let Some(queue) = self.scheduler.get(endpoint) else { return Ok(()) };
         let wanted = queue.next_read();
         if wanted.is_none() && !queue.changed {
@@ -467,18 +471,18 @@ impl Dispatcher {
 
     /// If the endpoint forwards received webhooks to an upstream that was failing, this occasionally picks one waiting
     /// event for an early retry, to notice soon that the upstream is back.
-    fn probe(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+    fn queue_probe_if_due(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         if let Some(queue) = self.scheduler.get(endpoint)
             && queue.wants_probe()
             && let Some(now) = self.feed.now()
-            && let Some(waiting) = read(&*self.feed, |rows| queue.probes.choose(rows, endpoint, now))?
+            && let Some(waiting) = read(&*self.feed, |rows| queue.probes.choose_event(rows, endpoint, now))?
         {
-            queue.probe(waiting);
+            queue.push_probe(waiting);
         }
         Ok(())
     }
 
-    fn start(&mut self, delivery: StartedDelivery, permit: Permit, myself: &ActorRef<DispatcherEvent>) {
+    fn spawn_attempt(&mut self, delivery: StartedDelivery, permit: Permit, myself: &ActorRef<DispatcherEvent>) {
         self.running += 1;
         self.node.stats.in_flight.add(1);
         let task = AttemptTask {
@@ -492,9 +496,9 @@ impl Dispatcher {
         tokio::spawn(task.run(self.feed.clone()));
     }
 
-    fn ended(&mut self, delivery: StartedDelivery, ended: AttemptResult) {
+    fn on_attempt_ended(&mut self, delivery: StartedDelivery, ended: AttemptResult) {
         self.running = self.running.saturating_sub(1);
-        self.scheduler.end(delivery, Instant::now());
+        self.scheduler.end_attempt(delivery, Instant::now());
         match ended {
             AttemptResult::Completed(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
             AttemptResult::ProbeFailed { was_sent, status } => {
@@ -538,7 +542,7 @@ impl Dispatcher {
     /// is due.
     fn abandon_attempt(&mut self, StartedDelivery { endpoint, item, .. }: StartedDelivery, pause: Duration) {
         let Some(queue) = self.scheduler.get(endpoint) else { return };
-        queue.abandon(item);
+        queue.abandon_delivery(item);
         if self.phase == LeadershipPhase::Following {
             queue.stop();
             self.scheduler.remove_if_drained(endpoint);
@@ -570,7 +574,7 @@ impl Dispatcher {
                 }
             }
             self.scheduler.reschedule(endpoint);
-            self.scheduler.release(endpoint.app);
+            self.scheduler.release_held_back(endpoint.app);
         }
     }
 
@@ -631,7 +635,7 @@ fn throttle(
         app.used = now;
         (&mut app.throttle, rate)
     });
-    take_all(own.into_iter().chain(of_app), now)
+    try_acquire_all(own.into_iter().chain(of_app), now)
 }
 
 /// A running delivery attempt. When it is dropped, even by a panic, it notifies the dispatcher and frees its
@@ -664,7 +668,7 @@ impl Drop for AttemptTask {
 }
 
 async fn watch_terms(feed: Arc<dyn ShardFeed>, actor: ActorRef<DispatcherEvent>) {
-    let mut terms = feed.terms();
+    let mut terms = feed.leader_terms();
     while let Some(term) = terms.next().await {
         if actor.cast(DispatcherEvent::Term(term)).is_err() {
             return;

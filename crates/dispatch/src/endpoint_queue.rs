@@ -157,15 +157,15 @@ impl EndpointQueue {
 
     /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.
     pub(crate) fn next_read(&self) -> Option<(Option<DueIndexEntry>, usize)> {
-        let read_ahead = if self.should_seek_new() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
-        (self.unread && (self.read_ahead.is_empty() || self.should_seek_new()))
+        let read_ahead = if self.should_scan_for_new_messages() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
+        (self.unread && (self.read_ahead.is_empty() || self.should_scan_for_new_messages()))
             .then(|| (self.read_from, self.started_items.len() + read_ahead))
     }
 
     /// Returns whether to read past the buffered retries and redeliveries to find new messages. That isn't worth it for
     /// a failing endpoint.
-    fn should_seek_new(&self) -> bool {
-        let has_only_old = self.read_ahead.new_len() == 0 && !self.read_ahead.is_empty();
+    fn should_scan_for_new_messages(&self) -> bool {
+        let has_only_old = self.read_ahead.new_message_count() == 0 && !self.read_ahead.is_empty();
         self.new_unread && has_only_old && self.health() != EndpointHealth::Failing
     }
 
@@ -181,14 +181,14 @@ impl EndpointQueue {
         self.read_from =
             Some(DueIndexEntry::lower_bound_at(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
-        let (sought_new, is_full) = (self.should_seek_new(), found.len() >= limit);
+        let (sought_new, is_full) = (self.should_scan_for_new_messages(), found.len() >= limit);
         // Compare by message id, because an event that is rescheduled while its probe runs has a different due time.
         let probed = self.running_probe().map(|probe| probe.message);
         let is_free = |due: &DueDelivery| !self.started_items.contains(&due.item) && Some(due.item.message) != probed;
         let is_cut = self.read_ahead.replace(found.into_iter().filter(is_free));
         self.unread = is_full || is_cut;
         if sought_new {
-            self.new_unread = self.read_ahead.new_len() >= READ_AHEAD;
+            self.new_unread = self.read_ahead.new_message_count() >= READ_AHEAD;
         }
     }
 
@@ -206,18 +206,18 @@ impl EndpointQueue {
         is_time && self.running_probe().is_none()
     }
 
-    pub(crate) fn probe(&mut self, waiting: DueDelivery) {
+    pub(crate) fn push_probe(&mut self, waiting: DueDelivery) {
         self.read_ahead.push_old(waiting);
     }
 
     /// Returns the next delivery to start, without removing it.
-    pub(crate) fn next(&self) -> Option<DueDelivery> {
-        self.read_ahead.next()
+    pub(crate) fn peek_next(&self) -> Option<DueDelivery> {
+        self.read_ahead.peek()
     }
 
     /// Removes the next delivery from the buffer, and marks it as started.
-    pub(crate) fn start(&mut self, now: Instant) -> Option<DueDelivery> {
-        let next = self.read_ahead.take()?;
+    pub(crate) fn start_next(&mut self, now: Instant) -> Option<DueDelivery> {
+        let next = self.read_ahead.pop()?;
         self.started_items.insert(next.item);
         self.running.attempts += 1;
         self.running.payload_bytes += next.payload_bytes as usize;
@@ -230,7 +230,7 @@ impl EndpointQueue {
     }
 
     /// Records the end of an attempt. The delivery stays marked as started until its outcome is recorded.
-    pub(crate) fn end(&mut self, payload_bytes: usize, began: Instant, now: Instant) {
+    pub(crate) fn end_attempt(&mut self, payload_bytes: usize, began: Instant, now: Instant) {
         self.job_concurrency.record_latency(now.saturating_duration_since(began), self.running.attempts);
         self.running.attempts = self.running.attempts.saturating_sub(1);
         self.running.payload_bytes = self.running.payload_bytes.saturating_sub(payload_bytes);
@@ -258,7 +258,7 @@ impl EndpointQueue {
     }
 
     /// Unmarks a started delivery whose outcome will not be recorded, so that it is read again.
-    pub(crate) fn abandon(&mut self, item: DueIndexEntry) {
+    pub(crate) fn abandon_delivery(&mut self, item: DueIndexEntry) {
         self.started_items.remove(&item);
         self.unread = true;
     }
@@ -339,7 +339,7 @@ mod tests {
         queue.buffer_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
         for _ in 0..READ_AHEAD {
             assert_eq!(queue.next_read(), None);
-            queue.start(Instant::now()).unwrap();
+            queue.start_next(Instant::now()).unwrap();
         }
         assert_eq!(
             queue.next_read(),
@@ -347,15 +347,15 @@ mod tests {
             "what is in flight is read again, and left out"
         );
         queue.buffer_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
-        assert_eq!(queue.start(Instant::now()), Some(due(READ_AHEAD as u64)));
-        assert_eq!((queue.start(Instant::now()), queue.next_read()), (None, None));
+        assert_eq!(queue.start_next(Instant::now()), Some(due(READ_AHEAD as u64)));
+        assert_eq!((queue.start_next(Instant::now()), queue.next_read()), (None, None));
     }
 
     #[test]
     fn read_position_skips_recorded_deliveries_but_not_running_or_future_ones() {
         let mut queue = changed_queue();
         queue.buffer_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
-        (0..3).for_each(|_| assert!(queue.start(Instant::now()).is_some()));
+        (0..3).for_each(|_| assert!(queue.start_next(Instant::now()).is_some()));
         queue.mark_recorded(item(20));
         queue.mark_changed();
         queue.buffer_rows(dues([10, 30]), 64, None, ShardTime(100));
@@ -387,7 +387,7 @@ mod tests {
             if let Some((_, limit)) = queue.next_read() {
                 queue.buffer_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
             }
-            let started = queue.start(Instant::now())?;
+            let started = queue.start_next(Instant::now())?;
             queue.mark_recorded(started.item);
             rows.retain(|due| *due != started);
             Some(started.item.is_initial_delivery())
@@ -409,7 +409,7 @@ mod tests {
             queue.buffer_rows(dues(0..64), 64, None, ShardTime(1_000));
             let mut count = 0;
             while queue.may_start() {
-                count += usize::from(queue.start(Instant::now()).is_some());
+                count += usize::from(queue.start_next(Instant::now()).is_some());
             }
             assert_eq!(queue.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
             (queue.running, queue.started_items, queue.read_ahead) =

@@ -47,7 +47,7 @@ pub enum AttemptFailure {
 }
 
 impl AttemptFailure {
-    pub(crate) fn connect(error: &io::Error) -> AttemptFailure {
+    pub(crate) fn from_connect_error(error: &io::Error) -> AttemptFailure {
         AttemptFailure::Connect(match error.kind() {
             io::ErrorKind::ConnectionRefused => "connection refused",
             io::ErrorKind::ConnectionReset => "connection reset",
@@ -58,7 +58,7 @@ impl AttemptFailure {
         })
     }
 
-    pub(crate) fn tls(error: &io::Error) -> AttemptFailure {
+    pub(crate) fn from_tls_error(error: &io::Error) -> AttemptFailure {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
                 // `openssl req -x509` makes such certificates.
@@ -71,7 +71,7 @@ impl AttemptFailure {
         }
     }
 
-    pub(crate) fn exchange(error: &hyper::Error) -> AttemptFailure {
+    pub(crate) fn from_http_error(error: &hyper::Error) -> AttemptFailure {
         if error.is_parse() { AttemptFailure::Protocol } else { AttemptFailure::Closed }
     }
 }

@@ -54,13 +54,13 @@ impl AppShares {
         has_attempt && is_within_share(share.payload_bytes, own.payload_bytes, payload_bytes, left)
     }
 
-    pub(crate) fn start(&mut self, app: AppId, health: EndpointHealth, payload_bytes: usize) {
+    pub(crate) fn start_attempt(&mut self, app: AppId, health: EndpointHealth, payload_bytes: usize) {
         let share = self.0.entry(app).or_default();
         share.attempts[..=health as usize].iter_mut().for_each(|attempts| *attempts += 1);
         share.payload_bytes += payload_bytes;
     }
 
-    pub(crate) fn end(&mut self, app: AppId, health: EndpointHealth, payload_bytes: usize) {
+    pub(crate) fn end_attempt(&mut self, app: AppId, health: EndpointHealth, payload_bytes: usize) {
         let Some(share) = self.0.get_mut(&app) else { return };
         share.attempts[..=health as usize].iter_mut().for_each(|attempts| *attempts = attempts.saturating_sub(1));
         share.payload_bytes = share.payload_bytes.saturating_sub(payload_bytes);
@@ -76,7 +76,7 @@ impl AppShares {
 
     /// Returns the held-back endpoints that may try again after an attempt has ended. That is normally only a few. If
     /// the application has no attempt left in flight, it is all of them, because nothing else would release them.
-    pub(crate) fn release(&mut self, app: AppId) -> Vec<EndpointKey> {
+    pub(crate) fn release_held_back(&mut self, app: AppId) -> Vec<EndpointKey> {
         let Some(share) = self.0.get_mut(&app) else { return Vec::new() };
         if share.attempts[0] == 0 {
             return self.0.remove(&app).map_or_else(Vec::new, |share| share.held_back.into());
@@ -122,9 +122,9 @@ mod tests {
         loop {
             let before = own.iter().map(|own| own.attempts).sum::<usize>();
             for own in &mut own {
-                let Some(permit) = permits.try_take(EndpointHealth::Healthy) else { break };
+                let Some(permit) = permits.try_acquire(EndpointHealth::Healthy) else { break };
                 if shares.may_start(app, EndpointHealth::Healthy, *own, bytes, permits) {
-                    shares.start(app, EndpointHealth::Healthy, bytes);
+                    shares.start_attempt(app, EndpointHealth::Healthy, bytes);
                     *own = InFlight { attempts: own.attempts + 1, payload_bytes: own.payload_bytes + bytes };
                     std::mem::forget((permit, permits.track_payload(bytes)));
                 }
@@ -159,12 +159,12 @@ mod tests {
             shares.may_start(app(1), EndpointHealth::Failing, InFlight::default(), LARGE, &permits)
         };
         assert!(may_start(&shares));
-        shares.start(app(1), EndpointHealth::Failing, LARGE);
+        shares.start_attempt(app(1), EndpointHealth::Failing, LARGE);
         assert!(!may_start(&shares));
         let endpoint = EndpointKey { app: app(1), endpoint: EndpointId::parse(&format!("ep_{:027}", 1)).unwrap() };
         shares.hold_back(endpoint);
-        shares.end(app(1), EndpointHealth::Failing, LARGE);
-        assert_eq!(shares.release(app(1)), [endpoint]);
+        shares.end_attempt(app(1), EndpointHealth::Failing, LARGE);
+        assert_eq!(shares.release_held_back(app(1)), [endpoint]);
         assert!(may_start(&shares) && shares.0.is_empty());
     }
 }

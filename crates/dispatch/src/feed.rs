@@ -18,14 +18,14 @@ pub trait ShardFeed: Send + Sync + 'static {
 
     /// Returns a stream of the Raft term in which this node leads, or `None` while it doesn't. It yields the current
     /// value first, and then every change.
-    fn terms(&self) -> BoxStream<'static, Option<u64>>;
+    fn leader_terms(&self) -> BoxStream<'static, Option<u64>>;
 
     /// Waits until this replica has applied every write that was acknowledged before the call. Returns false if this
     /// node can't confirm that.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 
     /// Returns whether this node is the leader and holds a valid leader lease.
-    fn leads(&self) -> bool;
+    fn is_leader(&self) -> bool;
 
     /// Returns the time of the shard clock, or `None` if that clock isn't running on this node.
     fn now(&self) -> Option<ShardTime>;
@@ -38,7 +38,7 @@ pub trait ShardFeed: Send + Sync + 'static {
     fn read(&self, read: &mut dyn FnMut(&dyn ReadRows) -> Result<(), RowsError>) -> Result<(), RowsError>;
 
     /// Writes a batch of delivery outcomes to the log. Writing the same batch again is safe.
-    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult>;
+    fn record_outcomes(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult>;
 }
 
 /// The endpoints that have changed or gained due deliveries.

@@ -22,11 +22,11 @@ pub(crate) async fn header_case_extensions(names: impl Iterator<Item = &str> + C
     names.for_each(|name| text.extend([name, ": 1\r\n"]));
     text.push_str("\r\n");
     // Boxed, so that other deliveries don't carry an HTTP server's state in their futures.
-    Box::pin(read(text)).await
+    Box::pin(parse_request_extensions(text)).await
 }
 
 /// Parses `text` with hyper's server, and returns the request's extensions, which record the case of its header names.
-async fn read(text: String) -> Extensions {
+async fn parse_request_extensions(text: String) -> Extensions {
     let (mut writer, reader) = duplex(text.len());
     let (sender, read) = std::sync::mpsc::sync_channel(1);
     let service = service_fn(|request: Request<Incoming>| {

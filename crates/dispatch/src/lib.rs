@@ -63,6 +63,6 @@ pub use resolve::{Resolve, SystemResolver};
 pub use sender::{AttemptResponse, HttpSender, ReceiverDirective, TokenRequest, WebhookClient, WebhookRequest};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
-pub use transport::{DirectHosts, OutboundProxy, TransportConfig};
+pub use transport::{NoProxyRule, OutboundProxy, TransportConfig};
 pub use upstreams::{ForwardError, InboxEvent, InboxForwarder, InboxLimits};
 pub use vault::{SecretPurpose, Vault, VaultError};

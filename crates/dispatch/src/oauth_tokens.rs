@@ -93,7 +93,7 @@ impl CachedToken {
         self.fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(|token| Instant::now() < token.renew_at))
     }
 
-    fn has(&self, token: &Arc<AccessToken>) -> bool {
+    fn holds_token(&self, token: &Arc<AccessToken>) -> bool {
         matches!(self.fetch.peek(), Some(Ok(own)) if Arc::ptr_eq(own, token))
     }
 }
@@ -127,7 +127,8 @@ impl OAuthTokenCache {
             }
             let cached = all.get_mut(&endpoint).expect("it was just inserted");
             let may_renew = |&(token, status, renewal): &(&Arc<AccessToken>, u16, RenewalContext)| {
-                cached.has(token) && cached.cooldown.as_ref().is_none_or(|it| !it.blocks_renewal(status, renewal))
+                cached.holds_token(token)
+                    && cached.cooldown.as_ref().is_none_or(|it| !it.blocks_renewal(status, renewal))
             };
             if let Some((token, status, renewal)) = refused.filter(may_renew) {
                 cached.cooldown =
@@ -228,13 +229,13 @@ impl AccessToken {
         Ok(AccessToken { value: value.to_owned(), renew_at })
     }
 
-    pub(crate) fn authorization(&self) -> String {
+    pub(crate) fn authorization_header(&self) -> String {
         format!("Bearer {}", self.value)
     }
 
     /// Masks the token in a response that echoes it. The token may also appear escaped for JSON, HTML or a URL, which
     /// leaves its longest alphanumeric run intact. If the body still contains that run, the whole body is masked.
-    pub(crate) fn mask(&self, response: &mut AttemptResponse) {
+    pub(crate) fn mask_in_response(&self, response: &mut AttemptResponse) {
         let body = response.body.replace(&self.value, MASK);
         let run = self.value.split(|char: char| !char.is_ascii_alphanumeric()).max_by_key(|run| run.len());
         let is_escaped = run.is_some_and(|run| run.len() >= LEAKED_RUN_MIN && body.contains(run));

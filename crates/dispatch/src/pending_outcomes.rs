@@ -56,35 +56,36 @@ impl PendingOutcomes {
         if urgency == OutcomeUrgency::Now {
             self.batch_until = None;
         }
-        self.shares.take(outcome.app, weight(&outcome));
+        self.shares.take(outcome.app, fair_share_weight(&outcome));
         self.waiting.push(outcome.app, (delivery, outcome));
     }
 
     /// Returns whether outcomes are waiting and no report is in flight.
-    fn has_next(&self) -> bool {
+    fn can_start_report(&self) -> bool {
         self.reported.is_empty() && !self.waiting.is_empty()
     }
 
     /// Returns when the next report is due, if only the batching delay holds it back.
     pub(crate) fn next_report_at(&self) -> Option<Instant> {
-        self.batch_until.filter(|_| self.has_next())
+        self.batch_until.filter(|_| self.can_start_report())
     }
 
     /// Takes the next batch of outcomes and marks it as in flight. Returns `None` if one is already in flight, or if
     /// nothing is due yet.
     pub(crate) fn next_report(&mut self, now: Instant) -> Option<Vec<DeliveryOutcome>> {
-        if !self.has_next() || self.batch_until.is_some_and(|until| now < until) {
+        if !self.can_start_report() || self.batch_until.is_some_and(|until| now < until) {
             return None;
         }
         let (mut outcomes, mut bytes, mut rows) = (Vec::new(), 0, 0);
         while outcomes.len() < OUTCOMES_MAX {
             let next = self.waiting.pop_if(|_, (_, next)| {
-                let fits = bytes + size(next) <= OUTCOME_BYTES_MAX && rows + next.rows_estimate() <= BATCH_ROWS_MAX;
+                let fits =
+                    bytes + outcome_bytes(next) <= OUTCOME_BYTES_MAX && rows + next.rows_estimate() <= BATCH_ROWS_MAX;
                 fits || outcomes.is_empty()
             });
             let Some((delivery, outcome)) = next else { break };
-            self.shares.release(outcome.app, weight(&outcome));
-            (bytes, rows) = (bytes + size(&outcome), rows + outcome.rows_estimate());
+            self.shares.release(outcome.app, fair_share_weight(&outcome));
+            (bytes, rows) = (bytes + outcome_bytes(&outcome), rows + outcome.rows_estimate());
             self.reported.push(ReportedDelivery {
                 delivery,
                 will_retry: matches!(outcome.verdict, DeliveryVerdict::Retry { .. }),
@@ -109,7 +110,7 @@ impl PendingOutcomes {
 
     /// Returns whether this application may queue another outcome. If not, at least one of its outcomes is waiting to
     /// be recorded.
-    pub(crate) fn has_share(&self, app: AppId) -> bool {
+    pub(crate) fn has_capacity_for(&self, app: AppId) -> bool {
         self.shares.may_take(app, WEIGHT_MIN)
     }
 
@@ -118,12 +119,12 @@ impl PendingOutcomes {
     }
 }
 
-fn size(outcome: &DeliveryOutcome) -> usize {
+fn outcome_bytes(outcome: &DeliveryOutcome) -> usize {
     OUTCOME_BYTES + outcome.response.body.len() + outcome.response.url.len()
 }
 
-fn weight(outcome: &DeliveryOutcome) -> usize {
-    size(outcome).max(WEIGHT_MIN)
+fn fair_share_weight(outcome: &DeliveryOutcome) -> usize {
+    outcome_bytes(outcome).max(WEIGHT_MIN)
 }
 
 #[cfg(test)]
@@ -222,7 +223,7 @@ mod tests {
         assert_eq!(many.next_report(Instant::now()).map(|report| report.len()), Some(OUTCOMES_MAX));
         let mut large = with_outcomes(100, 16 << 10);
         let report = large.next_report(Instant::now()).unwrap();
-        let bytes: usize = report.iter().map(size).sum();
+        let bytes: usize = report.iter().map(outcome_bytes).sum();
         assert!(bytes <= OUTCOME_BYTES_MAX && report.len() >= 30, "{}", report.len());
         let given_up = |(delivery, made)| (delivery, DeliveryOutcome { verdict: DeliveryVerdict::Exhausted, ..made });
         let mut given_up_all = PendingOutcomes::default();
@@ -238,15 +239,15 @@ mod tests {
     fn app_with_large_responses_gets_half_the_queue_and_does_not_delay_others() {
         let count = UNRECORDED_BYTES_MAX / 2 / (16 << 10);
         let mut unrecorded = with_outcomes(count as u64, 16 << 10);
-        assert!(!unrecorded.has_share(AppId::OPERATIONAL));
+        assert!(!unrecorded.has_capacity_for(AppId::OPERATIONAL));
         let other = AppId::parse(&format!("app_{:027}", 1)).unwrap();
-        assert!(unrecorded.has_share(other));
+        assert!(unrecorded.has_capacity_for(other));
         let (delivery, made) = outcome_of(other, 1, 0);
         unrecorded.push(delivery, made, OutcomeUrgency::Now);
         assert!(unrecorded.next_report(Instant::now()).unwrap().iter().any(|outcome| outcome.app == other));
-        assert!(with_outcomes(UNRECORDED_MAX as u64 / 2 - 1, 0).has_share(AppId::OPERATIONAL));
-        assert!(!with_outcomes(UNRECORDED_MAX as u64 / 2, 0).has_share(AppId::OPERATIONAL));
+        assert!(with_outcomes(UNRECORDED_MAX as u64 / 2 - 1, 0).has_capacity_for(AppId::OPERATIONAL));
+        assert!(!with_outcomes(UNRECORDED_MAX as u64 / 2, 0).has_capacity_for(AppId::OPERATIONAL));
         assert_eq!(unrecorded.discard_waiting().len(), count - unrecorded.end_report().len() + 1);
-        assert!(unrecorded.has_share(AppId::OPERATIONAL) && unrecorded.is_empty());
+        assert!(unrecorded.has_capacity_for(AppId::OPERATIONAL) && unrecorded.is_empty());
     }
 }

@@ -69,14 +69,14 @@ impl AttemptPermits {
         }
     }
 
-    pub(crate) fn try_take(&self, health: EndpointHealth) -> Option<Permit> {
+    pub(crate) fn try_acquire(&self, health: EndpointHealth) -> Option<Permit> {
         let take = |semaphore: &Arc<Semaphore>| semaphore.clone().try_acquire_owned().ok();
         let parts: Option<Vec<_>> = self.semaphores_for(health).iter().map(take).collect();
         parts.map(|parts| Permit { _parts: parts })
     }
 
     /// Waits for a permit.
-    pub(crate) async fn take(&self, health: EndpointHealth) -> Permit {
+    pub(crate) async fn acquire(&self, health: EndpointHealth) -> Permit {
         let mut parts = Vec::with_capacity(3);
         // Always acquire in the same order, to avoid deadlock.
         for semaphore in self.semaphores_for(health) {
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn each_health_class_has_reserved_permits_and_dropped_permits_are_released() {
         let permits = AttemptPermits::new(8);
-        let all_of = |health| std::iter::from_fn(|| permits.try_take(health)).collect::<Vec<Permit>>();
+        let all_of = |health| std::iter::from_fn(|| permits.try_acquire(health)).collect::<Vec<Permit>>();
         let left = || EndpointHealth::ALL.map(|health| permits.available(health).attempts);
         assert_eq!(left(), [8, 6, 4]);
         let failing = all_of(EndpointHealth::Failing);
@@ -138,7 +138,8 @@ mod tests {
         assert_eq!((failing.len(), unknown.len(), proven.len(), left()), (4, 2, 2, [0; 3]));
         drop(proven);
         assert!(
-            permits.try_take(EndpointHealth::Failing).is_none() && permits.try_take(EndpointHealth::Unknown).is_none()
+            permits.try_acquire(EndpointHealth::Failing).is_none()
+                && permits.try_acquire(EndpointHealth::Unknown).is_none()
         );
         drop(failing);
         assert_eq!(all_of(EndpointHealth::Unknown).len(), 4);

@@ -50,7 +50,7 @@ impl InboxProbes {
 
     /// Picks the next event to probe, round-robin among those that are not due within the probe interval and whose
     /// backoff has expired.
-    pub(crate) fn choose(
+    pub(crate) fn choose_event(
         &mut self,
         rows: &dyn ReadRows,
         endpoint: EndpointKey,

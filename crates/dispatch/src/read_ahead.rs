@@ -41,17 +41,17 @@ impl ReadAheadBuffer {
         self.new.is_empty() && self.old.is_empty()
     }
 
-    pub(crate) fn new_len(&self) -> usize {
+    pub(crate) fn new_message_count(&self) -> usize {
         self.new.len()
     }
 
-    pub(crate) fn next(&self) -> Option<DueDelivery> {
+    pub(crate) fn peek(&self) -> Option<DueDelivery> {
         let (new, old) = (self.new.front(), self.old.front());
         if self.new_in_a_row < NEW_IN_A_ROW_MAX { new.or(old) } else { old.or(new) }.copied()
     }
 
-    pub(crate) fn take(&mut self) -> Option<DueDelivery> {
-        if self.next()?.item.is_initial_delivery() {
+    pub(crate) fn pop(&mut self) -> Option<DueDelivery> {
+        if self.peek()?.item.is_initial_delivery() {
             self.new_in_a_row += 1;
             self.new.pop_front()
         } else {

@@ -45,7 +45,7 @@ impl ReportWriter {
         };
         let mut backoff = RECORD_BACKOFF_MIN;
         while *terms.borrow() == Some(term) {
-            match feed.record(report.clone(), Instant::now() + RECORD_TIMEOUT).await {
+            match feed.record_outcomes(report.clone(), Instant::now() + RECORD_TIMEOUT).await {
                 RecordResult::Applied => {
                     node.stats.reports.add(1);
                     node.stats.outcomes_recorded.add(count);

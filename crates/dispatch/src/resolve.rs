@@ -69,7 +69,7 @@ impl DnsLookups {
         let found = match in_flight {
             Some(found) => found,
             None => {
-                let slot = self.slot(app).await?;
+                let slot = self.acquire_permit(app).await?;
                 self.join_or_start(name, slot)
             }
         };
@@ -83,7 +83,7 @@ impl DnsLookups {
         wait_for_addresses(self.join_or_start(name, permit)).await
     }
 
-    async fn slot(self: &Arc<DnsLookups>, app: AppId) -> Option<LookupPermit> {
+    async fn acquire_permit(self: &Arc<DnsLookups>, app: AppId) -> Option<LookupPermit> {
         let waiting = {
             let mut permits = self.permits.lock();
             if permits.running.has_capacity(1) && permits.running.may_take(app, 1) {
@@ -137,7 +137,7 @@ impl Drop for LookupPermit {
         let next = {
             let mut permits = self.names.permits.lock();
             permits.running.release(self.app, 1);
-            permits.next()
+            permits.dequeue_ready()
         };
         for (app, waiting) in next {
             // If that caller has just stopped waiting, the unsent permit is dropped and so passes to the next one.
@@ -148,7 +148,7 @@ impl Drop for LookupPermit {
 
 impl LookupPermits {
     /// Dequeues the waiting lookups that may start, and reserves their permits.
-    fn next(&mut self) -> Vec<(AppId, oneshot::Sender<LookupPermit>)> {
+    fn dequeue_ready(&mut self) -> Vec<(AppId, oneshot::Sender<LookupPermit>)> {
         let LookupPermits { running, waiting } = self;
         let mut next = Vec::new();
         while running.has_capacity(1) {

@@ -85,9 +85,9 @@ impl EndpointScheduler {
     }
 
     /// Returns whether the endpoint's next delivery fits into the fair shares of the endpoint and of its application.
-    pub(crate) fn has_share(&self, endpoint: EndpointKey) -> bool {
+    pub(crate) fn is_within_fair_share(&self, endpoint: EndpointKey) -> bool {
         let Some(queue) = self.by_endpoint.get(&endpoint) else { return false };
-        let payload_bytes = queue.next().map_or(0, |next| next.payload_bytes as usize);
+        let payload_bytes = queue.peek_next().map_or(0, |next| next.payload_bytes as usize);
         self.shares.may_start(endpoint.app, queue.health(), queue.in_flight(), payload_bytes, &self.node.permits)
     }
 
@@ -100,8 +100,8 @@ impl EndpointScheduler {
     }
 
     /// Resumes some of the application's held-back endpoints, after one of its attempts has ended.
-    pub(crate) fn release(&mut self, app: AppId) {
-        for endpoint in self.shares.release(app) {
+    pub(crate) fn release_held_back(&mut self, app: AppId) {
+        for endpoint in self.shares.release_held_back(app) {
             if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
                 queue.held_back = false;
             }
@@ -110,25 +110,25 @@ impl EndpointScheduler {
     }
 
     /// Removes the endpoint's next delivery from its queue, and counts it as in flight.
-    pub(crate) fn start(&mut self, endpoint: EndpointKey, now: Instant) -> Option<StartedDelivery> {
+    pub(crate) fn start_attempt(&mut self, endpoint: EndpointKey, now: Instant) -> Option<StartedDelivery> {
         let queue = self.by_endpoint.get_mut(&endpoint)?;
-        let (health, next) = (queue.health(), queue.start(now)?);
+        let (health, next) = (queue.health(), queue.start_next(now)?);
         let payload_bytes = next.payload_bytes as usize;
-        self.shares.start(endpoint.app, health, payload_bytes);
+        self.shares.start_attempt(endpoint.app, health, payload_bytes);
         Some(StartedDelivery { endpoint, item: next.item, payload_bytes, health, began: now })
     }
 
     /// Records the end of an attempt, and frees its part of the application's share.
-    pub(crate) fn end(
+    pub(crate) fn end_attempt(
         &mut self,
         StartedDelivery { endpoint, payload_bytes, health, began, .. }: StartedDelivery,
         now: Instant,
     ) {
         if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
-            queue.end(payload_bytes, began, now);
+            queue.end_attempt(payload_bytes, began, now);
         }
-        self.shares.end(endpoint.app, health, payload_bytes);
-        self.release(endpoint.app);
+        self.shares.end_attempt(endpoint.app, health, payload_bytes);
+        self.release_held_back(endpoint.app);
     }
 
     pub(crate) fn next_timer_at(&self) -> Option<Instant> {

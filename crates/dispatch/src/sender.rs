@@ -39,7 +39,7 @@ use crate::{
     guard::{SsrfGuard, UrlError},
     header_case::header_case_extensions,
     resolve::{DnsLookups, Resolve},
-    transport::{DirectHosts, OutboundProxy, TransportConfig, credentials},
+    transport::{NoProxyRule, OutboundProxy, TransportConfig, basic_auth_header},
 };
 
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("CARGO_PKG_VERSION")));
@@ -125,7 +125,7 @@ pub enum ReceiverDirective {
 }
 
 impl ReceiverDirective {
-    fn of(value: &HeaderValue) -> Option<ReceiverDirective> {
+    fn from_header(value: &HeaderValue) -> Option<ReceiverDirective> {
         match value.as_bytes() {
             b"disable" => Some(ReceiverDirective::Disable),
             b"abort-message" => Some(ReceiverDirective::Abort),
@@ -146,7 +146,7 @@ impl WebhookClient for HttpSender {
     }
 
     fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse> {
-        Box::pin(self.call(OutboundCall::Token(request)))
+        Box::pin(self.send_with_timeout(OutboundCall::Token(request)))
     }
 }
 
@@ -159,7 +159,7 @@ pub struct HttpSender {
     pool: Arc<Pool<Connection>>,
     tls: TlsConnector,
     proxy: Option<OutboundProxy>,
-    no_proxy: Vec<DirectHosts>,
+    no_proxy: Vec<NoProxyRule>,
     clock: Arc<dyn Clock>,
     names: Vec<SignatureHeaderNames>,
 }
@@ -180,7 +180,7 @@ impl HttpSender {
         resolver: Box<dyn Resolve>,
         clock: Arc<dyn Clock>,
     ) -> Result<HttpSender, tokio_rustls::rustls::Error> {
-        let (tls, proxy) = (TlsConnector::from(Arc::new(transport.tls()?)), transport.proxy.clone());
+        let (tls, proxy) = (TlsConnector::from(Arc::new(transport.tls_config()?)), transport.proxy.clone());
         let idle_max = transport.idle_max.map_or(IDLE_MAX, |max| max.min(IDLE_MAX));
         let (pool, signed) =
             (Pool::new(IDLE_TIMEOUT, idle_max), signature_header_names("webhook").into_iter().collect());
@@ -222,13 +222,13 @@ impl HttpSender {
     }
 
     pub async fn post(&self, post: &WebhookRequest<'_>) -> AttemptResponse {
-        self.call(OutboundCall::Delivery(post)).await
+        self.send_with_timeout(OutboundCall::Delivery(post)).await
     }
 
-    async fn call(&self, call: OutboundCall<'_>) -> AttemptResponse {
+    async fn send_with_timeout(&self, send_with_timeout: OutboundCall<'_>) -> AttemptResponse {
         let began = Instant::now();
         let mut answered = AttemptResponse::default();
-        let ended = timeout_at(began + self.timeout, self.exchange(call, &mut answered)).await;
+        let ended = timeout_at(began + self.timeout, self.exchange(send_with_timeout, &mut answered)).await;
         answered.failure = match ended {
             Ok(Ok(())) => None,
             Ok(Err(failure)) => Some(failure),
@@ -255,7 +255,7 @@ impl HttpSender {
         let origin = Origin::from(&url[..Position::BeforePath]);
         let spelling = header_case_extensions(own_headers.iter().map(|(name, _)| *name)).await;
         let make_request = || {
-            let mut request = request(&url, body)?;
+            let mut request = build_post_request(&url, body)?;
             *request.headers_mut() = match call {
                 OutboundCall::Delivery(post) => headers(&url, post, &self.names)?,
                 OutboundCall::Token(request) => token_headers(&url, request)?,
@@ -266,7 +266,7 @@ impl HttpSender {
         let mut request = make_request()?;
         if let Some(mut connection) = self.pool.take(&origin) {
             match connection.send(request).await {
-                Ok(response) => return self.read(app, origin, connection, response, answered).await,
+                Ok(response) => return self.read_response(app, origin, connection, response, answered).await,
                 // The receiver closed the idle connection, so retry on a new one. If it already got part of the
                 // request, the retry has the same message id, and receivers must expect duplicates anyway.
                 Err(error) if error.closed_before_response => {
@@ -278,11 +278,11 @@ impl HttpSender {
         // Boxed, because the handshake's state takes kilobytes, and most attempts reuse a connection.
         let mut connection = Box::pin(self.connect(app, &url)).await?;
         let response = connection.send(request).await.map_err(|error| error.failure)?;
-        self.read(app, origin, connection, response, answered).await
+        self.read_response(app, origin, connection, response, answered).await
     }
 
     fn proxy_for(&self, url: &Url) -> Option<&OutboundProxy> {
-        let is_direct = || url.host().is_some_and(|host| self.no_proxy.iter().any(|hosts| hosts.contain(&host)));
+        let is_direct = || url.host().is_some_and(|host| self.no_proxy.iter().any(|hosts| hosts.matches(&host)));
         self.proxy.as_ref().filter(|_| !is_direct())
     }
 
@@ -330,7 +330,7 @@ impl HttpSender {
         Err(failure)
     }
 
-    async fn read(
+    async fn read_response(
         &self,
         app: AppId,
         origin: Origin,
@@ -341,7 +341,7 @@ impl HttpSender {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
         answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
-        answered.directive = head.headers.get(DIRECTIVE).and_then(ReceiverDirective::of);
+        answered.directive = head.headers.get(DIRECTIVE).and_then(ReceiverDirective::from_header);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;
         (answered.body, answered.truncated) = match head.headers.get(LOCATION).filter(|_| head.status.is_redirection())
@@ -388,7 +388,7 @@ fn server_name(url: &Url) -> Result<ServerName<'static>, AttemptFailure> {
     })
 }
 
-fn request(url: &Url, body: &Bytes) -> Result<OutgoingRequest, AttemptFailure> {
+fn build_post_request(url: &Url, body: &Bytes) -> Result<OutgoingRequest, AttemptFailure> {
     let target = &url[Position::BeforePath..Position::AfterQuery];
     let mut request = Request::new(Full::new(body.clone()));
     *request.method_mut() = Method::POST;
@@ -396,28 +396,28 @@ fn request(url: &Url, body: &Bytes) -> Result<OutgoingRequest, AttemptFailure> {
     Ok(request)
 }
 
-fn value(text: &str) -> Result<HeaderValue, AttemptFailure> {
+fn header_value(text: &str) -> Result<HeaderValue, AttemptFailure> {
     HeaderValue::from_bytes(text.as_bytes()).map_err(|_| AttemptFailure::Url)
 }
 
 fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, AttemptFailure> {
-    let host = value(&url[Position::BeforeHost..Position::AfterPort])?;
+    let host = header_value(&url[Position::BeforeHost..Position::AfterPort])?;
     let mut headers = HeaderMap::from_iter([(HOST, host), (CONTENT_TYPE, FORM), (ACCEPT, JSON), (USER_AGENT, AGENT)]);
     if let Some(authorization) = &request.authorization {
-        headers.insert(AUTHORIZATION, value(authorization)?);
+        headers.insert(AUTHORIZATION, header_value(authorization)?);
     }
     Ok(headers)
 }
 
 fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames]) -> Result<HeaderMap, AttemptFailure> {
     let mut headers = HeaderMap::with_capacity(5 + 3 * names.len() + post.headers.len());
-    headers.insert(HOST, value(&url[Position::BeforeHost..Position::AfterPort])?);
+    headers.insert(HOST, header_value(&url[Position::BeforeHost..Position::AfterPort])?);
     headers.insert(CONTENT_TYPE, JSON);
     headers.insert(USER_AGENT, AGENT);
-    if let Some(credentials) = credentials(url) {
-        headers.insert(AUTHORIZATION, value(&credentials)?);
+    if let Some(credentials) = basic_auth_header(url) {
+        headers.insert(AUTHORIZATION, header_value(&credentials)?);
     }
-    let (message_id, signature) = (value(post.message_id)?, value(post.signature)?);
+    let (message_id, signature) = (header_value(post.message_id)?, header_value(post.signature)?);
     let timestamp_s = HeaderValue::from(post.timestamp_s);
     for [id, timestamp, signed] in names {
         headers.insert(id, message_id.clone());
@@ -428,10 +428,10 @@ fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames])
         headers.insert(SEQUENCE, HeaderValue::from(sequence));
     }
     if let Some(SequenceGap { first, last }) = post.skipped {
-        headers.insert(SKIPPED, value(&format!("{first}-{last}"))?);
+        headers.insert(SKIPPED, header_value(&format!("{first}-{last}"))?);
     }
     if let Some(trace) = post.trace {
-        headers.insert(TRACEPARENT, value(&trace.to_string())?);
+        headers.insert(TRACEPARENT, header_value(&trace.to_string())?);
     }
     // Common firewall rules reject a request without an `Accept` header.
     let sets_accept = post.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(ACCEPT.as_str()));

@@ -59,7 +59,7 @@ enum OutcomeClass {
 impl OutcomeClass {
     const COUNT: usize = OutcomeClass::Blocked as usize + 1;
 
-    fn of(response: &AttemptResponse) -> OutcomeClass {
+    fn from_response(response: &AttemptResponse) -> OutcomeClass {
         match (&response.failure, response.status) {
             (Some(AttemptFailure::Refused(_) | AttemptFailure::RefusedName(_) | AttemptFailure::HttpsOnly), _) => {
                 OutcomeClass::Blocked
@@ -107,7 +107,7 @@ pub struct DispatchStats {
 
 impl DispatchCounters {
     pub(crate) fn record_attempt(&self, response: &AttemptResponse) {
-        self.attempts[OutcomeClass::of(response) as usize].add(1);
+        self.attempts[OutcomeClass::from_response(response) as usize].add(1);
     }
 
     pub(crate) fn record_lag(&self, lag: Duration) {
@@ -117,7 +117,7 @@ impl DispatchCounters {
         self.lag_sum_us.add(lag.as_micros() as u64);
     }
 
-    pub(crate) fn read(&self) -> DispatchStats {
+    pub(crate) fn snapshot(&self) -> DispatchStats {
         let attempts = |class: OutcomeClass| self.attempts[class as usize].get();
         DispatchStats {
             attempts_2xx: attempts(OutcomeClass::Success),

@@ -22,7 +22,7 @@ impl Throttle {
     }
 
     /// Admits one message, or returns how long to wait.
-    pub(crate) fn take(&mut self, rate: u32, now: Instant) -> Result<(), Duration> {
+    pub(crate) fn try_acquire(&mut self, rate: u32, now: Instant) -> Result<(), Duration> {
         let now_us = now.saturating_duration_since(self.since).as_micros() as u64;
         let taken = self.bucket.take(&per_second_limit(rate), 1, now_us);
         // The window is one second, so the wait is always finite.
@@ -38,14 +38,14 @@ fn per_second_limit(rate: u32) -> EffectiveLimit {
 }
 
 /// Takes one token from every throttle. If any has none, it takes nothing and returns how long to wait.
-pub(crate) fn take_all<'t>(
+pub(crate) fn try_acquire_all<'t>(
     throttles: impl IntoIterator<Item = (&'t mut Throttle, u32)>,
     now: Instant,
 ) -> Result<(), Duration> {
     let mut taken: Vec<(&mut Throttle, Throttle)> = Vec::with_capacity(2);
     for (throttle, rate) in throttles {
         let before = throttle.clone();
-        if let Err(wait) = throttle.take(rate, now) {
+        if let Err(wait) = throttle.try_acquire(rate, now) {
             for (throttle, before) in taken {
                 *throttle = before;
             }
@@ -66,15 +66,15 @@ mod tests {
         let mut throttle = Throttle::new(5, start);
         let mut admitted: Vec<u64> = Vec::new();
         for at_ms in 0..5_000 {
-            if throttle.take(5, start + Duration::from_millis(at_ms)).is_ok() {
+            if throttle.try_acquire(5, start + Duration::from_millis(at_ms)).is_ok() {
                 admitted.push(at_ms);
             }
         }
         assert!(admitted[0] >= 1_000 && admitted.len() >= 15, "{admitted:?}");
         assert!(admitted.windows(6).all(|six| six[5] - six[0] >= 1_000), "{admitted:?}");
         let now = start + Duration::from_millis(5_000);
-        let wait = throttle.take(5, now).expect_err("used up");
-        assert!(throttle.take(5, now + wait).is_ok(), "waiting it out succeeds");
+        let wait = throttle.try_acquire(5, now).expect_err("used up");
+        assert!(throttle.try_acquire(5, now + wait).is_ok(), "waiting it out succeeds");
     }
 
     #[test]
@@ -82,9 +82,9 @@ mod tests {
         let start = Instant::now();
         let now = start + Duration::from_secs(2);
         let (mut wide, mut narrow) = (Throttle::new(2, start), Throttle::new(1, start));
-        assert!(take_all([(&mut wide, 2), (&mut narrow, 1)], now).is_ok());
-        assert!(take_all([(&mut wide, 2), (&mut narrow, 1)], now).is_err());
-        assert!(wide.take(2, now).is_ok(), "its second one is still there");
-        assert!(wide.take(2, now).is_err());
+        assert!(try_acquire_all([(&mut wide, 2), (&mut narrow, 1)], now).is_ok());
+        assert!(try_acquire_all([(&mut wide, 2), (&mut narrow, 1)], now).is_err());
+        assert!(wide.try_acquire(2, now).is_ok(), "its second one is still there");
+        assert!(wide.try_acquire(2, now).is_err());
     }
 }

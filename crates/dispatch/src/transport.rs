@@ -24,7 +24,7 @@ pub struct TransportConfig {
     /// The client certificate for receivers that require mutual TLS.
     pub client: Option<Arc<dyn ResolvesClientCert>>,
     pub proxy: Option<OutboundProxy>,
-    pub no_proxy: Vec<DirectHosts>,
+    pub no_proxy: Vec<NoProxyRule>,
     /// Whether receivers may choose HTTP/2. It needs TLS.
     pub http2: bool,
     /// A limit on idle connections, which applies if it is lower than the default.
@@ -34,7 +34,7 @@ pub struct TransportConfig {
 pub(crate) const HTTP2: &[u8] = b"h2";
 
 impl TransportConfig {
-    pub(crate) fn tls(&self) -> Result<ClientConfig, rustls::Error> {
+    pub(crate) fn tls_config(&self) -> Result<ClientConfig, rustls::Error> {
         let mut config = TrustRoots::WithDefaults.client(&self.extra_cas)?;
         if let Some(client) = &self.client {
             config.client_auth_cert_resolver = client.clone();
@@ -48,43 +48,43 @@ impl TransportConfig {
 
 /// One `no_proxy` entry: hosts that deliveries reach without the proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DirectHosts {
+pub enum NoProxyRule {
     /// A domain and all of its subdomains.
     Domain(String),
     /// An address range. It matches only URLs whose host is an IP address.
     Range(Cidr),
 }
 
-impl DirectHosts {
+impl NoProxyRule {
     /// Reads a name like `example.com`, an address or a range. As in curl, `.example.com` means the same name.
-    pub fn parse(text: &str) -> Option<DirectHosts> {
+    pub fn parse(text: &str) -> Option<NoProxyRule> {
         let text = text.trim();
         if let Ok(range) = text.parse().or_else(|_| text.trim_matches(['[', ']']).parse::<IpAddr>().map(Cidr::from)) {
-            return Some(DirectHosts::Range(range));
+            return Some(NoProxyRule::Range(range));
         }
         let Ok(Host::Domain(name)) = Host::parse(text.trim_matches('.')) else { return None };
         let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        is_name.then_some(DirectHosts::Domain(name))
+        is_name.then_some(NoProxyRule::Domain(name))
     }
 
-    pub(crate) fn contain(&self, host: &Host<&str>) -> bool {
+    pub(crate) fn matches(&self, host: &Host<&str>) -> bool {
         match (self, host) {
-            (DirectHosts::Domain(own), Host::Domain(name)) => {
+            (NoProxyRule::Domain(own), Host::Domain(name)) => {
                 let before = name.trim_end_matches('.').strip_suffix(own);
                 before.is_some_and(|before| before.is_empty() || before.ends_with('.'))
             }
-            (DirectHosts::Range(range), Host::Ipv4(address)) => range.contains(&IpAddr::V4(*address)),
-            (DirectHosts::Range(range), Host::Ipv6(address)) => range.contains(&IpAddr::V6(*address)),
+            (NoProxyRule::Range(range), Host::Ipv4(address)) => range.contains(&IpAddr::V4(*address)),
+            (NoProxyRule::Range(range), Host::Ipv6(address)) => range.contains(&IpAddr::V6(*address)),
             _ => false,
         }
     }
 }
 
-impl fmt::Display for DirectHosts {
+impl fmt::Display for NoProxyRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DirectHosts::Domain(name) => name.fmt(f),
-            DirectHosts::Range(range) => range.fmt(f),
+            NoProxyRule::Domain(name) => name.fmt(f),
+            NoProxyRule::Range(range) => range.fmt(f),
         }
     }
 }
@@ -129,7 +129,7 @@ impl OutboundProxy {
             socks.call(to).await?
         } else {
             let mut tunnel = Tunnel::new(at, dial);
-            if let Some(credentials) = credentials(url).and_then(|text| HeaderValue::try_from(text).ok()) {
+            if let Some(credentials) = basic_auth_header(url).and_then(|text| HeaderValue::try_from(text).ok()) {
                 tunnel = tunnel.with_auth(credentials);
             }
             tunnel.call(to).await?
@@ -146,7 +146,7 @@ impl fmt::Debug for OutboundProxy {
 }
 
 /// Returns the Basic `Authorization` value (RFC 7617) for a URL's user name and password, if it has any.
-pub(crate) fn credentials(url: &Url) -> Option<String> {
+pub(crate) fn basic_auth_header(url: &Url) -> Option<String> {
     if url.username().is_empty() && url.password().is_none() {
         return None;
     }
@@ -173,12 +173,12 @@ mod tests {
             ("127.0.0.1", "localhost", false),
         ] {
             let url = Url::parse(&format!("http://{host}/")).unwrap();
-            assert_eq!(DirectHosts::parse(entry).unwrap().contain(&url.host().unwrap()), is_direct, "{entry} {host}");
+            assert_eq!(NoProxyRule::parse(entry).unwrap().matches(&url.host().unwrap()), is_direct, "{entry} {host}");
         }
         for wrong in
             ["", "*", "*.example.com", "a.example,b.example", "a.example:80", "http://a.example", "10.0.0.0/33", "10.1"]
         {
-            assert_eq!(DirectHosts::parse(wrong), None, "{wrong}");
+            assert_eq!(NoProxyRule::parse(wrong), None, "{wrong}");
         }
     }
 

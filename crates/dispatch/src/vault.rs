@@ -115,12 +115,12 @@ impl Vault {
     }
 
     /// Returns the id of the key that encrypts new values.
-    pub fn current_key(&self) -> Option<u32> {
+    pub fn current_key_id(&self) -> Option<u32> {
         self.keys.first().map(|key| key.id)
     }
 
     /// Returns the id of each key, and a number by which nodes can compare its secret.
-    pub fn fingerprints(&self) -> Vec<(u32, u64)> {
+    pub fn key_fingerprints(&self) -> Vec<(u32, u64)> {
         let fingerprint = |key: &VaultKey| {
             let [a, b, c, d, e, f, g, h, ..] = mac(&key.for_digests, &[b"fingerprint"]);
             (key.id, u64::from_be_bytes([a, b, c, d, e, f, g, h]))
@@ -130,7 +130,7 @@ impl Vault {
 
     /// Returns a keyed digest of the hash of data that may contain a secret, so that the secret can't be brute-forced
     /// without the key. It uses the key with the lowest id, so that it stays the same when keys are added.
-    pub fn digest(&self, hash: [u8; 32]) -> [u8; 32] {
+    pub fn keyed_digest(&self, hash: [u8; 32]) -> [u8; 32] {
         match self.keys.iter().min_by_key(|key| key.id) {
             Some(key) => mac(&key.for_digests, &[&hash]),
             None => hash,
@@ -185,13 +185,13 @@ mod tests {
             );
         }
         assert_ne!(after.seal(SecretPurpose::Password, b"x"), sealed);
-        assert!(before.digest([7; 32]) == after.digest([7; 32]) && before.digest([7; 32]) != [7; 32]);
+        assert!(before.keyed_digest([7; 32]) == after.keyed_digest([7; 32]) && before.keyed_digest([7; 32]) != [7; 32]);
     }
 
     #[test]
     fn values_are_stored_in_clear_text_without_keys() {
         let vault = Vault::default();
         assert_eq!(vault.seal(SecretPurpose::Header, b"v"), SealedSecret::Clear(Bytes::from_static(b"v")));
-        assert_eq!(vault.digest([7; 32]), [7; 32]);
+        assert_eq!(vault.keyed_digest([7; 32]), [7; 32]);
     }
 }

@@ -15,7 +15,7 @@ const GONE: u16 = 410;
 
 /// Adjusts a response by the rules of the endpoint's chat service: caps `Retry-After`, and disables the endpoint after
 /// a 404 from Discord, which forbids calling that webhook again.
-pub(crate) fn apply_chat_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
+pub(crate) fn apply_chat_service_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
     if preset.is_some() {
         response.retry_after = response.retry_after.map(|asked| asked.min(PAUSE_MAX));
     }
@@ -34,7 +34,7 @@ pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Durati
         200..300 if complete => DeliveryVerdict::Succeeded,
         GONE if complete => DeliveryVerdict::Gone,
         _ if complete && response.directive == Some(ReceiverDirective::Abort) => DeliveryVerdict::Refused,
-        _ => after_failure(response, tries, schedule, nonce),
+        _ => verdict_after_failure(response, tries, schedule, nonce),
     }
 }
 
@@ -49,11 +49,11 @@ pub(crate) fn inbox_verdict(
     if (200..300).contains(&response.status) {
         DeliveryVerdict::Succeeded
     } else {
-        after_failure(response, tries, schedule, nonce)
+        verdict_after_failure(response, tries, schedule, nonce)
     }
 }
 
-fn after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
+fn verdict_after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
     let Some(delay) = schedule.get(usize::from(tries)) else { return DeliveryVerdict::Exhausted };
     let asked = response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
     let delay = jittered(*delay, nonce).max(asked);

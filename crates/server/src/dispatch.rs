@@ -99,7 +99,7 @@ impl ShardFeed for LocalShardFeed {
         self.0.shard()
     }
 
-    fn terms(&self) -> BoxStream<'static, Option<u64>> {
+    fn leader_terms(&self) -> BoxStream<'static, Option<u64>> {
         self.0.terms().boxed()
     }
 
@@ -107,7 +107,7 @@ impl ShardFeed for LocalShardFeed {
         Box::pin(self.0.catch_up())
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.0.leads()
     }
 
@@ -128,7 +128,7 @@ impl ShardFeed for LocalShardFeed {
         self.0.read(read)
     }
 
-    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult> {
+    fn record_outcomes(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult> {
         Box::pin(async move {
             match self.0.record(report, deadline).await {
                 onceward_shard::RecordOutcomesResult::Applied { .. } => RecordResult::Applied,

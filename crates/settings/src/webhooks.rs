@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use onceward_core::webhooks::bounds::RETENTION_DAYS_DEFAULT;
-use onceward_dispatch::{Cidr, DirectHosts, DispatchConfig, SsrfGuard, TransportConfig, Vault};
+use onceward_dispatch::{Cidr, DispatchConfig, NoProxyRule, SsrfGuard, TransportConfig, Vault};
 use onceward_shard::Tuning;
 use toml::Value;
 
@@ -55,7 +55,7 @@ section! {
         /// Deliveries go through this proxy. Its URL may have a password.
         proxy: Option<Secret> = None;
         /// The hosts that deliveries reach without the proxy.
-        no_proxy: List<DirectHosts> = List(Vec::new());
+        no_proxy: List<NoProxyRule> = List(Vec::new());
         /// What links to the portal begin with. `None`: the address that the call for the link went to.
         portal_url: Option<String> = None;
         /// They encrypt the confidential parts of endpoints.
@@ -106,9 +106,9 @@ impl WebhookSettings {
     }
 }
 
-impl Setting for DirectHosts {
+impl Setting for NoProxyRule {
     fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self> {
-        let hosts = value.as_str().and_then(DirectHosts::parse);
+        let hosts = value.as_str().and_then(NoProxyRule::parse);
         if hosts.is_none() {
             errors.push(InvalidSetting(format!(
                 "{path} must be one name like \"corp.example\", which includes those below it, an address or a range, \

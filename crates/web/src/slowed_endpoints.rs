@@ -23,7 +23,7 @@ const ENDPOINTS_PER_NODE_MAX: usize = 1_000;
 /// Returns this node's response if the request is for throttled endpoints, and otherwise `None`.
 pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
     let owner: Option<AppId> = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
-    let mut slowed = app.dispatch.get().map(DispatchService::slowed).unwrap_or_default();
+    let mut slowed = app.dispatch.get().map(DispatchService::slowed_endpoints).unwrap_or_default();
     slowed.retain(|it| owner.is_none_or(|owner| it.endpoint.app == owner));
     slowed.sort_by_key(|it| it.endpoint);
     slowed.truncate(ENDPOINTS_PER_NODE_MAX);

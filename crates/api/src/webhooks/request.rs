@@ -203,7 +203,8 @@ impl FromRequest<App> for WriteRequest {
             request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"svix-libs/"));
         let CountedBody { bytes: body, budget_permit: _body_permit } = CountedBody::from_request(request, app).await?;
         // Use a keyed digest, because the body may contain a secret that a plain hash would expose to brute force.
-        let fingerprint = if key.is_some() { app.vault.digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
+        let fingerprint =
+            if key.is_some() { app.vault.keyed_digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
         Ok(WriteRequest { body, is_from_svix_sdk, _body_permit, key, fingerprint })
     }
 }

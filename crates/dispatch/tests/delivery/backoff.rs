@@ -246,7 +246,7 @@ async fn changing_the_endpoint_url_ends_its_429_pause() {
     assert!(setup.times_of(200).is_empty());
     setup.shards[0].patch(setup.endpoint, EndpointPatch { url: Some(format!("{URL}new")), ..EndpointPatch::default() });
     sleep(Duration::from_secs(2)).await;
-    assert!(setup.times_of(200).len() == 1 && setup.nodes[0].slowed().is_empty());
+    assert!(setup.times_of(200).len() == 1 && setup.nodes[0].slowed_endpoints().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,12 +254,12 @@ async fn nothing_is_sent_during_a_pause_and_the_limit_ends_after_the_last_429() 
     let setup = Setup::new(&[2], Box::new(|at_s, _| if at_s < 200.0 { 429 } else { 200 }), Some(60), 20).await;
     setup.publish(6);
     sleep(MINUTE / 2).await;
-    assert_eq!(setup.nodes[0].slowed()[0].paused_ms / 1_000, 30);
+    assert_eq!(setup.nodes[0].slowed_endpoints()[0].paused_ms / 1_000, 30);
     setup.publish(1_000);
     sleep(12 * MINUTE).await;
     let later = Vec::from_iter(setup.times_of(429).into_iter().filter(|at_s| *at_s > 1.0).map(|at_s| at_s as u64));
     assert_eq!(later, [60, 120, 180]);
-    assert!(setup.times_of(200).len() >= 1_000 && setup.nodes[0].slowed().is_empty());
+    assert!(setup.times_of(200).len() >= 1_000 && setup.nodes[0].slowed_endpoints().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, Version, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use onceward_dispatch::{AttemptFailure, DirectHosts, HttpSender, OutboundProxy, TransportConfig, WebhookRequest};
+use onceward_dispatch::{AttemptFailure, HttpSender, NoProxyRule, OutboundProxy, TransportConfig, WebhookRequest};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, generate_simple_self_signed};
 use tokio::{
@@ -286,7 +286,7 @@ async fn no_proxy_host_is_still_checked_by_the_ssrf_guard() {
     let (receiver, asked) = (TestReceiver::always(ok(200)).await, Arc::<Mutex<Vec<String>>>::default());
     let proxy =
         OutboundProxy::parse(&format!("http://ann:secret@{}", proxy(receiver.address, false, asked.clone()).await));
-    let no_proxy = Vec::from_iter(DirectHosts::parse("corp.example"));
+    let no_proxy = Vec::from_iter(NoProxyRule::parse("corp.example"));
     let (transport, port) =
         (TransportConfig { proxy, no_proxy, ..TransportConfig::default() }, receiver.address.port());
     let (inner, outer) = (format!("http://ops.corp.example:{port}/"), format!("http://shop.example:{port}/"));

@@ -144,7 +144,7 @@ fn gates_here(console: &Console) -> GatesReport {
 /// Returns all failing endpoints that this node knows. The list isn't truncated, because any number of them may have
 /// been deleted since.
 fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
-    console.api.dispatch.get().map(DispatchService::failing).unwrap_or_default()
+    console.api.dispatch.get().map(DispatchService::failing_endpoints).unwrap_or_default()
 }
 
 async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuery) -> BTreeMap<NodeId, T> {

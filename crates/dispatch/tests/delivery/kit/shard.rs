@@ -206,7 +206,7 @@ impl ShardFeed for FakeShard {
         ShardId(1)
     }
 
-    fn terms(&self) -> BoxStream<'static, Option<u64>> {
+    fn leader_terms(&self) -> BoxStream<'static, Option<u64>> {
         let mut terms = self.term.subscribe();
         terms.mark_changed();
         stream::unfold(terms, |mut terms| async move {
@@ -221,7 +221,7 @@ impl ShardFeed for FakeShard {
         std::future::ready(self.leads.load(Relaxed)).boxed()
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.leads.load(Relaxed)
     }
 
@@ -246,7 +246,7 @@ impl ShardFeed for FakeShard {
         read(&self.state.lock().1)
     }
 
-    fn record(&self, report: RecordOutcomes, _: Instant) -> BoxFuture<'_, RecordResult> {
+    fn record_outcomes(&self, report: RecordOutcomes, _: Instant) -> BoxFuture<'_, RecordResult> {
         self.reports.fetch_add(1, Relaxed);
         Box::pin(async move {
             // A log entry takes about this long.
