@@ -157,8 +157,8 @@ fn equivalent_path(path: &str) -> String {
 fn envoy_lookup(written: &str, request: &FuzzRequest<'_>) {
     let Ok(domain) = DomainConfig::parse(written) else { return };
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
-    if let Some((limit, key)) = domain.find(&descriptor) {
+    if let Some((limit, key)) = domain.find_match(&descriptor) {
         assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "{key}");
-        assert!(limit.rate.is_none_or(|rate| Policy::from_implicit_name(&rate.policy()).is_some()));
+        assert!(limit.rate.is_none_or(|rate| Policy::from_implicit_name(&rate.policy_name()).is_some()));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 const SECTION: Section = Section::EnvoyDomains;
 
 pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String>) -> Result<(), Problem> {
-    let here = domains::stored(app)?;
+    let here = domains::local_gate_table(app)?;
     for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
         let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
         report.record_unlisted_deletion(Change { loses, ..Change::delete(SECTION, &domain.name) });
@@ -23,7 +23,8 @@ pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String
     report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.entry_path(&name), text) else { continue };
-        let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));
+        let read =
+            check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::parse_domain_config(app, &name, &text));
         let Some(domain) = report.ok_or_record_errors(&at, read)? else { continue };
         report.warn(&at, domain.warnings);
         let fields = stored(&name).map(|stored| changed_fields(&lines_as_json(&stored.text), &lines_as_json(&text)));

@@ -59,7 +59,8 @@ pub async fn compare(
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses_policy(name)) {
-            let warnings = report.ok_or_record_errors(&at, gates::policies::check(&gate.spec, &policies.after))?;
+            let warnings =
+                report.ok_or_record_errors(&at, gates::policies::validate_limits(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, gates::warnings(&gate.spec));
@@ -90,8 +91,9 @@ pub async fn compare(
 }
 
 fn parse_entry(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
-    let (name, json) = (gates::name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
-    Ok(Gate { spec: gates::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
+    let (name, json) =
+        (gates::parse_gate_name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
+    Ok(Gate { spec: gates::parse_gate(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that

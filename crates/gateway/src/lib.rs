@@ -40,7 +40,7 @@ pub struct Gateway {
 pub const HAS_GATE_PORT: &[u8] = b"has gate port";
 
 impl Gateway {
-    pub fn has_port(&self) -> bool {
+    pub fn has_listener(&self) -> bool {
         self.settings.listen.is_some()
     }
 

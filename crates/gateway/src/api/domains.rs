@@ -48,20 +48,20 @@ fn not_found(domain: &str) -> Problem {
     Problem::not_found(format!("there is no domain {domain:?}"))
 }
 
-pub fn stored(app: &App) -> Result<Arc<GateTable>, Problem> {
+pub fn local_gate_table(app: &App) -> Result<Arc<GateTable>, Problem> {
     let gates = app.service.local_gates();
     gates.ok_or_else(|| Problem::unavailable("this node doesn't know the domains yet"))
 }
 
 /// Parses and validates the configuration text of a domain.
-pub fn read(app: &App, domain: &str, text: &str) -> Result<DomainConfig, Problem> {
+pub fn parse_domain_config(app: &App, domain: &str, text: &str) -> Result<DomainConfig, Problem> {
     let read = DomainConfig::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
     if read.name != domain {
         return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
     }
     let format = app.service.format();
     if !format.supports(Capability::DomainYaml)
-        && let Err(error) = format2::check(text)
+        && let Err(error) = format2::check_compatible(text)
     {
         return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));
     }
@@ -93,7 +93,7 @@ pub async fn put_domain(
     PathSegments(domain): PathSegments<String>,
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
-    let read = read(&app, &domain, &text)?;
+    let read = parse_domain_config(&app, &domain, &text)?;
     match app.service.put_domain(domain.clone(), text, deadline).await? {
         PutDomainOutcome::Stored { created, pending_nodes } => {
             info!(domain, "the limits of a domain are stored");
@@ -125,7 +125,7 @@ pub async fn get_domain(
     State(app): State<App>,
     PathSegments(domain): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    let stored = stored(&app)?;
+    let stored = local_gate_table(&app)?;
     let found = stored.domains.iter().find(|stored| stored.name == domain).ok_or_else(|| not_found(&domain))?;
     Ok(([(header::CONTENT_TYPE, "application/yaml")], found.text.clone()).into_response())
 }
@@ -136,7 +136,7 @@ pub async fn get_domain(
     responses((status = 200, description = "all domains", body = DomainsBody))
 )]
 pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, Problem> {
-    let domains = stored(&app)?.domains.iter().map(|domain| domain.name.clone()).collect();
+    let domains = local_gate_table(&app)?.domains.iter().map(|domain| domain.name.clone()).collect();
     Ok(Json(DomainsBody { domains }))
 }
 

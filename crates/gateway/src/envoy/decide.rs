@@ -32,7 +32,7 @@ const DESCRIPTORS_MAX: usize = 1_024;
 /// How many times to try to take all remaining tokens of a bucket, while other calls are also taking from it.
 const TAKE_REMAINING_TRIES: usize = 4;
 
-pub(super) struct EnvoyLimits {
+pub(super) struct EnvoyRateLimiter {
     pub app: App,
     pub domains: Arc<EnvoyDomains>,
     pub calendar_months: bool,
@@ -80,11 +80,11 @@ struct DescriptorDecision {
 struct Overloaded;
 
 /// Returns the over-limit response for a call that is too large to be counted.
-pub(super) fn too_large() -> (RateLimitResponse, EnvoyOutcome) {
+pub(super) fn too_large_response() -> (RateLimitResponse, EnvoyOutcome) {
     (RateLimitResponse { overall_code: Verdict::OverLimit.into(), ..Default::default() }, EnvoyOutcome::TooLarge)
 }
 
-impl EnvoyLimits {
+impl EnvoyRateLimiter {
     /// Decides a call and builds its response. If `is_overloaded`, every limit denies without being counted.
     pub(super) async fn decide_request(
         &self,
@@ -94,10 +94,11 @@ impl EnvoyLimits {
         is_overloaded: bool,
     ) -> Result<(RateLimitResponse, EnvoyOutcome), Problem> {
         if request.descriptors.len() > DESCRIPTORS_MAX {
-            return Ok(too_large());
+            return Ok(too_large_response());
         }
         let asked = self.match_descriptors(caller, request)?;
-        let decided = join_all(asked.into_iter().map(|asked| self.decide(asked, deadline, is_overloaded))).await;
+        let decided =
+            join_all(asked.into_iter().map(|asked| self.decide_descriptor(asked, deadline, is_overloaded))).await;
         let quotas = || decided.iter().filter(|decided| decided.is_quota);
         let refusing = || decided.iter().filter(|decided| decided.refuses);
         let is_over = refusing().any(|decided| !decided.is_quota)
@@ -109,7 +110,7 @@ impl EnvoyLimits {
             let wait_us = waits.reduce(|one, other| Some(one?.max(other?))).flatten();
             headers.extend(wait_us.map(|wait_us| answer::Header {
                 key: "retry-after".to_owned(),
-                value: seconds(wait_us).clamp(1, RETRY_AFTER_S_MAX).to_string(),
+                value: ceil_seconds(wait_us).clamp(1, RETRY_AFTER_S_MAX).to_string(),
             }));
             let is_overloaded = refusing().all(|decided| decided.is_overloaded);
             outcome = if is_overloaded { EnvoyOutcome::Overloaded } else { EnvoyOutcome::OverLimit };
@@ -131,7 +132,7 @@ impl EnvoyLimits {
         }
         let gates = self.app.service.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("this node doesn't know the limits yet"))?;
-        let Some(domain) = self.domains.named(&request.domain, &gates) else {
+        let Some(domain) = self.domains.get_config(&request.domain, &gates) else {
             self.domains.report_unknown(&request.domain, &self.app.frontend.metrics);
             return Ok(request.descriptors.iter().map(|_| DescriptorLimit::Unmatched).collect());
         };
@@ -141,7 +142,7 @@ impl EnvoyLimits {
                 descriptor.entries.iter().map(|entry| (&entry.key[..], &entry.value[..])).collect();
             found.push(match limit_override(descriptor) {
                 Some(limit) => Some((limit, bucket_key(&domain.name, &entries))),
-                None => domain.find(&entries).map(|(limit, key)| (limit.clone(), key)),
+                None => domain.find_match(&entries).map(|(limit, key)| (limit.clone(), key)),
             });
         }
         let replaced: BTreeSet<String> = found.iter().flatten().flat_map(|(limit, _)| limit.replaces.clone()).collect();
@@ -166,7 +167,12 @@ impl EnvoyLimits {
         asked.collect()
     }
 
-    async fn decide(&self, asked: DescriptorLimit, deadline: Instant, is_overloaded: bool) -> DescriptorDecision {
+    async fn decide_descriptor(
+        &self,
+        asked: DescriptorLimit,
+        deadline: Instant,
+        is_overloaded: bool,
+    ) -> DescriptorDecision {
         let counted = match asked {
             DescriptorLimit::DescriptorCheck(counted) => counted,
             DescriptorLimit::Unmatched | DescriptorLimit::Unlimited => {
@@ -186,7 +192,7 @@ impl EnvoyLimits {
             // A limit of zero denies everything, and needs no bucket.
             0 => Ok(None),
             _ if is_overloaded => Err(Overloaded),
-            _ => self.count(&counted, deadline).await.map(Some),
+            _ => self.charge_hits(&counted, deadline).await.map(Some),
         };
         let (allowed, remaining, wait_us) = match &result {
             Ok(Some(result)) if result.allowed => (true, result.remaining, Some(result.reset_after_us)),
@@ -203,7 +209,7 @@ impl EnvoyLimits {
             }),
             limit_remaining: remaining.try_into().unwrap_or(u32::MAX),
             // Round up to whole seconds. Envoy drops the nanoseconds, so a client would otherwise retry too early.
-            duration_until_reset: wait_us.map(|us| answer::Duration { seconds: seconds(us) as i64, nanos: 0 }),
+            duration_until_reset: wait_us.map(|us| answer::Duration { seconds: ceil_seconds(us) as i64, nanos: 0 }),
         };
         let retry_after_us = if allowed { Some(0) } else { wait_us };
         DescriptorDecision {
@@ -217,18 +223,18 @@ impl EnvoyLimits {
 
     /// Returns the name of the implicit policy for `rate`. Before format 3 the cluster has no calendar, so a month is
     /// always 30 days.
-    fn policy(&self, rate: EnvoyRate) -> String {
+    fn policy_name(&self, rate: EnvoyRate) -> String {
         match self.calendar_months
             && rate.unit == TimeUnit::Month
             && self.app.service.format().supports(Capability::Plans)
         {
             true => Policy::implicit_name_for_monthly_quota(rate.rate().amount),
-            false => rate.policy(),
+            false => rate.policy_name(),
         }
     }
 
-    async fn count(&self, counted: &DescriptorCheck, deadline: Instant) -> Result<ItemResult, Overloaded> {
-        let (policy, limit, hits) = (self.policy(counted.rate), counted.rate.rate().amount, counted.hits);
+    async fn charge_hits(&self, counted: &DescriptorCheck, deadline: Instant) -> Result<ItemResult, Overloaded> {
+        let (policy, limit, hits) = (self.policy_name(counted.rate), counted.rate.rate().amount, counted.hits);
         let check = async |mode, cost| {
             let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
@@ -282,6 +288,6 @@ fn hits(request: &RateLimitRequest, descriptor: &Descriptor) -> u64 {
     descriptor.hits_addend.as_ref().map_or_else(|| u64::from(request.hits_addend.max(1)), |hits| hits.value)
 }
 
-fn seconds(us: u64) -> u64 {
+fn ceil_seconds(us: u64) -> u64 {
     us.div_ceil(1_000_000)
 }

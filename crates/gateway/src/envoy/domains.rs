@@ -37,7 +37,7 @@ pub struct EnvoyDomains {
 impl EnvoyDomains {
     /// Returns the current configuration of a domain, from the files or else from `gates`, this node's copy of the
     /// cluster's store.
-    pub fn named(&self, name: &str, gates: &GateTable) -> Option<Arc<DomainConfig>> {
+    pub fn get_config(&self, name: &str, gates: &GateTable) -> Option<Arc<DomainConfig>> {
         if let Some(domain) = self.from_files.load().get(name) {
             return Some(domain.clone());
         }

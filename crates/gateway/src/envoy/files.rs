@@ -38,7 +38,7 @@ impl ConfigFiles {
     /// Reads all files and returns their domains. Returns `None` if the files are as they were at the last call.
     pub(super) fn load_if_changed(&mut self) -> Option<Result<DomainsByName, String>> {
         let mut texts = FileContents::new();
-        self.read(&self.root, self.root.is_dir(), &mut texts);
+        self.read_path(&self.root, self.root.is_dir(), &mut texts);
         if self.texts.as_ref() == Some(&texts) {
             return None;
         }
@@ -47,7 +47,7 @@ impl ConfigFiles {
         Some(loaded)
     }
 
-    fn read(&self, path: &Path, is_directory: bool, texts: &mut FileContents) {
+    fn read_path(&self, path: &Path, is_directory: bool, texts: &mut FileContents) {
         let read = match is_directory {
             true => self.read_directory(path, texts).map(|()| None),
             false => self.read_file(path).map(Some),
@@ -61,14 +61,14 @@ impl ConfigFiles {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             if !entry.file_name().as_encoded_bytes().starts_with(b".") {
-                self.read(&entry.path(), entry.file_type()?.is_dir(), texts);
+                self.read_path(&entry.path(), entry.file_type()?.is_dir(), texts);
             }
         }
         Ok(())
     }
 
     fn read_file(&self, file: &Path) -> io::Result<String> {
-        if !self.is_required(file) {
+        if !self.is_required_path(file) {
             let metadata = fs::metadata(file)?;
             if !metadata.is_file() || metadata.len() > OPTIONAL_BYTES_MAX {
                 return Err(io::Error::other(format!("it is no regular file of at most {OPTIONAL_BYTES_MAX} bytes")));
@@ -83,7 +83,7 @@ impl ConfigFiles {
         path == self.root || is_yaml && path.parent() == Some(&self.root)
     }
 
-    fn is_required(&self, path: &Path) -> bool {
+    fn is_required_path(&self, path: &Path) -> bool {
         // A directory is required if a file in it is in use. Paths below a directory sort directly after it.
         let next_in_use = self.in_use.range(path.to_owned()..).next();
         self.is_primary(path) || next_in_use.is_some_and(|file| file.starts_with(path))
@@ -94,9 +94,9 @@ impl ConfigFiles {
         files.sort_by_key(|(file, _)| !self.is_primary(file));
         let (mut domains, mut in_use) = (BTreeMap::new(), BTreeSet::new());
         for (file, text) in files {
-            match self.add(file, text, &mut domains) {
+            match self.add_file(file, text, &mut domains) {
                 Ok(()) => drop(in_use.insert(file.clone())),
-                Err(error) if self.is_required(file) => return Err(format!("{}: {error}", file.display())),
+                Err(error) if self.is_required_path(file) => return Err(format!("{}: {error}", file.display())),
                 // The parser's errors quote the text, and an unrelated file may hold a secret.
                 Err(_) if text.as_ref().is_ok_and(|text| !text.contains("domain")) => {
                     warn!(?file, error = "it names no domain", "a file in envoy.config is skipped");
@@ -108,7 +108,7 @@ impl ConfigFiles {
         Ok(domains.into_iter().map(|(name, domain)| (name, Arc::new(domain))).collect())
     }
 
-    fn add(
+    fn add_file(
         &self,
         file: &Path,
         text: &Result<String, String>,

@@ -54,7 +54,7 @@ struct Replaced {
 
 /// Checks that the release with format 2 can parse a text that this build has accepted. The error says what that
 /// release would reject.
-pub(crate) fn check(text: &str) -> Result<(), String> {
+pub(crate) fn check_compatible(text: &str) -> Result<(), String> {
     let options = serde_saphyr::options! {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_depth: 64 },

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, metadata::MetadataMap};
 
 use super::{
-    decide::{EnvoyLimits, EnvoyOutcome, too_large},
+    decide::{EnvoyOutcome, EnvoyRateLimiter, too_large_response},
     domains::EnvoyDomains,
     proto::{
         RateLimitRequest, RateLimitResponse,
@@ -49,8 +49,8 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 #[derive(Clone)]
 pub struct EnvoyService {
     app: App,
-    limits: RateLimitServiceServer<EnvoyLimits>,
-    health: HealthServer<EnvoyLimits>,
+    limits: RateLimitServiceServer<EnvoyRateLimiter>,
+    health: HealthServer<EnvoyRateLimiter>,
     in_flight: Arc<Semaphore>,
 }
 
@@ -68,7 +68,7 @@ struct CallInfo {
 impl EnvoyService {
     /// Creates the service. With `calendar_months`, the unit `month` means a calendar month in UTC.
     pub fn new(app: App, domains: Arc<EnvoyDomains>, calendar_months: bool) -> EnvoyService {
-        let limits = Arc::new(EnvoyLimits { app: app.clone(), domains, calendar_months });
+        let limits = Arc::new(EnvoyRateLimiter { app: app.clone(), domains, calendar_months });
         EnvoyService {
             limits: RateLimitServiceServer::from_arc(limits.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             health: HealthServer::from_arc(limits).max_decoding_message_size(BODY_BYTES_UNCOUNTED),
@@ -79,7 +79,7 @@ impl EnvoyService {
 
     async fn try_respond(&self, peer: IpAddr, request: Request<RequestBody>) -> Result<Response, Status> {
         if request.uri().path().starts_with("/grpc.health.") {
-            return Ok(call(self.health.clone(), request.map(Body::new)).await);
+            return Ok(call_grpc_service(self.health.clone(), request.map(Body::new)).await);
         }
         let at = Instant::now();
         // The host is not checked: Envoy makes up the host name, and no web page can speak gRPC.
@@ -91,16 +91,16 @@ impl EnvoyService {
         }
         let (mut head, body) = request.into_parts();
         let mut permits = Vec::new();
-        let read = timeout(BODY_READ_TIMEOUT, self.read(body, &mut permits)).await;
+        let read = timeout(BODY_READ_TIMEOUT, self.read_body(body, &mut permits)).await;
         let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??;
         head.extensions.insert(CallInfo { caller, at, is_overloaded: slot.is_err(), is_too_large: read.is_none() });
         let body = Body::from(read.unwrap_or_else(|| EMPTY_MESSAGE.to_vec()));
-        Ok(call(self.limits.clone(), Request::from_parts(head, body)).await)
+        Ok(call_grpc_service(self.limits.clone(), Request::from_parts(head, body)).await)
     }
 
     /// Reads a whole body. Returns `None` if it is too large, or if the node's budget for buffered bodies is used up.
     /// `permits` receives the body's share of that budget.
-    async fn read<'a>(
+    async fn read_body<'a>(
         &'a self,
         mut body: RequestBody,
         permits: &mut Vec<SemaphorePermit<'a>>,
@@ -132,7 +132,7 @@ impl EnvoyService {
     }
 }
 
-async fn call<S>(mut server: S, request: Request<Body>) -> Response
+async fn call_grpc_service<S>(mut server: S, request: Request<Body>) -> Response
 where
     S: tower::Service<Request<Body>, Response = Response<tonic::body::Body>, Error = std::convert::Infallible>,
 {
@@ -179,7 +179,7 @@ fn status_of(problem: Problem) -> Status {
 }
 
 #[tonic::async_trait]
-impl Health for EnvoyLimits {
+impl Health for EnvoyRateLimiter {
     async fn check(
         &self,
         _request: tonic::Request<HealthCheckRequest>,
@@ -192,15 +192,15 @@ impl Health for EnvoyLimits {
 }
 
 #[tonic::async_trait]
-impl RateLimitService for EnvoyLimits {
+impl RateLimitService for EnvoyRateLimiter {
     async fn should_rate_limit(
         &self,
         request: tonic::Request<RateLimitRequest>,
     ) -> Result<tonic::Response<RateLimitResponse>, Status> {
         let call_info = request.extensions().get::<CallInfo>().expect("the front notes every arrival");
-        let deadline = call_info.at + time_to_decide(request.metadata());
+        let deadline = call_info.at + decision_timeout(request.metadata());
         let answer = match call_info.is_too_large {
-            true => Ok(too_large()),
+            true => Ok(too_large_response()),
             false => self.decide_request(&call_info.caller, request.get_ref(), deadline, call_info.is_overloaded).await,
         };
         let outcome = match answer {
@@ -218,7 +218,7 @@ impl RateLimitService for EnvoyLimits {
 /// Returns how long the node may take to decide: slightly less than the caller's `grpc-timeout`
 /// (<https://grpc.io/docs/guides/wire/>). An Envoy that retries sends the shorter timeout of each try in a header of
 /// its own, which counts too.
-fn time_to_decide(metadata: &MetadataMap) -> Duration {
+fn decision_timeout(metadata: &MetadataMap) -> Duration {
     let max = Duration::from_millis(DEADLINE_MS_MAX);
     let read = || {
         let text = metadata.get("grpc-timeout")?.to_str().ok()?;

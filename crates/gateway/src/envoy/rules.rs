@@ -88,7 +88,7 @@ impl DomainConfig {
     /// Parses a domain's configuration from YAML or JSON.
     pub fn parse(text: &str) -> Result<DomainConfig, ConfigError> {
         let mut warnings = Warnings::default();
-        let read = yaml::read(text, &mut warnings)?;
+        let read = yaml::parse_domain(text, &mut warnings)?;
         read.warn_of_misplaced(&mut warnings)?;
         if !(1..=DOMAIN_BYTES_MAX).contains(&read.domain.value.len()) {
             return Err(ConfigError(with_location(
@@ -105,7 +105,7 @@ impl DomainConfig {
     pub(super) fn merge(&mut self, other: DomainConfig) -> Result<(), ConfigError> {
         for (key, of_key) in &other.rules.0 {
             let Some(own) = self.rules.0.get(key) else { continue };
-            if let Some(value) = of_key.values().find(|value| own.has(value)) {
+            if let Some(value) = of_key.values().find(|value| own.has_value(value)) {
                 return Err(ConfigError(format!("another file has a descriptor with key {key:?} and value {value:?}")));
             }
         }
@@ -122,11 +122,11 @@ impl DomainConfig {
     /// level. On each level an exact value takes precedence, then the patterns, then the rule for any value.
     ///
     /// Clients choose the entries, so they may be arbitrary bytes.
-    pub fn find(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&EnvoyLimit, String)> {
+    pub fn find_match(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&EnvoyLimit, String)> {
         let mut counted = Vec::new();
         let (mut rules, mut limit) = (&self.rules, None);
         for (key, value) in descriptor {
-            let (rule, value) = rules.find(key.as_ref(), value.as_ref())?;
+            let (rule, value) = rules.find_match(key.as_ref(), value.as_ref())?;
             counted.push((key.as_ref(), value));
             (rules, limit) = (&rule.inner, rule.limit.as_ref());
         }
@@ -173,7 +173,7 @@ impl Rules {
             return wrong("share_threshold needs a value with '*' in the descriptor");
         }
         let of_key = self.0.entry(key.clone()).or_default();
-        if of_key.has(&value) {
+        if of_key.has_value(&value) {
             return wrong(&format!("there is another descriptor with key {key:?} and value {value:?} beside the one"));
         }
         let limit = read.rate_limit.take().map(|limit| EnvoyLimit::new(*limit, &read, warnings)).transpose()?;
@@ -189,7 +189,7 @@ impl Rules {
     }
 
     /// Returns the rule that matches a descriptor entry, and the value to use in its bucket key.
-    fn find<'r: 'v, 'v>(&'r self, key: &[u8], value: &'v [u8]) -> Option<(&'r Rule, &'v [u8])> {
+    fn find_match<'r: 'v, 'v>(&'r self, key: &[u8], value: &'v [u8]) -> Option<(&'r Rule, &'v [u8])> {
         let of_key = self.0.get(str::from_utf8(key).ok()?)?;
         if let Some(rule) = str::from_utf8(value).ok().and_then(|value| of_key.exact.get(value)) {
             return Some((rule, value));
@@ -212,7 +212,7 @@ impl KeyRules {
     }
 
     /// Returns whether a rule is configured with exactly this value.
-    fn has(&self, value: &str) -> bool {
+    fn has_value(&self, value: &str) -> bool {
         self.exact.contains_key(value)
             || self.patterns.iter().any(|(pattern, _)| pattern.0 == value)
             || value.is_empty() && self.any.is_some()
@@ -284,7 +284,7 @@ impl TimeUnit {
 
 impl EnvoyRate {
     /// Returns the name of the implicit policy for this rate, which doesn't have to be created.
-    pub fn policy(self) -> String {
+    pub fn policy_name(self) -> String {
         Policy::implicit_name_for_rate(self.rate())
     }
 
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     fn found<'a>(domain: &'a DomainConfig, descriptor: &[(&str, &str)]) -> Option<(&'a str, String)> {
-        domain.find(descriptor).map(|(limit, key)| (limit.name.as_str(), key))
+        domain.find_match(descriptor).map(|(limit, key)| (limit.name.as_str(), key))
     }
 
     /// Builds a domain from shorthand YAML in which each limit has only a name.
@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn every_time_unit_maps_to_an_implicit_policy_name() {
-        let names = TimeUnit::ALL.map(|(_, unit)| EnvoyRate { requests: u32::MAX, unit }.policy());
+        let names = TimeUnit::ALL.map(|(_, unit)| EnvoyRate { requests: u32::MAX, unit }.policy_name());
         let expected = [
             "1000000000/s",
             "4294967295/min",

@@ -120,16 +120,16 @@ const FIELDS: [&str; 16] = [
 ];
 
 /// Parses a domain's configuration from YAML or JSON.
-pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
+pub(super) fn parse_domain(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    aliases::check(text, &budget(text)).map_err(ConfigError)?;
-    let strict = match serde_saphyr::from_str_with_options(text, options(text, DuplicateKeyPolicy::Error)) {
+    aliases::check(text, &parser_budget(text)).map_err(ConfigError)?;
+    let strict = match serde_saphyr::from_str_with_options(text, parser_options(text, DuplicateKeyPolicy::Error)) {
         Ok(read) => return Ok(read),
         Err(error) => error,
     };
     let mut bytes = text.as_bytes();
-    let mut documents = serde_saphyr::read_with_options(&mut bytes, options(text, DuplicateKeyPolicy::LastWins));
+    let mut documents = serde_saphyr::read_with_options(&mut bytes, parser_options(text, DuplicateKeyPolicy::LastWins));
     let first = documents.next().ok_or_else(|| ConfigError(strict.to_string()))?;
     let first = first.map_err(|error| ConfigError(error.to_string()))?;
     if let Error::DuplicateMappingKey { key, location } = strict {
@@ -144,7 +144,7 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, Conf
 
 /// Returns the parser's limits, which bound the expansion of aliases. They grow with the text, so literal content
 /// doesn't count.
-fn budget(text: &str) -> Budget {
+fn parser_budget(text: &str) -> Budget {
     let mut budget = Budget::default();
     budget.max_depth = DEPTH_MAX;
     budget.max_nodes += text.len() / 2;
@@ -153,13 +153,13 @@ fn budget(text: &str) -> Budget {
     budget
 }
 
-fn options(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Options {
+fn parser_options(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Options {
     serde_saphyr::options! {
         with_snippet: false,
         duplicate_keys: duplicate_keys,
         legacy_octal_numbers: true,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        budget: Some(budget(text)),
+        budget: Some(parser_budget(text)),
     }
 }
 

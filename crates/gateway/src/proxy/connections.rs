@@ -135,7 +135,7 @@ impl Drop for UpstreamBody {
 /// happened.
 struct IgnoreWriteAfterClose<S>(S);
 
-fn unless_closed<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {
+fn ignore_closed_error<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {
     match ready!(written) {
         Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
             Poll::Ready(Ok(done))
@@ -152,7 +152,7 @@ impl<S: Read + Unpin> Read for IgnoreWriteAfterClose<S> {
 
 impl<S: Write + Unpin> Write for IgnoreWriteAfterClose<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        unless_closed(Pin::new(&mut self.0).poll_write(context, bytes), bytes.len())
+        ignore_closed_error(Pin::new(&mut self.0).poll_write(context, bytes), bytes.len())
     }
 
     fn poll_write_vectored(
@@ -161,7 +161,7 @@ impl<S: Write + Unpin> Write for IgnoreWriteAfterClose<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let length = slices.iter().map(|slice| slice.len()).sum();
-        unless_closed(Pin::new(&mut self.0).poll_write_vectored(context, slices), length)
+        ignore_closed_error(Pin::new(&mut self.0).poll_write_vectored(context, slices), length)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -169,7 +169,7 @@ impl<S: Write + Unpin> Write for IgnoreWriteAfterClose<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        unless_closed(Pin::new(&mut self.0).poll_flush(context), ())
+        ignore_closed_error(Pin::new(&mut self.0).poll_flush(context), ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

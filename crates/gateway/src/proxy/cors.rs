@@ -14,33 +14,33 @@ use axum::http::{
 };
 use onceward_core::gates::{ANY_ORIGIN, GateSpec};
 
-use super::headers::list;
+use super::headers::list_elements;
 
 const EXPOSED: &str = "Retry-After, RateLimit, RateLimit-Policy, RateLimit-Limit, RateLimit-Remaining, RateLimit-Reset, \
                        Idempotent-Replayed, X-Request-Id";
 
 /// The result of matching a request's origin against a gate's `cors_origins`.
 #[derive(Default)]
-pub struct Cors {
+pub struct CorsDecision {
     /// The value for `Access-Control-Allow-Origin`, if the origin is allowed.
     allowed: Option<HeaderValue>,
     /// Whether the response depends on the origin, and so needs `Vary: Origin`.
     varies: bool,
 }
 
-impl Cors {
-    pub fn of(spec: &GateSpec, head: &Head) -> Cors {
+impl CorsDecision {
+    pub fn for_request(spec: &GateSpec, head: &Head) -> CorsDecision {
         let named = || spec.cors_origins.iter().filter(|allowed| *allowed != ANY_ORIGIN);
         let is_named =
             |origin: &&HeaderValue| named().any(|allowed| origin_matches(allowed, origin.to_str().unwrap_or_default()));
         let for_all = spec.cors_origins.iter().any(|allowed| allowed == ANY_ORIGIN);
         let allowed = head.headers.get(ORIGIN).filter(is_named).cloned();
         let allowed = allowed.or(for_all.then_some(HeaderValue::from_static(ANY_ORIGIN)));
-        Cors { allowed, varies: named().next().is_some() }
+        CorsDecision { allowed, varies: named().next().is_some() }
     }
 
     /// Returns the headers for the gate's own response if the request is a preflight from an allowed origin.
-    pub fn preflight(&self, head: &Head) -> Option<HeaderMap> {
+    pub fn preflight_headers(&self, head: &Head) -> Option<HeaderMap> {
         if self.allowed.is_none() || preflight_method(head).is_none() {
             return None;
         }
@@ -67,10 +67,10 @@ impl Cors {
             headers.entry(ACCESS_CONTROL_ALLOW_ORIGIN).or_insert(origin);
         }
         if headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
-            merge(headers, ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+            merge_list_header(headers, ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
         }
         if self.varies {
-            merge(headers, VARY, "Origin");
+            merge_list_header(headers, VARY, "Origin");
         }
     }
 }
@@ -87,8 +87,8 @@ fn origin_matches(allowed: &str, origin: &str) -> bool {
 }
 
 /// Adds the missing names from `ours` to a list-valued header, and writes it as a single header line.
-fn merge(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
-    let mut names: Vec<&str> = list(headers, &name).collect();
+fn merge_list_header(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
+    let mut names: Vec<&str> = list_elements(headers, &name).collect();
     for own in ours.split(", ") {
         if !names.iter().any(|name| name.eq_ignore_ascii_case(own)) {
             names.push(own);

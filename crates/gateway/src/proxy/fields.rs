@@ -30,7 +30,7 @@ pub struct FieldValues {
 }
 
 impl FieldValues {
-    pub fn of(head: &Head, body: &[u8], name: &str) -> FieldValues {
+    pub fn find(head: &Head, body: &[u8], name: &str) -> FieldValues {
         let (kind, query) = (content_type_of(&head.headers), head.uri.query().unwrap_or_default());
         let mut found =
             FieldValues { is_latin: charsets(&kind).any(|it| it == "iso-8859-1"), ..FieldValues::default() };
@@ -40,7 +40,7 @@ impl FieldValues {
         }
         let is_decoded = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii", "iso-8859-1"].contains(&it));
         // Django decodes the query in the character set of the body.
-        if (has_odd_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
+        if (has_ascii_incompatible_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
             || !(is_decoded || found.values.iter().all(|value| value.is_ascii()))
         {
             found.ambiguity = found.form_ambiguity().or(Some(ODD_CHARSET));
@@ -51,18 +51,21 @@ impl FieldValues {
         found
     }
 
-    /// Like [`FieldValues::of`], for a field that is usually not in the body. The body is parsed only if it may mention
+    /// Like [`FieldValues::find`], for a field that is usually not in the body. The body is parsed only if it may mention
     /// the field.
-    pub fn of_parameter(head: &Head, body: &[u8], name: &str) -> FieldValues {
+    pub fn find_parameter(head: &Head, body: &[u8], name: &str) -> FieldValues {
         let kind = content_type_of(&head.headers);
-        let mut found =
-            FieldValues::of(head, if has_odd_charset(&kind) || may_mention(body, name) { body } else { &[] }, name);
+        let mut found = FieldValues::find(
+            head,
+            if has_ascii_incompatible_charset(&kind) || may_mention(body, name) { body } else { &[] },
+            name,
+        );
         let is_object = matches!(body.trim_ascii_start(), [b'{' | b'/', ..]);
         found
             .ambiguity
             .take_if(|ambiguity| *ambiguity == ODD_JSON && (!is_object || media_type_of(&kind).contains("/jsonl")));
         if multipart::unambiguous_boundary(&head.headers).is_some() {
-            found.ambiguity.take_if(|ambiguity| *ambiguity == ODD_PARTS && !may_name_part(body, name));
+            found.ambiguity.take_if(|ambiguity| *ambiguity == ODD_PARTS && !may_have_part_named(body, name));
         }
         found
     }
@@ -73,7 +76,7 @@ impl FieldValues {
 
     fn read_body(&mut self, headers: &HeaderMap, essence: &str, body: &[u8], name: &str) {
         if essence.starts_with("multipart/") {
-            self.read_parts(headers, body, name);
+            self.read_multipart(headers, body, name);
         } else if !essence.contains("json") {
             let text = String::from_utf8_lossy(body);
             self.read_form(&text, name);
@@ -104,19 +107,21 @@ impl FieldValues {
         let of_rack = form.contains([';', '\0']).then(|| form.trim_end_matches('\0').split(['&', ';']));
         let pairs = form.split('&').chain(of_rack.into_iter().flatten()).filter_map(|pair| pair.split_once('='));
         for (field, value) in pairs.filter(|(field, _)| field.len() >= name.len()) {
-            if may_mean(&String::from_utf8_lossy(&decoded(field)), name) {
+            if may_match_name(&String::from_utf8_lossy(&decoded(field)), name) {
                 self.add(&decoded(value));
             }
         }
     }
 
-    fn read_parts(&mut self, headers: &HeaderMap, body: &[u8], name: &str) {
+    fn read_multipart(&mut self, headers: &HeaderMap, body: &[u8], name: &str) {
         let Some(parts) = multipart::unambiguous_parts(headers, body) else { return self.ambiguity = Some(ODD_PARTS) };
         for (head, content) in
-            parts.iter().filter(|part| multipart::possible_names(&part.0).any(|it| may_mean(&it, name)))
+            parts.iter().filter(|part| multipart::possible_names(&part.0).any(|it| may_match_name(&it, name)))
         {
             let mut encodings = head.split("content-transfer-encoding").skip(1).filter_map(|rest| rest.lines().next());
-            if has_odd_charset(head) || encodings.any(|it| ![": 7bit", ": 8bit", ": binary"].contains(&it)) {
+            if has_ascii_incompatible_charset(head)
+                || encodings.any(|it| ![": 7bit", ": 8bit", ": binary"].contains(&it))
+            {
                 self.ambiguity = Some(ODD_PARTS);
             }
             self.add(content);
@@ -151,12 +156,12 @@ pub fn may_mention(bytes: &[u8], name: &str) -> bool {
 }
 
 /// Returns whether a multipart body may have a part with this name, however a parser splits it into parts.
-pub fn may_name_part(body: &[u8], name: &str) -> bool {
+pub fn may_have_part_named(body: &[u8], name: &str) -> bool {
     let text = String::from_utf8_lossy(body).to_lowercase();
     // PHP joins the lines of a folded header.
     let mut readings = [text.replace('\n', "\r\n"), text.replace(['\r', '\n'], " ")].into_iter();
     readings.any(|text| {
-        multipart::has_encoded_name(&text) || multipart::possible_names(&text).any(|it| may_mean(&it, name))
+        multipart::has_encoded_name(&text) || multipart::possible_names(&text).any(|it| may_match_name(&it, name))
     })
 }
 
@@ -175,7 +180,7 @@ fn charsets(header: &str) -> impl Iterator<Item = &str> {
     named.map(|rest| rest.trim_matches([' ', '=', '"']))
 }
 
-fn has_odd_charset(header: &str) -> bool {
+fn has_ascii_incompatible_charset(header: &str) -> bool {
     charsets(header)
         .any(|name| !ASCII_COMPATIBLE_CHARSETS.split(' ').any(|start| name.starts_with(start)) || name.contains("sig"))
 }
@@ -184,14 +189,14 @@ fn decode_latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-fn may_mean(field: &str, name: &str) -> bool {
-    fn words(text: &str) -> impl Iterator<Item = &str> {
+fn may_match_name(field: &str, name: &str) -> bool {
+    fn name_segments(text: &str) -> impl Iterator<Item = &str> {
         text.split(['[', ']', '.']).filter(|word| !word.is_empty())
     }
     // `email[]` and `email[0]` count too, because a database query accepts a list as well.
     let is_same = |field: &str| {
-        let mut given = words(field);
-        words(name).all(|word| given.next().is_some_and(|given| given.eq_ignore_ascii_case(word)))
+        let mut given = name_segments(field);
+        name_segments(name).all(|word| given.next().is_some_and(|given| given.eq_ignore_ascii_case(word)))
             && given.all(|index| index.trim().bytes().all(|byte| byte.is_ascii_digit()))
     };
     let field = field
@@ -230,7 +235,7 @@ mod tests {
         ] {
             let (head, ()) =
                 Request::post(format!("/?{query}")).header(CONTENT_TYPE, kind).body(()).unwrap().into_parts();
-            let found = FieldValues::of(&head, body.as_bytes(), "a_b");
+            let found = FieldValues::find(&head, body.as_bytes(), "a_b");
             assert_eq!(found.ambiguity.map_or(Ok(found.values.join(" ")), Err), expected.map(str::to_owned), "{body}");
         }
     }

@@ -12,7 +12,7 @@ use axum::{
 use onceward_core::idempotency::Account;
 use onceward_http::{REQUEST_ID, problem::Problem};
 
-use super::request_parts::RequestSource;
+use super::request_parts::RequestAddresses;
 
 /// The hop-by-hop headers, which apply to only one connection (RFC 9110, 7.6.1).
 static HOP_BY_HOP: [HeaderName; 8] = [
@@ -43,14 +43,14 @@ const OWN_PREFIX: &str = "onceward-";
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 
 /// Returns the elements of a comma-separated header, across all of its lines.
-pub fn list<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
+pub fn list_elements<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim).filter(|element| !element.is_empty())
 }
 
 /// Returns the additional hop-by-hop headers that the `Connection` header names.
-fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
-    let named = list(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
+fn connection_header_names(headers: &HeaderMap) -> Vec<HeaderName> {
+    let named = list_elements(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
     let named = named.filter(|name| !HOP_BY_HOP.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
     named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
@@ -58,11 +58,11 @@ fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
 /// Removes the request headers that `Connection` names, and rejects unsupported transfer codings. This runs first, so
 /// that the limits and the upstream see the same request.
 pub fn strip_connection_headers(headers: &mut HeaderMap) -> Result<(), Problem> {
-    if list(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
+    if list_elements(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
         return Err(Problem::invalid("Transfer-Encoding must be chunked; name a compression in Content-Encoding")
             .with_status(StatusCode::NOT_IMPLEMENTED));
     }
-    for name in named_by_connection(headers) {
+    for name in connection_header_names(headers) {
         // Otherwise a client could strip a header that a proxy has added.
         if is_forwarding_header(name.as_str()) || END_TO_END.contains(&name.as_str()) {
             return Err(Problem::invalid(format!("the Connection header must not name {name}, which is for the API")));
@@ -145,10 +145,10 @@ pub fn account_header(account: &Account) -> Option<(HeaderName, HeaderValue)> {
 
 /// Builds the headers of the request to the upstream. `read` names the headers that the gate has used for keys, whose
 /// look-alikes are dropped.
-pub fn for_upstream(
+pub fn build_upstream_headers(
     head: &Head,
     read: &[&str],
-    sender: RequestSource,
+    sender: RequestAddresses,
     scheme: &'static str,
     request_id: &HeaderValue,
 ) -> HeaderMap {
@@ -190,15 +190,16 @@ pub fn set_body_framing(headers: &mut HeaderMap, method: &Method, body: &Body) {
     }
 }
 
-fn add_forwarding_headers(headers: &mut HeaderMap, sender: RequestSource, scheme: &'static str) {
+fn add_forwarding_headers(headers: &mut HeaderMap, sender: RequestAddresses, scheme: &'static str) {
     let peer = sender.peer.to_string();
-    let peer_value = value(&peer);
+    let peer_value = header_value(&peer);
     let mut callers = String::new();
     for caller in headers.get_all(&X_FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok()) {
         callers.extend([caller, ", "]);
     }
-    let client = if sender.client == sender.peer { peer_value.clone() } else { value(&sender.client.to_string()) };
-    headers.insert(X_FORWARDED_FOR, if callers.is_empty() { peer_value } else { value(&(callers + &peer)) });
+    let client =
+        if sender.client == sender.peer { peer_value.clone() } else { header_value(&sender.client.to_string()) };
+    headers.insert(X_FORWARDED_FOR, if callers.is_empty() { peer_value } else { header_value(&(callers + &peer)) });
     headers.insert(X_REAL_IP, client);
     headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
     let host = headers.get(HOST).cloned();
@@ -210,16 +211,16 @@ fn add_forwarding_headers(headers: &mut HeaderMap, sender: RequestSource, scheme
         Some(host) => ["for=", &node, ";host=\"", host, "\";proto=", scheme].concat(),
         None => ["for=", &node, ";proto=", scheme].concat(),
     };
-    headers.append(header::FORWARDED, value(&element));
+    headers.append(header::FORWARDED, header_value(&element));
 }
 
-fn value(text: &str) -> HeaderValue {
+fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("addresses and checked hosts are visible ASCII")
 }
 
 /// Removes hop-by-hop headers and Onceward's own headers from an upstream's response.
 pub fn strip_for_client(headers: &mut HeaderMap, status: StatusCode) {
-    let mut removed = named_by_connection(headers);
+    let mut removed = connection_header_names(headers);
     let upgrade = headers.get(header::UPGRADE).filter(|_| status == StatusCode::SWITCHING_PROTOCOLS).cloned();
     let goes = |name: &&HeaderName| HOP_BY_HOP.contains(name) || name.as_str().starts_with(OWN_PREFIX);
     removed.extend(headers.keys().filter(goes).cloned());
@@ -245,8 +246,9 @@ mod tests {
         }
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let sender = RequestSource { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
-        for_upstream(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
+        let sender =
+            RequestAddresses { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
+        build_upstream_headers(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
     }
 
     fn all(headers: &HeaderMap, name: &str) -> Vec<String> {

@@ -85,14 +85,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use cors::Cors;
+use cors::CorsDecision;
 use futures::{
     FutureExt,
     future::{BoxFuture, select},
 };
 use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprints};
 use idle_timeout::IdleTimeoutBody;
-use leases::{Admission, CallLeases, LeaseGuard};
+use leases::{Admission, LeaseGuard, LeaseTracker};
 use long_bodies::StreamedFieldChecker;
 use onceward_core::{
     gates::{HostHeader, RefusalTemplate, RouteMatch, RouteSpec},
@@ -112,8 +112,8 @@ use onceward_shard::OsEntropy;
 use onceward_tasks::abort_on_panic;
 use onceward_trace::{Span, SpanKind};
 use receiving::{IncomingWebhook, WebhookHandling};
-use request_context::{RequestContext, gate_of, host_of, with_guess_hint};
-use request_parts::RequestSource;
+use request_context::{RequestContext, gate_of, host_of, with_parser_guess_hint};
+use request_parts::RequestAddresses;
 pub(crate) use servers::RoundRobin;
 pub use servers::error_chain;
 use tokio::{
@@ -125,8 +125,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
 use traffic::RouteId;
-use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, request_to};
-use usage::UsageInjector;
+use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, build_request};
+use usage::IncludeUsageInjector;
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -140,9 +140,9 @@ struct ProxyState {
     scheme: &'static str,
     /// Permits that limit the concurrent requests with idempotency keys.
     open_calls: Arc<Semaphore>,
-    responses: Arc<idempotency::ResponseBudget>,
+    responses: Arc<idempotency::ResponseMemoryBudget>,
     calls: TaskTracker,
-    leases: CallLeases,
+    leases: LeaseTracker,
 }
 
 /// A request that its limits have admitted.
@@ -159,7 +159,7 @@ struct AdmittedRequest<'a> {
 #[derive(Default)]
 struct ResponseExtras {
     limits: HeaderMap,
-    cors: Cors,
+    cors: CorsDecision,
     refusal: Option<RefusalTemplate>,
     /// The matched route, for the traffic counts.
     route: Option<RouteId>,
@@ -170,8 +170,8 @@ impl Proxy {
         let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
-        let leases = CallLeases::new(calls.clone(), gateway.settings.max_open_calls as usize);
-        let responses = idempotency::ResponseBudget::new(gateway.settings.buffered_bytes());
+        let leases = LeaseTracker::new(calls.clone(), gateway.settings.max_open_calls as usize);
+        let responses = idempotency::ResponseMemoryBudget::new(gateway.settings.buffered_bytes());
         Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
@@ -182,7 +182,7 @@ impl Proxy {
         self.0.calls.close();
         if timeout(wait_max, self.0.calls.wait()).await.is_err() {
             warn!(calls = self.0.calls.len(), "APIs did not answer in time; what was asked of them is unclear");
-            self.0.leases.abandon().await;
+            self.0.leases.settle_running_calls().await;
         }
     }
 
@@ -195,7 +195,7 @@ impl Proxy {
         let mut extras = ResponseExtras::default();
         let answer = {
             // Pin this large future here, so that its wrappers hold only a pointer to it.
-            let passing = pin!(self.0.handle(peer, request, &request_id, &mut extras));
+            let passing = pin!(self.0.try_handle_request(peer, request, &request_id, &mut extras));
             traced.in_scope(passing.instrument(span)).await
         };
         let mut response =
@@ -248,7 +248,7 @@ impl RequestHandler for Proxy {
 impl Gateway {
     /// Returns the timeouts for a request, and the gate's upstream servers that this node's settings allow, in the
     /// order in which to try them.
-    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<UpstreamTarget, Problem> {
+    fn upstream_target(&self, gate: &Gate, route: &RouteSpec) -> Result<UpstreamTarget, Problem> {
         let allowed = gate.spec.upstream_urls().filter_map(|upstream| {
             self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
         });
@@ -264,7 +264,7 @@ impl Gateway {
 }
 
 impl ProxyState {
-    async fn handle(
+    async fn try_handle_request(
         &self,
         peer: IpAddr,
         request: Request<Body>,
@@ -280,21 +280,21 @@ impl ProxyState {
         let gates = self.gateway.api.service.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
-        extras.cors = Cors::of(&gate.spec, &head);
+        extras.cors = CorsDecision::for_request(&gate.spec, &head);
         extras.refusal = gate.spec.options.refusal.clone();
-        if let Some(headers) = extras.cors.preflight(&head) {
+        if let Some(headers) = extras.cors.preflight_headers(&head) {
             return Ok((StatusCode::NO_CONTENT, headers).into_response());
         }
         headers::strip_connection_headers(&mut head.headers)?;
         if !headers::decrement_max_forwards(&mut head) {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
-        let sender = RequestSource::new(&self.gateway.api.frontend.settings, peer, &head);
+        let sender = RequestAddresses::new(&self.gateway.api.frontend.settings, peer, &head);
         let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
-        let mut matched = context.find()?;
-        extras.route = Some(RouteId::of(&gate.name, matched.route));
+        let mut matched = context.match_route()?;
+        extras.route = Some(RouteId::new(&gate.name, matched.route));
         if let Some(spec) = &matched.route.receive {
-            let headers = headers::for_upstream(&head, &[], sender, self.scheme, request_id);
+            let headers = headers::build_upstream_headers(&head, &[], sender, self.scheme, request_id);
             return match Box::pin(IncomingWebhook { context: &context, found: &matched, spec }.respond(headers, body))
                 .await
             {
@@ -312,14 +312,14 @@ impl ProxyState {
         if headers::is_upgrade(&head.headers) && is_free(&matched) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
-            return Err(with_guess_hint(!is_free(&matched.without_guesses()), problem));
+            return Err(with_parser_guess_hint(!is_free(&matched.without_guesses()), problem));
         }
         let text = read.as_deref().unwrap_or_default();
-        let mut plan = context.plan(&matched, text).await?;
-        context.record_unread_shadows(&plan);
+        let mut plan = context.plan_checks(&matched, text).await?;
+        context.record_skipped_shadow_limits(&plan);
         if matched.refuses_background_requests() && usage::may_request_background_mode(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(with_guess_hint(!matched.without_guesses().refuses_background_requests(), problem));
+            return Err(with_parser_guess_hint(!matched.without_guesses().refuses_background_requests(), problem));
         }
         let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
         if let Err(refusal) = &taken
@@ -333,13 +333,13 @@ impl ProxyState {
         let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard };
         let answer = match late {
             Some(late) => {
-                let refusal = Box::pin(late.refusal(&context, &mut plan, &mut extras.limits).map(Err));
+                let refusal = Box::pin(late.wait_for_denial(&context, &mut plan, &mut extras.limits).map(Err));
                 select(refusal, Box::pin(self.forward(&context, &matched, admitted))).await.factor_first().0
             }
             None => self.forward(&context, &matched, admitted).await,
         };
         if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
-            Box::pin(self.leases.refund(&self.gateway, quotas)).await;
+            Box::pin(self.leases.refund_quotas(&self.gateway, quotas)).await;
         }
         let due = answer.as_ref().map(|answer| resets::commands_for(&plan, answer.status())).unwrap_or_default();
         if !due.is_empty() {
@@ -366,8 +366,9 @@ impl ProxyState {
         let has_fields = !body.is_end_stream()
             && (reads_method || matched.query_parameter_names().next().is_some())
             && fields::may_be_in_body(headers);
-        let blame =
-            |matched: &RouteMatch<'_, '_>, problem| with_guess_hint(!matched.without_guesses().reads_body(), problem);
+        let blame = |matched: &RouteMatch<'_, '_>, problem| {
+            with_parser_guess_hint(!matched.without_guesses().reads_body(), problem)
+        };
         if matched.reads_body() {
             let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
@@ -375,7 +376,7 @@ impl ProxyState {
             let PeekedBody { body: rest, start, is_complete: is_whole } =
                 Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
-                return StreamedFieldChecker::watch(context, matched, &start, rest)
+                return StreamedFieldChecker::wrap_body(context, matched, &start, rest)
                     .map(|(body, late)| (body, None, Some(late)));
             }
             (body, read) = (rest, Some(start));
@@ -409,10 +410,10 @@ impl ProxyState {
             AdmittedRequest { request_id, account, mut body, read, mut lease_guard },
         ) = (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
-        let target = self.gateway.target(gate, matched.route)?;
+        let target = self.gateway.upstream_target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
         let read_headers = Vec::from_iter(matched.header_names_read().chain(key_header.as_deref()));
-        let mut headers = headers::for_upstream(head, &read_headers, sender, self.scheme, request_id);
+        let mut headers = headers::build_upstream_headers(head, &read_headers, sender, self.scheme, request_id);
         headers.extend(headers::method_overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
@@ -424,11 +425,11 @@ impl ProxyState {
         if let Some(lease_guard) =
             lease_guard.as_mut().filter(|_| !body.is_end_stream() && matched.requests_stream_usage())
         {
-            lease_guard.usage_asked = Some(UsageInjector::default());
+            lease_guard.usage_asked = Some(IncludeUsageInjector::default());
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
-            with_guess_hint(
+            with_parser_guess_hint(
                 is_of_key && matched.route.idempotency.is_none(),
                 idempotency::with_key_header_name(&gate.spec, problem),
             )
@@ -451,8 +452,8 @@ impl ProxyState {
                 spec: spec.clone(),
                 account,
                 key,
-                attempt: secret_id(),
-                fingerprints: RequestFingerprints::of(gate, &host_of(head), &request, &matched.overrides, format),
+                attempt: unguessable_id(),
+                fingerprints: RequestFingerprints::compute(gate, &host_of(head), &request, &matched.overrides, format),
                 target: UpstreamTarget { timeout: Duration::from_millis(spec.timeout_ms), ..target },
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
@@ -469,8 +470,13 @@ impl ProxyState {
             };
         }
         headers::set_body_framing(&mut headers, &head.method, &body);
-        self.forward_streaming(target, matched.route, request_to(&head.method, &head.uri, headers, body), lease_guard)
-            .await
+        self.forward_streaming(
+            target,
+            matched.route,
+            build_request(&head.method, &head.uri, headers, body),
+            lease_guard,
+        )
+        .await
     }
 
     /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.
@@ -516,10 +522,13 @@ impl ProxyState {
         let mut response = match lease_guard {
             Some(lease_guard) => {
                 let upstreams = self.gateway.upstreams.clone();
-                Box::pin(lease_guard.run_call(async move { call(&upstreams, &target, request, idle_timeout).await }))
-                    .await?
+                Box::pin(
+                    lease_guard
+                        .run_call(async move { call_upstream(&upstreams, &target, request, idle_timeout).await }),
+                )
+                .await?
             }
-            None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
+            None => call_upstream(&self.gateway.upstreams, &target, request, idle_timeout).await?,
         };
         let status = response.status();
         // A proxy responds with its own HTTP version, whatever the upstream speaks (RFC 9110, 6.2).
@@ -529,7 +538,7 @@ impl ProxyState {
     }
 }
 
-async fn call(
+async fn call_upstream(
     upstreams: &UpstreamClient,
     target: &UpstreamTarget,
     request: Request<Body>,
@@ -548,6 +557,6 @@ async fn call(
 
 /// Returns a random id for a lease or an attempt. It must be unguessable, because anyone who knows it can end that
 /// lease or attempt.
-fn secret_id() -> String {
+fn unguessable_id() -> String {
     format!("{:032x}", OsEntropy.nonce())
 }

@@ -8,7 +8,7 @@ use onceward_core::gates::{DuplicatePart, field_name_matches};
 pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<Item = &'b [u8]> + use<'b>> {
     let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     kind.get(..10).filter(|start| start.eq_ignore_ascii_case("multipart/"))?;
-    let delimiter = format!("\r\n--{}", parameter(kind, "boundary")?);
+    let delimiter = format!("\r\n--{}", header_parameter(kind, "boundary")?);
     // The first boundary needs no line break before it.
     let (start, mut rest) = match body.strip_prefix(&delimiter.as_bytes()[2..]) {
         Some(rest) => (Some(&body[..0]), Some(rest)),
@@ -24,13 +24,13 @@ pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<It
 }
 
 /// Returns the content of the form field `name`, or an error if it occurs twice.
-pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Option<&'b [u8]>, DuplicatePart> {
+pub fn find_field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Option<&'b [u8]>, DuplicatePart> {
     let mut contents = parts.skip(1).filter_map(|part| {
         let end = memmem::find(part, b"\r\n\r\n")?;
         let head = String::from_utf8_lossy(&part[..end]);
         let mut headers = head.lines().filter_map(|line| line.split_once(':'));
         let (_, disposition) = headers.find(|(header, _)| header.eq_ignore_ascii_case("content-disposition"))?;
-        field_name_matches(parameter(disposition, "name")?, name).then(|| &part[end + 4..])
+        field_name_matches(header_parameter(disposition, "name")?, name).then(|| &part[end + 4..])
     });
     match (contents.next(), contents.next()) {
         (_, Some(_)) => Err(DuplicatePart),
@@ -41,7 +41,7 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
 /// Returns the multipart boundary, unless parsers could disagree about it.
 pub fn unambiguous_boundary(headers: &HeaderMap) -> Option<&str> {
     let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
-    let boundary = parameter(kind, "boundary")?;
+    let boundary = header_parameter(kind, "boundary")?;
     let rest = kind.replacen(&format!("=\"{boundary}\""), "", 1).replacen(&format!("={boundary}"), "", 1);
     (rest.to_lowercase().matches("boundary").count() == 1 && !boundary.contains([',', '"', '\\', '\t', ' ']))
         .then_some(boundary)
@@ -82,7 +82,7 @@ pub fn possible_names(head: &str) -> impl Iterator<Item = String> {
     })
 }
 
-fn parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
+fn header_parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
     let mut pairs = header.split(';').filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
     Some(value.trim().trim_matches('"')).filter(|value| !value.is_empty())
@@ -101,7 +101,7 @@ mod tests {
         let part =
             |name: &str, value: &str| format!("--x\r\nContent-Disposition: form-data; name={name}\r\n\r\n{value}\r\n");
         let body = [part("\"model\"", "a--x"), part("b", "1"), part("b", "2"), "--x--".to_owned()].concat();
-        let field = |name: &str| field(split(&headers, body.as_bytes()).expect("multipart"), name);
+        let field = |name: &str| find_field(split(&headers, body.as_bytes()).expect("multipart"), name);
         assert_eq!((field("model"), field("b"), field("c")), (Ok(Some(&b"a--x"[..])), Err(DuplicatePart), Ok(None)));
         assert!(split(&HeaderMap::new(), body.as_bytes()).is_none());
     }

@@ -24,7 +24,7 @@ use super::{
     cors,
     fields::{FieldValues, METHOD_FIELD},
     headers::method_overrides,
-    request_parts::{RequestParts, RequestSource},
+    request_parts::{RequestAddresses, RequestParts},
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 
@@ -33,7 +33,7 @@ const GUESS_HINT: &str = "the gate guessed that the API may read another path, m
 
 /// If `is_guessed`, appends a hint to the error that it comes from the gate's guess at how the upstream might parse the
 /// request.
-pub fn with_guess_hint(is_guessed: bool, problem: Problem) -> Problem {
+pub fn with_parser_guess_hint(is_guessed: bool, problem: Problem) -> Problem {
     if is_guessed { Problem { detail: format!("{}; {GUESS_HINT}", problem.detail), ..problem } } else { problem }
 }
 
@@ -42,7 +42,7 @@ pub struct RequestContext<'v> {
     pub gates: &'v GateTable,
     pub gate: &'v Gate,
     pub head: &'v Head,
-    pub sender: RequestSource,
+    pub sender: RequestAddresses,
 }
 
 impl onceward_core::gates::ShadowLookup for Gateway {
@@ -52,7 +52,7 @@ impl onceward_core::gates::ShadowLookup for Gateway {
 }
 
 impl<'v> RequestContext<'v> {
-    pub fn find(&self) -> Result<RouteMatch<'v, 'v>, Problem> {
+    pub fn match_route(&self) -> Result<RouteMatch<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find = |method| {
             self.gate.spec.match_route(method, path).map_err(|error| Problem::invalid(format!("the path {error}")))
@@ -93,9 +93,9 @@ impl<'v> RequestContext<'v> {
             false if self.head.method == Method::POST && matched.has_method_in_limit_key() => &[],
             false => return Ok(()),
         };
-        let named = FieldValues::of_parameter(self.head, body, METHOD_FIELD);
+        let named = FieldValues::find_parameter(self.head, body, METHOD_FIELD);
         if let Some(why) = named.form_ambiguity() {
-            return Err(with_guess_hint(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
+            return Err(with_parser_guess_hint(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
         }
         for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
             matched.add_guessed_method(&method);
@@ -103,21 +103,21 @@ impl<'v> RequestContext<'v> {
         Ok(())
     }
 
-    pub fn secret(&self) -> &'v HashSecret {
+    pub fn hash_secret(&self) -> &'v HashSecret {
         &self.gates.head.as_ref().expect("there is a gate").secret
     }
 
     /// Identifies the caller, and builds the limit checks for the matched route. `body` is empty if the route doesn't
     /// read it.
-    pub async fn plan(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<RequestPlan<'v>, Problem> {
-        self.plan_with(matched, body, false).await
+    pub async fn plan_checks(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<RequestPlan<'v>, Problem> {
+        self.plan_checks_with_refresh(matched, body, false).await
     }
 
     /// Returns the caller's account, regardless of the route, or `None` if the credentials are missing or invalid.
     pub async fn account(&self) -> Result<Option<Account>, Problem> {
-        let (spec, secret) = (&self.gate.spec, self.secret());
+        let (spec, secret) = (&self.gate.spec, self.hash_secret());
         let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(KeyPart::Claim(_)))) {
-            Some(jwt) => self.gateway.tokens.claims(jwt, &self.head.headers).await?,
+            Some(jwt) => self.gateway.tokens.verified_claims(jwt, &self.head.headers).await?,
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, &[], claims.as_ref());
@@ -128,16 +128,16 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
-    pub fn record_unread_shadows(&self, plan: &RequestPlan<'_>) {
+    pub fn record_skipped_shadow_limits(&self, plan: &RequestPlan<'_>) {
         for limit in &plan.unread_shadows {
             self.gateway.api.frontend.metrics.record_shadow_check(limit.policy.as_str(), "failed");
-            self.record_unreadable_shadow(limit);
+            self.record_unreadable_shadow_key(limit);
         }
     }
 
     /// Lists this request among those that a shadow limit would have denied. Its key couldn't be read, so the key
     /// template and the client's address are shown instead.
-    pub fn record_unreadable_shadow(&self, shadow: &LimitSpec) {
+    pub fn record_unreadable_shadow_key(&self, shadow: &LimitSpec) {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
         self.gateway.api.record_shadow_error_as_denial(
             &CheckItem::new(shadow.policy.as_str(), key, shadow.cost),
@@ -158,10 +158,10 @@ impl<'v> RequestContext<'v> {
         if !lasts || self.gate.spec.options.identify.is_none() {
             return Ok(None);
         }
-        Ok(Some(self.plan_with(matched, body, true).await?).filter(|plan| plan.checks != refused.checks))
+        Ok(Some(self.plan_checks_with_refresh(matched, body, true).await?).filter(|plan| plan.checks != refused.checks))
     }
 
-    async fn plan_with(
+    async fn plan_checks_with_refresh(
         &self,
         matched: &RouteMatch<'v, '_>,
         body: &[u8],
@@ -172,24 +172,25 @@ impl<'v> RequestContext<'v> {
             return Ok(self.plan_preflight());
         }
         let claims = match self.gate.spec.jwt.as_ref().filter(|_| matched.reads_claims()) {
-            Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers))
+            Some(jwt) => Box::pin(self.gateway.tokens.verified_claims(jwt, &self.head.headers))
                 .await
-                .map_err(|problem| with_guess_hint(!matched.without_guesses().reads_claims(), problem))?,
+                .map_err(|problem| with_parser_guess_hint(!matched.without_guesses().reads_claims(), problem))?,
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
         let credential =
-            if matched.needs_account() { self.gate.spec.credential(&parts, self.secret()) } else { Ok(None) };
+            if matched.needs_account() { self.gate.spec.credential(&parts, self.hash_secret()) } else { Ok(None) };
         if let Ok(Some((spec, credential))) = credential.clone() {
             parts.identity = Box::pin(self.gateway.identities.identify(self, spec, credential, is_refused))
                 .await
-                .map_err(|problem| with_guess_hint(!matched.without_guesses().needs_account(), problem))?;
+                .map_err(|problem| with_parser_guess_hint(!matched.without_guesses().needs_account(), problem))?;
         }
-        let plan =
-            |matched: &RouteMatch<'v, '_>| matched.plan_checks(&parts, self.secret(), |check| self.is_quota(check));
+        let plan = |matched: &RouteMatch<'v, '_>| {
+            matched.plan_checks(&parts, self.hash_secret(), |check| self.is_quota(check))
+        };
         let problem = match credential.and_then(|_| plan(matched)) {
             Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
-            Ok(plan) => return Box::pin(self.unless_blocked(plan)).await,
+            Ok(plan) => return Box::pin(self.reject_if_blocked(plan)).await,
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
             Err(PlanError::NoAccount) => Problem::new(
                 Code::Unauthorized,
@@ -202,7 +203,7 @@ impl<'v> RequestContext<'v> {
                 "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
             )),
         };
-        Err(with_guess_hint(plan(&matched.without_guesses()).is_ok(), problem))
+        Err(with_parser_guess_hint(plan(&matched.without_guesses()).is_ok(), problem))
     }
 
     fn is_quota(&self, check: &CheckItem) -> bool {
@@ -210,12 +211,12 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Rejects the request if the key of any check that the plan doesn't charge is blocked.
-    async fn unless_blocked(&self, plan: RequestPlan<'v>) -> Result<RequestPlan<'v>, Problem> {
+    async fn reject_if_blocked(&self, plan: RequestPlan<'v>) -> Result<RequestPlan<'v>, Problem> {
         for check in &plan.unbilled {
             if self.is_blocked(check).await {
                 // A default result, which has no limit, represents a blocked key.
                 let answer = Decision { allowed: false, results: vec![ItemResult::default()] }.into();
-                return Err(with_guess_hint(true, denial_problem(slice::from_ref(check), &answer, false)));
+                return Err(with_parser_guess_hint(true, denial_problem(slice::from_ref(check), &answer, false)));
             }
         }
         Ok(plan)
@@ -301,7 +302,7 @@ impl<'v> RequestContext<'v> {
         }
         let is_guessed = |(at, result): (usize, &ItemResult)| result.allowed || plan.guessed.contains(&at);
         let is_guessed = !unavailable && answer.decision.results.iter().enumerate().all(is_guessed);
-        Err(with_guess_hint(is_guessed, denial_problem(items, &answer, unavailable)))
+        Err(with_parser_guess_hint(is_guessed, denial_problem(items, &answer, unavailable)))
     }
 }
 

@@ -13,7 +13,7 @@ use super::{fields::FieldValues, multipart};
 
 /// The IP addresses from which a request came.
 #[derive(Debug, Clone, Copy)]
-pub struct RequestSource {
+pub struct RequestAddresses {
     /// The address of the TCP peer.
     pub peer: IpAddr,
     /// The client's address: the peer's, or the one that a trusted proxy has forwarded.
@@ -21,10 +21,10 @@ pub struct RequestSource {
     pub is_trusted_proxy: bool,
 }
 
-impl RequestSource {
-    pub fn new(settings: &HttpSettings, peer: IpAddr, head: &Head) -> RequestSource {
+impl RequestAddresses {
+    pub fn new(settings: &HttpSettings, peer: IpAddr, head: &Head) -> RequestAddresses {
         let trusted = &settings.trusted_proxies.0;
-        RequestSource {
+        RequestAddresses {
             peer: peer.to_canonical(),
             client: client_address(trusted, peer, &head.headers),
             is_trusted_proxy: is_trusted(trusted, peer),
@@ -44,7 +44,7 @@ pub struct RequestParts<'r> {
 
 impl<'r> RequestParts<'r> {
     /// Wraps a request. `body` may be empty if no key template reads it.
-    pub fn new(head: &'r Head, sender: RequestSource, body: &'r [u8], claims: Option<&'r Value>) -> Self {
+    pub fn new(head: &'r Head, sender: RequestAddresses, body: &'r [u8], claims: Option<&'r Value>) -> Self {
         RequestParts {
             head,
             body,
@@ -77,12 +77,12 @@ impl<'r> RequestParts<'r> {
 
     /// Returns a field of the body. The format is detected from the content, because frameworks differ in whether they
     /// trust `Content-Type`.
-    fn member(&self, name: &str) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
+    fn body_field(&self, name: &str) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         if let Some(value) = json_value(self.body, name)? {
             return Ok(Some(Cow::Owned(value)));
         }
         if let Some(parts) = multipart::split(&self.head.headers, self.body) {
-            return Ok(multipart::field(parts, name)?.map(String::from_utf8_lossy));
+            return Ok(multipart::find_field(parts, name)?.map(String::from_utf8_lossy));
         }
         match str::from_utf8(self.body) {
             Ok(form) if !form.trim_start().starts_with('{') => form_value(form, name),
@@ -122,7 +122,7 @@ impl RequestPartLookup for RequestParts<'_> {
             KeyPart::Header(name) => self.header(name)?,
             KeyPart::Query(name) => form_value(self.head.uri.query().unwrap_or_default(), name)?,
             KeyPart::Cookie(name) => self.cookie(name)?,
-            KeyPart::Body(name) => self.member(name)?,
+            KeyPart::Body(name) => self.body_field(name)?,
             KeyPart::Claim(name) => self.claim(name),
             KeyPart::Account | KeyPart::Client | KeyPart::Route | KeyPart::Path(_) => None,
         };
@@ -132,8 +132,8 @@ impl RequestPartLookup for RequestParts<'_> {
 
     fn possible_values(&self, part: &KeyPart) -> Result<Vec<String>, &'static str> {
         let found = match part {
-            KeyPart::Query(name) => FieldValues::of_parameter(self.head, self.body, name),
-            KeyPart::Body(name) => FieldValues::of(self.head, self.body, name),
+            KeyPart::Query(name) => FieldValues::find_parameter(self.head, self.body, name),
+            KeyPart::Body(name) => FieldValues::find(self.head, self.body, name),
             _ => return Ok(Vec::new()),
         };
         found.ambiguity.map_or(Ok(found.values), Err)
@@ -167,7 +167,7 @@ mod tests {
             .header("cookie", "t=3; u=4");
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let client = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let sender = RequestSource { peer: client, client, is_trusted_proxy: false };
+        let sender = RequestAddresses { peer: client, client, is_trusted_proxy: false };
         let claims = serde_json::json!({"sub": "ann", "n": 17, "list": [], "a.example/org": {"ids": [7]}});
         let parts = RequestParts::new(&head, sender, body.as_bytes(), Some(&claims));
         parts.value(part).map(|value| value.map(Cow::into_owned))

@@ -20,7 +20,7 @@ const SLOTS: u64 = 12;
 pub struct RouteId(u64);
 
 impl RouteId {
-    pub fn of(gate: &GateName, route: &RouteSpec) -> RouteId {
+    pub fn new(gate: &GateName, route: &RouteSpec) -> RouteId {
         RouteId(BuildHasherDefault::<DefaultHasher>::new().hash_one((
             gate.as_str(),
             route.path.as_str(),

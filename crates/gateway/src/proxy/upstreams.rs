@@ -145,7 +145,7 @@ impl UpstreamClient {
         target: &UpstreamTarget,
         request: Request<Body>,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        self.send(target, request, true).await
+        self.send_with_failover(target, request, true).await
     }
 
     /// Sends a request at most once, on a new connection, so that it is certain whether anything was sent.
@@ -154,10 +154,10 @@ impl UpstreamClient {
         target: &UpstreamTarget,
         request: Request<Body>,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        self.send(target, request, false).await
+        self.send_with_failover(target, request, false).await
     }
 
-    async fn send(
+    async fn send_with_failover(
         &self,
         target: &UpstreamTarget,
         request: Request<Body>,
@@ -166,7 +166,7 @@ impl UpstreamClient {
         let (head, body) = request.into_parts();
         let (progress, body) = UploadProgress::watch(body);
         let mut request = Request::from_parts(head, body);
-        let _span = span_of(&mut request);
+        let _span = start_client_span(&mut request);
         let has_host = request.headers().contains_key(HOST);
         for known in &target.servers {
             if !has_host {
@@ -193,7 +193,7 @@ impl UpstreamClient {
                     biased;
                     sent = connection.send(request) => sent,
                     () = progress.idle_for(target.timeout) => {
-                        known.log_no_response(&timed_out(target.timeout));
+                        known.log_no_response(&timeout_error(target.timeout));
                         return Err(UpstreamError::OutcomeUnknown);
                     }
                 };
@@ -239,12 +239,12 @@ impl UpstreamClient {
         let address =
             Uri::builder().scheme(server.0.clone()).authority(server.1.clone()).path_and_query("/").build()?;
         let connecting = HttpsConnector::from((tcp, self.tls.clone())).oneshot(address);
-        let stream = timeout(limit, connecting).await.map_err(|_| timed_out(limit))??;
+        let stream = timeout(limit, connecting).await.map_err(|_| timeout_error(limit))??;
         Ok(UpstreamConnection::handshake(stream).await?)
     }
 }
 
-fn timed_out(after: Duration) -> io::Error {
+fn timeout_error(after: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {} ms", after.as_millis()))
 }
 
@@ -253,11 +253,11 @@ fn timed_out(after: Duration) -> io::Error {
 fn copy_if_safe(request: &Request<Body>) -> Option<Request<Body>> {
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     (is_safe && request.body().is_end_stream())
-        .then(|| request_to(request.method(), request.uri(), request.headers().clone(), Body::empty()))
+        .then(|| build_request(request.method(), request.uri(), request.headers().clone(), Body::empty()))
 }
 
 /// Builds a request for the path and query of `uri`.
-pub(super) fn request_to(method: &Method, uri: &Uri, headers: HeaderMap, body: Body) -> Request<Body> {
+pub(super) fn build_request(method: &Method, uri: &Uri, headers: HeaderMap, body: Body) -> Request<Body> {
     let mut request = Request::new(body);
     *request.method_mut() = method.clone();
     *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
@@ -266,7 +266,7 @@ pub(super) fn request_to(method: &Method, uri: &Uri, headers: HeaderMap, body: B
 }
 
 /// Starts a client span under the current one, and passes it to the upstream in `traceparent`.
-fn span_of(request: &mut Request<Body>) -> Span {
+fn start_client_span(request: &mut Request<Body>) -> Span {
     let span = Span::child("call", SpanKind::Client);
     if let Some(trace) = span.context() {
         let parent = HeaderValue::from_str(&trace.to_string()).expect("hex digits and hyphens");

@@ -45,7 +45,8 @@ async fn find(
     let names = GateName::parse(gate).ok().zip(InboxName::parse(name).ok());
     let (gate, name) = names.ok_or_else(no_inbox)?;
     let inbox = QualifiedInboxName::new(&gate, &name);
-    let stored = inboxes::stored(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
+    let stored =
+        inboxes::list_stored_inboxes(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
     Ok((inbox, stored))
 }
 

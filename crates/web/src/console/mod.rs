@@ -211,7 +211,7 @@ async fn explain_request(
     let headers: serde_json::Map<String, Value> =
         headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
     let request = json!({ "method": form.one("method"), "path": form.one("path"), "headers": headers }).to_string();
-    let explained = explain::explanation(&console.gateway, form.one("gate"), request.as_bytes(), deadline).await;
+    let explained = explain::explain_request(&console.gateway, form.one("gate"), request.as_bytes(), deadline).await;
     let result_markup = match &explained {
         Ok(explained) => pages::gates::explanation(explained),
         Err(problem) => ui::error(problem),

@@ -91,7 +91,7 @@ pub fn response(console: &Console, query: &[u8]) -> Bytes {
         return answer;
     }
     match codec::decode(query) {
-        _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_port().into()].into(),
+        _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
         Ok(NodeQuery::Now) => {
             let mut now = console.api.traffic.now(now_ms());
             if !console.api.service.format().supports(Capability::Explanations) {
@@ -136,7 +136,7 @@ fn report(console: &Console) -> NodeReport {
 fn gates_here(console: &Console) -> GatesReport {
     GatesReport {
         last_hour: console.gateway.traffic.last_hour(console.api.clock.wall_ms()),
-        verifications: console.gateway.inboxes.verifications(),
+        verifications: console.gateway.inboxes.verification_stats(),
         backlogs: console.api.dispatch_stats().backlogs,
     }
 }

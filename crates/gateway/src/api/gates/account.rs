@@ -20,11 +20,11 @@ use serde::Serialize;
 use url::form_urlencoded;
 use utoipa::ToSchema;
 
-use super::{name, not_found};
+use super::{not_found, parse_gate_name};
 use crate::{
     Gateway,
     bounds::CREDENTIAL_BYTES_MAX,
-    proxy::{request_context::RequestContext, request_parts::RequestSource},
+    proxy::{request_context::RequestContext, request_parts::RequestAddresses},
 };
 
 const _: () = assert!(CREDENTIAL_BYTES_MAX == 8_192);
@@ -70,7 +70,7 @@ pub async fn name_account(
     PathSegments(gate): PathSegments<String>,
     JsonBody(body): JsonBody,
 ) -> Result<Json<AccountAnswerBody>, Problem> {
-    name(&gate)?;
+    parse_gate_name(&gate)?;
     let mut validator = Validator::default();
     let body: AccountBody = read_object(&body, &mut validator)?;
     let credential = validator.text(body.credential, || "credential".to_owned(), CREDENTIAL_BYTES_MAX, CREDENTIAL);
@@ -87,17 +87,17 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
     let no_accounts = || Problem::new(Code::Conflict, "this gate has neither account nor identify");
     let part = gate.spec.credential_part().ok_or_else(no_accounts)?;
-    let head = request_with(part, credential).ok_or_else(is_wrong)?;
+    let head = request_head_with_credential(part, credential).ok_or_else(is_wrong)?;
     // Unknown credentials are rate-limited by client address, so use one that no real client has.
     let client = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    let sender = RequestSource { peer: client, client, is_trusted_proxy: true };
+    let sender = RequestAddresses { peer: client, client, is_trusted_proxy: true };
     let account = RequestContext { gateway, gates: &gates, gate, head: &head, sender }.account().await?;
     let account = account.ok_or_else(|| Problem::not_found("the gate doesn't accept this credential"))?;
     Ok(account.as_str().to_owned())
 }
 
 /// Builds a request head with the credential in `part`, so that the gate can read it as it would a client's.
-fn request_with(part: &KeyPart, credential: &str) -> Option<Head> {
+fn request_head_with_credential(part: &KeyPart, credential: &str) -> Option<Head> {
     // HTTP drops the blanks around the value of a header.
     let value = credential.trim_matches([' ', '\t']);
     let request = match part {

@@ -14,15 +14,15 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 
-use super::{name, not_found};
+use super::{not_found, parse_gate_name};
 use crate::{
     Gateway,
     proxy::{
-        cors::{self, Cors},
+        cors::{self, CorsDecision},
         error_response,
         headers::account_header,
-        request_context::{RequestContext, with_guess_hint},
-        request_parts::RequestSource,
+        request_context::{RequestContext, with_parser_guess_hint},
+        request_parts::RequestAddresses,
     },
 };
 
@@ -82,7 +82,7 @@ pub async fn auth(
     PathSegments((gate, proxy)): PathSegments<(String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    name(&gate)?;
+    parse_gate_name(&gate)?;
     let proxy = PROXIES.iter().find(|known| known.name == proxy).ok_or_else(|| {
         Problem::not_found("the proxy must be nginx, caddy or traefik; others pass requests through the gate")
     })?;
@@ -95,9 +95,9 @@ pub async fn auth(
         gates: &gates,
         gate,
         head: &head,
-        sender: RequestSource::new(&gateway.api.frontend.settings, peer, &head),
+        sender: RequestAddresses::new(&gateway.api.frontend.settings, peer, &head),
     };
-    let (cors, mut added) = (Cors::of(&gate.spec, &head), HeaderMap::new());
+    let (cors, mut added) = (CorsDecision::for_request(&gate.spec, &head), HeaderMap::new());
     let mut response = match decide(&context, &caller, &cors, &mut added).await {
         Ok(()) => StatusCode::OK.into_response(),
         Err(problem) if problem.code == Code::RateLimited => {
@@ -114,16 +114,16 @@ pub async fn auth(
 async fn decide(
     context: &RequestContext<'_>,
     caller: &Caller,
-    cors: &Cors,
+    cors: &CorsDecision,
     added: &mut HeaderMap,
 ) -> Result<(), Problem> {
-    if let Some(headers) = cors.preflight(context.head) {
+    if let Some(headers) = cors.preflight_headers(context.head) {
         // The proxy may still forward the preflight to the upstream, so it is rate-limited.
         context.check_without_leases(&context.plan_preflight(), added).await?;
         added.extend(headers);
         return Ok(());
     }
-    let mut matched = context.find()?;
+    let mut matched = context.match_route()?;
     context.apply_method_field(&mut matched, &[])?;
     if matched.route.receive.is_some() {
         let path = &matched.route.path;
@@ -139,25 +139,25 @@ async fn decide(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             matched.route.path
         ));
-        return Err(with_guess_hint(
+        return Err(with_parser_guess_hint(
             matched.route.idempotency.is_none() && !matched.without_guesses().reads_body(),
             problem,
         ));
     }
-    let mut plan = context.plan(&matched, &[]).await?;
-    context.record_unread_shadows(&plan);
+    let mut plan = context.plan_checks(&matched, &[]).await?;
+    context.record_skipped_shadow_limits(&plan);
     // A preflight has no entry in `plan.limits`. Its limit is the gate's own, so it doesn't matter which keys the
     // proxy's API token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
         let needs_response = limit.options.field_needing_response();
         if needs_response.is_some() && matched.is_shadow(limit) {
-            context.record_unreadable_shadow(limit);
+            context.record_unreadable_shadow_key(limit);
         } else if let Some(field) = needs_response {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 matched.route.path
             ));
-            return Err(with_guess_hint(plan.guessed.contains(&at), problem));
+            return Err(with_parser_guess_hint(plan.guessed.contains(&at), problem));
         }
         caller.check_limit_key(&item.key)?;
     }

@@ -292,22 +292,22 @@ pub fn parse(
     parser.optional(body.pending_nodes, "pending_nodes", "a list of nodes");
     parser.optional(body.warnings, "warnings", "a list of texts");
 
-    let mut servers = parser.servers(upstreams, body.upstream, body.upstreams).into_iter();
+    let mut servers = parser.parse_upstreams(upstreams, body.upstream, body.upstreams).into_iter();
     let host_headers = [("client", HostHeader::Client), ("upstream", HostHeader::Upstream)];
     let host_header = parser.one_of(body.host_header, "host_header", &host_headers);
     let hosts = match body.hosts {
         Field::Absent | Field::Null => vec![ANY_HOST.to_owned()],
-        given => parser.texts(given, "hosts", "a list of names"),
+        given => parser.string_list(given, "hosts", "a list of names"),
     };
     let account = parser.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
-    let account = account.and_then(|text| parser.read("account", KeyTemplate::parse(&text)));
-    let jwt = parser.optional(body.jwt, "jwt", "an object").and_then(|jwt| parser.jwt(upstreams, jwt));
+    let account = account.and_then(|text| parser.ok_or_record_error("account", KeyTemplate::parse(&text)));
+    let jwt = parser.optional(body.jwt, "jwt", "an object").and_then(|jwt| parser.parse_jwt(upstreams, jwt));
     let paths = parser.one_of(
         body.paths,
         "paths",
         &[("any", PathMatching::Any), ("rails", PathMatching::Rails), ("exact", PathMatching::Exact)],
     );
-    let cors_origins = parser.texts(body.cors_origins, "cors_origins", "a list of origins");
+    let cors_origins = parser.string_list(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
         if text != ANY_ORIGIN && origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
             let message = "must be an origin as browsers write it, like \"https://shop.example.com\", or \"*\"";
@@ -315,12 +315,13 @@ pub fn parse(
         }
     }
     let routes = parser.required(body.routes, "routes", "a list of 1 to 200 routes");
-    let routes = parser.objects(routes, "routes").into_iter().filter_map(|(at, route)| parser.route(&at, route));
+    let routes =
+        parser.object_list(routes, "routes").into_iter().filter_map(|(at, route)| parser.parse_route(&at, route));
     let mut routes: Vec<_> = routes.collect();
-    parser.remember_secrets(&mut routes);
+    parser.inherit_secret_history(&mut routes);
     let upstream = servers.next();
     let identify =
-        parser.optional(body.identify, "identify", "an object").and_then(|it| parser.identify(upstreams, it));
+        parser.optional(body.identify, "identify", "an object").and_then(|it| parser.parse_identify(upstreams, it));
     let never_guesses = parser.optional(body.guesses, "guesses", "true or false") == Some(false);
     if never_guesses && paths == PathMatching::Rails {
         parser.validator.reject("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
@@ -332,7 +333,7 @@ pub fn parse(
         parser.validator.reject("key_header", "must not be a header that the gate removes or writes itself");
     }
     let refusal = parser.optional(body.refusal, "refusal", "an object or a list");
-    let refusal = refusal.and_then(|json| parser.read("refusal", RefusalTemplate::parse(json.get())));
+    let refusal = refusal.and_then(|json| parser.ok_or_record_error("refusal", RefusalTemplate::parse(json.get())));
     let further_upstreams = servers.collect();
     let options = GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal };
     let spec =
@@ -359,11 +360,11 @@ impl GateParser<'_> {
     }
 
     /// Returns the parsed value, or records the error for the field at `at`.
-    pub(super) fn read<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
+    pub(super) fn ok_or_record_error<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
         parsed.map_err(|error| self.validator.reject(at, error.to_string())).ok()
     }
 
-    fn elements<T, const MAX: usize>(
+    fn list_elements<T, const MAX: usize>(
         &mut self,
         list: Option<BoundedList<T, MAX>>,
         at: &str,
@@ -377,19 +378,19 @@ impl GateParser<'_> {
         all.into_iter().enumerate().map(|(number, field)| (format!("{at}[{number}]"), field)).collect()
     }
 
-    pub(super) fn texts<const MAX: usize>(
+    pub(super) fn string_list<const MAX: usize>(
         &mut self,
         field: Field<BoundedList<String, MAX>>,
         at: &str,
         allowed: &str,
     ) -> Vec<String> {
         let list = self.optional(field, at, allowed);
-        let list = self.elements(list, at);
+        let list = self.list_elements(list, at);
         list.into_iter().filter_map(|(at, text)| self.required(text, &at, "a string")).collect()
     }
 
     /// Returns each object in a list, together with its path in the request.
-    pub(super) fn objects<T, const MAX: usize>(
+    pub(super) fn object_list<T, const MAX: usize>(
         &mut self,
         list: Option<BoundedList<Object<T>, MAX>>,
         at: &str,
@@ -397,7 +398,7 @@ impl GateParser<'_> {
     where
         Object<T>: for<'de> FromJson<'de>,
     {
-        let list = self.elements(list, at);
+        let list = self.list_elements(list, at);
         let objects = list.into_iter().filter_map(|(at, field)| {
             let object = self.required(field, &at, "an object")?;
             let members = self.validator.object(object, format_args!("{at}."));
@@ -411,13 +412,13 @@ impl GateParser<'_> {
         let allowed = Vec::from_iter(choices.iter().map(|(word, _)| format!("{word:?}"))).join(" or ");
         let Some(given) = self.optional(field, at, &allowed) else { return choices[0].1 };
         let chosen = choices.iter().find(|(word, _)| *word == given).map(|(_, choice)| *choice);
-        self.read(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(&given))))
+        self.ok_or_record_error(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(&given))))
             .unwrap_or(choices[0].1)
     }
 
     /// Returns the origins of the gate's upstream servers from the fields `upstream` and `upstreams`. Both may be
     /// given, because a `GET` response has both.
-    fn servers(
+    fn parse_upstreams(
         &mut self,
         upstreams: &UpstreamClient,
         one: Field<String>,
@@ -426,12 +427,12 @@ impl GateParser<'_> {
         const URL: &str = "the URL of a server, like \"http://127.0.0.1:8080\"";
         let origin = |parser: &mut GateParser, at: &str, url: &str| {
             let server = upstreams.check_url(url).map_err(|why| format!("must be {why}"));
-            parser.read(at, server).map(|url| url.origin().ascii_serialization())
+            parser.ok_or_record_error(at, server).map(|url| url.origin().ascii_serialization())
         };
         if matches!(&all, Field::Given(list) if list.count == 0) {
             self.validator.reject("upstreams", format!("must have 1 to {UPSTREAMS_MAX} entries, not 0"));
         }
-        let all = self.texts(all, "upstreams", "a list of URLs of servers");
+        let all = self.string_list(all, "upstreams", "a list of URLs of servers");
         let one =
             if all.is_empty() { self.required(one, "upstream", URL) } else { self.optional(one, "upstream", URL) };
         let one = one.and_then(|url| origin(self, "upstream", &url));
@@ -453,7 +454,7 @@ impl GateParser<'_> {
         servers
     }
 
-    fn jwt(&mut self, upstreams: &UpstreamClient, jwt: Object<JwtBody>) -> Option<JwtSpec> {
+    fn parse_jwt(&mut self, upstreams: &UpstreamClient, jwt: Object<JwtBody>) -> Option<JwtSpec> {
         let jwt = self.validator.object(jwt, "jwt.");
         let issuer = self.optional(jwt.issuer, "jwt.issuer", "a string");
         let audience = self.optional(jwt.audience, "jwt.audience", "a string");
@@ -461,17 +462,17 @@ impl GateParser<'_> {
         let url = self.optional(jwt.jwks_url, "jwt.jwks_url", "a URL");
         let keys = match (given, url) {
             (Some(keys), None) => {
-                let set = KeySet::parse(keys.text().as_bytes()).and_then(KeySet::require_key);
+                let set = KeySet::parse(keys.text().as_bytes()).and_then(KeySet::require_usable_key);
                 let checked = set.map_err(|why| format!("must be {why}")).and_then(|set| match set.unusable.first() {
                     Some(why) => Err(format!("has a key that can't be used: {why}")),
                     None => Ok(()),
                 });
-                self.read("jwt.jwks", checked).map(|()| JwtKeys::Given(keys.text().to_owned()))
+                self.ok_or_record_error("jwt.jwks", checked).map(|()| JwtKeys::Given(keys.text().to_owned()))
             }
             (None, Some(url)) => {
                 let server = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
                 let server = upstreams.check_url(&server).map_err(|why| format!("must be {why}"));
-                self.read("jwt.jwks_url", server).map(|_| JwtKeys::Url(url))
+                self.ok_or_record_error("jwt.jwks_url", server).map(|_| JwtKeys::Url(url))
             }
             _ => {
                 self.validator.reject("jwt", "must have jwks or jwks_url, and not both");
@@ -481,36 +482,36 @@ impl GateParser<'_> {
         Some(JwtSpec { keys: keys?, issuer, audience })
     }
 
-    fn route(&mut self, at: &str, route: RouteBody) -> Option<RouteSpec> {
+    fn parse_route(&mut self, at: &str, parse_route: RouteBody) -> Option<RouteSpec> {
         let path = |name: &str| format!("{at}.{name}");
-        let pattern = self.required(route.path, &path("path"), "a pattern like \"/users/{id}\"");
-        let pattern = pattern.and_then(|text| self.read(&path("path"), PathPattern::parse(&text)));
-        let exempt = self.optional(route.exempt, &path("exempt"), "true or false").unwrap_or(false);
-        let limits = self.optional(route.limits, &path("limits"), "a list of limits");
-        let limits = self.objects(limits, &path("limits"));
-        let limits = limits.into_iter().filter_map(|(at, limit)| self.limit(&at, limit)).collect();
+        let pattern = self.required(parse_route.path, &path("path"), "a pattern like \"/users/{id}\"");
+        let pattern = pattern.and_then(|text| self.ok_or_record_error(&path("path"), PathPattern::parse(&text)));
+        let exempt = self.optional(parse_route.exempt, &path("exempt"), "true or false").unwrap_or(false);
+        let limits = self.optional(parse_route.limits, &path("limits"), "a list of limits");
+        let limits = self.object_list(limits, &path("limits"));
+        let limits = limits.into_iter().filter_map(|(at, limit)| self.parse_limit(&at, limit)).collect();
         let timeouts = RouteTimeouts {
-            response_ms: self.optional(route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
-            connect_ms: self.optional(route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
-            idle_ms: self.optional(route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
-            read_on_ms: self.optional(route.read_on_ms, &path("read_on_ms"), MILLISECONDS),
+            response_ms: self.optional(parse_route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
+            connect_ms: self.optional(parse_route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
+            idle_ms: self.optional(parse_route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
+            read_on_ms: self.optional(parse_route.read_on_ms, &path("read_on_ms"), MILLISECONDS),
         };
         let call_ms = timeouts.response_ms.map_or(CALL_MS_DEFAULT, |ms| ms.clamp(CALL_MS_MIN, CALL_MS_MAX));
-        let keyed = self.optional(route.idempotency, &path("idempotency"), "an object");
+        let keyed = self.optional(parse_route.idempotency, &path("idempotency"), "an object");
         let is_keyed = keyed.is_some();
-        let idempotency = keyed.and_then(|keyed| self.keyed(&path("idempotency"), keyed, call_ms));
-        let receive = self.optional(route.receive, &path("receive"), "an object");
+        let idempotency = keyed.and_then(|keyed| self.parse_idempotency(&path("idempotency"), keyed, call_ms));
+        let receive = self.optional(parse_route.receive, &path("receive"), "an object");
         let receive =
-            receive.and_then(|receive| self.receive(&path("receive"), receive, pattern.as_ref())).map(Box::new);
+            receive.and_then(|receive| self.parse_receive(&path("receive"), receive, pattern.as_ref())).map(Box::new);
         let of_provider =
             receive.as_ref().map(|it| if it.verify_token.is_some() { &["GET", "POST"][..] } else { &["POST"] });
-        let methods = match route.methods {
+        let methods = match parse_route.methods {
             Field::Absent | Field::Null if of_provider.is_some() => {
                 of_provider.into_iter().flatten().map(|it| (*it).to_owned()).collect()
             }
             Field::Absent | Field::Null if is_keyed => vec!["POST".to_owned(), "PATCH".to_owned()],
             given => self
-                .texts(given, &path("methods"), "a list like [\"POST\"]")
+                .string_list(given, &path("methods"), "a list like [\"POST\"]")
                 .iter()
                 .map(|it| it.to_ascii_uppercase())
                 .collect(),
@@ -528,35 +529,36 @@ impl GateParser<'_> {
         Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive })
     }
 
-    fn limit(&mut self, at: &str, limit: LimitBody) -> Option<LimitSpec> {
+    fn parse_limit(&mut self, at: &str, parse_limit: LimitBody) -> Option<LimitSpec> {
         let path = |name: &str| format!("{at}.{name}");
-        let policy = self.required(limit.policy, &path("policy"), "the name of a policy");
-        let policy = policy.and_then(|name| self.read(&path("policy"), PolicyName::parse(&name)));
-        let key = self.required(limit.key, &path("key"), "a template like \"{account}\" or \"{client}\"");
-        let key = key.and_then(|text| self.read(&path("key"), KeyTemplate::parse(&text)));
-        let cost = self.optional(limit.cost, &path("cost"), "a whole number").unwrap_or(1);
-        let plan = self.optional(limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
-        let plan = plan.and_then(|text| self.read(&path("plan"), KeyTemplate::parse(&text)));
-        let settle = self.optional(limit.settle, &path("settle"), COST_SOURCES).and_then(|word| {
+        let policy = self.required(parse_limit.policy, &path("policy"), "the name of a policy");
+        let policy = policy.and_then(|name| self.ok_or_record_error(&path("policy"), PolicyName::parse(&name)));
+        let key = self.required(parse_limit.key, &path("key"), "a template like \"{account}\" or \"{client}\"");
+        let key = key.and_then(|text| self.ok_or_record_error(&path("key"), KeyTemplate::parse(&text)));
+        let cost = self.optional(parse_limit.cost, &path("cost"), "a whole number").unwrap_or(1);
+        let plan =
+            self.optional(parse_limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
+        let plan = plan.and_then(|text| self.ok_or_record_error(&path("plan"), KeyTemplate::parse(&text)));
+        let settle = self.optional(parse_limit.settle, &path("settle"), COST_SOURCES).and_then(|word| {
             let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
-            self.read(
+            self.ok_or_record_error(
                 &path("settle"),
                 source.ok_or_else(|| format!("must be {COST_SOURCES}, not {:?}", excerpt(&word))),
             )
         });
-        if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
+        if matches!(&parse_limit.counts, Field::Given(list) if list.count == 0) {
             self.validator.reject(path("counts"), "must have a status; leave it out if all statuses count");
         }
-        let counts = self.statuses(limit.counts, &path("counts"));
-        if matches!(&limit.resets, Field::Given(list) if list.count == 0) {
+        let counts = self.parse_statuses(parse_limit.counts, &path("counts"));
+        if matches!(&parse_limit.resets, Field::Given(list) if list.count == 0) {
             self.validator.reject(path("resets"), "must have a status; leave it out if none clears the key");
         }
-        let resets = self.statuses(limit.resets, &path("resets"));
-        let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
+        let resets = self.parse_statuses(parse_limit.resets, &path("resets"));
+        let estimate = self.optional(parse_limit.estimate, &path("estimate"), "an object with from and max");
         let tokens = TokenOptions {
-            estimate: estimate.and_then(|estimate| self.estimate(&path("estimate"), estimate)),
-            include_usage: self.optional(limit.include_usage, &path("include_usage"), "true or false"),
-            background: self.optional(limit.background, &path("background"), "true or false"),
+            estimate: estimate.and_then(|estimate| self.parse_estimate(&path("estimate"), estimate)),
+            include_usage: self.optional(parse_limit.include_usage, &path("include_usage"), "true or false"),
+            background: self.optional(parse_limit.background, &path("background"), "true or false"),
         };
         Some(LimitSpec {
             policy: policy?,
@@ -566,26 +568,32 @@ impl GateParser<'_> {
         })
     }
 
-    fn estimate(&mut self, at: &str, estimate: Object<EstimateBody>) -> Option<CostEstimate> {
+    fn parse_estimate(&mut self, at: &str, estimate: Object<EstimateBody>) -> Option<CostEstimate> {
         let estimate = self.validator.object(estimate, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
-        let from = self.texts(estimate.from, &path("from"), "a list like [\"{body.max_tokens}\"]");
-        let from = from.iter().filter_map(|text| self.read(&path("from"), KeyTemplate::parse(text))).collect();
+        let from = self.string_list(estimate.from, &path("from"), "a list like [\"{body.max_tokens}\"]");
+        let from =
+            from.iter().filter_map(|text| self.ok_or_record_error(&path("from"), KeyTemplate::parse(text))).collect();
         let min = self.optional(estimate.min, &path("min"), "a whole number").unwrap_or(1);
         Some(CostEstimate { from, min, max: self.required(estimate.max, &path("max"), "a whole number")? })
     }
 
-    fn statuses<const MAX: usize>(&mut self, field: Field<BoundedList<u64, MAX>>, at: &str) -> Vec<u16> {
+    fn parse_statuses<const MAX: usize>(&mut self, field: Field<BoundedList<u64, MAX>>, at: &str) -> Vec<u16> {
         let list = self.optional(field, at, "a list of statuses");
-        let statuses = self.elements(list, at).into_iter().filter_map(|(at, field)| {
+        let statuses = self.list_elements(list, at).into_iter().filter_map(|(at, field)| {
             self.validator.number(field, || at.clone(), 100..=599, "a status from 100 to 599")
         });
         statuses.map(|status| status as u16).collect()
     }
 
-    fn keyed(&mut self, at: &str, keyed: Object<KeyedBody>, call_ms: u64) -> Option<IdempotencySpec> {
+    fn parse_idempotency(
+        &mut self,
+        at: &str,
+        parse_idempotency: Object<KeyedBody>,
+        call_ms: u64,
+    ) -> Option<IdempotencySpec> {
         const ALLOWED: &str = "\"hold\" (a person decides) or \"takeover\" (the API tolerates a repeated call)";
-        let keyed = self.validator.object(keyed, format_args!("{at}."));
+        let keyed = self.validator.object(parse_idempotency, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
         let on_lease_expiry = match self.required(keyed.on_lease_expiry, &path("on_lease_expiry"), ALLOWED)?.as_str() {
             "hold" => Some(OnLeaseExpiry::Hold),
@@ -596,11 +604,12 @@ impl GateParser<'_> {
                 None
             }
         };
-        let events = self.texts(keyed.events, &path("events"), "a list of event types");
-        let events = events.iter().filter_map(|text| self.read(&path("events"), Name::parse(text))).collect();
+        let events = self.string_list(keyed.events, &path("events"), "a list of event types");
+        let events =
+            events.iter().filter_map(|text| self.ok_or_record_error(&path("events"), Name::parse(text))).collect();
         let frees = match keyed.frees {
             Field::Absent | Field::Null => vec![401, 429],
-            given => self.statuses(given, &path("frees")),
+            given => self.parse_statuses(given, &path("frees")),
         };
         Some(IdempotencySpec {
             required: self.optional(keyed.required, &path("required"), "true or false").unwrap_or(false),

@@ -19,25 +19,27 @@ use crate::proxy::receiving::{SecretFingerprints, inboxes::default_inbox_name};
 
 impl GateParser<'_> {
     /// Fills in each written route's history of removed secrets, from the stored routes whose events it inherits.
-    pub(super) fn remember_secrets(&self, routes: &mut [RouteSpec]) {
+    pub(super) fn inherit_secret_history(&self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.secrets.stored else { return };
-        let (stored, written) = (self.secrets.receiving(&stored.routes), self.secrets.receiving(routes));
-        let written = link(&stored, &written);
+        let (stored, written) = (self.secrets.inbox_routes(&stored.routes), self.secrets.inbox_routes(routes));
+        let written = link_routes(&stored, &written);
         for own in &written {
             let succession = &mut routes[own.route.number].receive.as_mut().expect("it receives").succession;
-            succession.retired = own.retired(|from| &from.secrets.successors);
-            succession.candidates = own.candidates(&written, &succession.retired);
+            succession.retired = own.retired_secrets(|from| &from.secrets.successors);
+            succession.candidates = own.successor_candidates(&written, &succession.retired);
             let is_lost = |(secret, _): &(u32, usize)| succession.candidates.iter().any(|(lost, _)| lost == secret);
-            succession.retired.extend(own.implied(&written).into_iter().filter(is_lost).take(RETIRED_SECRETS_MAX));
+            succession
+                .retired
+                .extend(own.implied_successors(&written).into_iter().filter(is_lost).take(RETIRED_SECRETS_MAX));
         }
     }
 }
 
 /// Returns warnings about routes that gain or lose a secret without an entry in `successors` that links it to another.
 pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let (stored, written) = (secrets.receiving(&before.routes), secrets.receiving(&after.routes));
+    let (stored, written) = (secrets.inbox_routes(&before.routes), secrets.inbox_routes(&after.routes));
     let warn = |to: &InboxRoute| {
-        let from = counterpart(&to.path, &written, &stored)?;
+        let from = find_route_by_path(&to.path, &written, &stored)?;
         let last = |secret: &u32| to.secrets.subscriber_of(*secret);
         let lacks_link = |of: &InboxRoute, other: &InboxRoute| {
             of.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
@@ -55,11 +57,11 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
 impl SecretContext<'_> {
     /// Returns the routes that receive webhooks. The list is empty while the cluster's format doesn't support
     /// successors.
-    fn receiving(self, routes: &[RouteSpec]) -> Vec<InboxRoute> {
+    fn inbox_routes(self, routes: &[RouteSpec]) -> Vec<InboxRoute> {
         let key = self.masks.0.filter(|_| self.format.supports(Capability::SubscriberSecrets));
         let read = |(number, route): (usize, &RouteSpec)| {
             let spec = route.receive.as_deref()?;
-            let secrets = SecretFingerprints::of(spec, self.vault, key?)?;
+            let secrets = SecretFingerprints::from_spec(spec, self.vault, key?)?;
             Some(InboxRoute { number, path: route.path.clone(), spec: spec.clone(), secrets })
         };
         routes.iter().enumerate().filter_map(read).collect()
@@ -76,7 +78,7 @@ struct InboxRoute {
 }
 
 impl InboxRoute {
-    fn has(&self, secret: u32) -> bool {
+    fn has_secret(&self, secret: u32) -> bool {
         self.secrets.present.contains(&secret)
     }
 
@@ -112,22 +114,26 @@ struct EditedRoute<'r> {
 
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
 /// has several spellings of it.
-fn counterpart<'r>(path: &PathPattern, siblings: &[InboxRoute], others: &'r [InboxRoute]) -> Option<&'r InboxRoute> {
+fn find_route_by_path<'r>(
+    path: &PathPattern,
+    siblings: &[InboxRoute],
+    others: &'r [InboxRoute],
+) -> Option<&'r InboxRoute> {
     let is_spelling = |route: &&InboxRoute| route.path.eq_ignoring_spelling(path);
     let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
 /// Finds, for each written route, the stored routes whose events it inherits.
-fn link<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRoute<'r>> {
+fn link_routes<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRoute<'r>> {
     let covers = |wide: &InboxRoute, narrow: &InboxRoute| match wide.path.eq_ignoring_spelling(&narrow.path) {
         true => wide.path.covers(&narrow.path),
         false => wide.path.covers_ignoring_spelling(&narrow.path),
     };
-    let new = Vec::from_iter(written.iter().map(|to| counterpart(&to.path, written, stored).is_none()));
+    let new = Vec::from_iter(written.iter().map(|to| find_route_by_path(&to.path, written, stored).is_none()));
     let mut links = Vec::new();
     for from in stored {
-        let with_path = counterpart(&from.path, stored, written);
+        let with_path = find_route_by_path(&from.path, stored, written);
         let with_inbox = written.iter().find(|to| to.spec.inbox == from.spec.inbox);
         for (to, &is_new) in written.iter().zip(&new) {
             let [has_path, has_inbox] = [with_path, with_inbox].map(|it| it.is_some_and(|it| it.path == to.path));
@@ -157,30 +163,30 @@ impl<'r> EditedRoute<'r> {
         let own = links.iter().filter(|link| link.to.number == route.number);
         let links = BTreeMap::from_iter(own.map(|link| (link.from.number, *link)));
         let present = || route.secrets.present.iter().copied();
-        let old = present().filter(|secret| links.values().any(|link| link.from.has(*secret)));
+        let old = present().filter(|secret| links.values().any(|link| link.from.has_secret(*secret)));
         let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.successor_chain(secret)));
         EditedRoute { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
     }
 
     /// Returns the removed secrets whose successor is not named but implied, because the route's only secret was
     /// replaced.
-    fn implied(&self, all: &[EditedRoute<'r>]) -> Vec<(u32, usize)> {
+    fn implied_successors(&self, all: &[EditedRoute<'r>]) -> Vec<(u32, usize)> {
         match Vec::from_iter(self.links.values().copied())[..] {
             [link @ RouteLink { from, .. }] if (SecretChanges { link, own: self, all }).replaces_only_secret() => {
                 let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
                 let previous = from.secrets.present.iter().copied().chain(earlier);
-                previous.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
+                previous.filter(|secret| !self.route.has_secret(*secret)).map(|secret| (secret, 0)).collect()
             }
-            _ => self.retired(|from| &from.secrets.implied),
+            _ => self.retired_secrets(|from| &from.secrets.implied),
         }
     }
 
     /// Returns the removed secrets that lead to one of this route's secrets through the stored routes' successor
     /// `pairs`, each with that secret's index. A secret with conflicting successors is left out.
-    fn retired(&self, pairs: fn(&InboxRoute) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
+    fn retired_secrets(&self, pairs: fn(&InboxRoute) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
         let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
         for from in self.links.values().map(|link| link.from) {
-            for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has(*secret)) {
+            for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has_secret(*secret)) {
                 let pair =
                     from.secrets.successor_chain(next).find_map(|next| own.index_of(next)).map(|next| (secret, next));
                 found.extend(pair.filter(|pair| !found.contains(pair)));
@@ -192,21 +198,27 @@ impl<'r> EditedRoute<'r> {
 
     /// Computes the route's [`Succession::candidates`](onceward_core::gates::Succession::candidates): the secrets that
     /// may sign in place of one that is removed without a successor.
-    fn candidates(&self, all: &[EditedRoute<'r>], retired: &[(u32, usize)]) -> Vec<(u32, SuccessorCandidates)> {
+    fn successor_candidates(
+        &self,
+        all: &[EditedRoute<'r>],
+        retired: &[(u32, usize)],
+    ) -> Vec<(u32, SuccessorCandidates)> {
         let changes = Vec::from_iter(self.links.values().map(|link| SecretChanges { link: *link, own: self, all }));
         let present = &self.route.secrets.present;
         let restricted = present.iter().filter_map(|secret| {
-            let list =
-                changes.iter().filter_map(|it| it.candidates_of_kept(*secret)).reduce(SuccessorCandidates::merge)?;
+            let list = changes
+                .iter()
+                .filter_map(|it| it.candidates_for_kept_secret(*secret))
+                .reduce(SuccessorCandidates::merge)?;
             (list != SuccessorCandidates::Open(present.iter().copied().collect())).then_some((*secret, list))
         });
 
         // The removed secrets, to be sorted with the most recently removed first.
         let mut lost = BTreeMap::<u32, (usize, SuccessorCandidates)>::new();
-        let is_lost = |secret: u32| !self.route.has(secret) && retired.iter().all(|(other, _)| *other != secret);
+        let is_lost = |secret: u32| !self.route.has_secret(secret) && retired.iter().all(|(other, _)| *other != secret);
         for change in &changes {
-            for (age, secret) in change.link.from.secrets.known().enumerate().filter(|(_, it)| is_lost(*it)) {
-                let Some(list) = change.candidates_of_lost(secret) else { continue };
+            for (age, secret) in change.link.from.secrets.known_secrets().enumerate().filter(|(_, it)| is_lost(*it)) {
+                let Some(list) = change.candidates_for_removed_secret(secret) else { continue };
                 let entry = match lost.remove(&secret) {
                     Some((other_age, other)) => (age.min(other_age), other.merge(list)),
                     None => (age, list),

@@ -28,14 +28,14 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{name, not_found, policies, warnings};
+use super::{not_found, parse_gate_name, policies, warnings};
 use crate::{
     Gateway,
     proxy::{
-        cors::Cors,
+        cors::CorsDecision,
         idempotency,
         request_context::{RequestContext, check_limits},
-        request_parts::RequestSource,
+        request_parts::RequestAddresses,
     },
 };
 
@@ -138,21 +138,21 @@ pub async fn explain(
     PathSegments(gate): PathSegments<String>,
     JsonBody(body): JsonBody,
 ) -> Result<Json<ExplanationBody>, Problem> {
-    explanation(&gateway, &gate, &body, deadline).await.map(Json)
+    explain_request(&gateway, &gate, &body, deadline).await.map(Json)
 }
 
 /// Returns what the gate would do with the request that `body` describes.
-pub async fn explanation(
+pub async fn explain_request(
     gateway: &Arc<Gateway>,
     gate: &str,
     body: &[u8],
     deadline: Instant,
 ) -> Result<ExplanationBody, Problem> {
-    name(gate)?;
+    parse_gate_name(gate)?;
     let (head, body, client) = parse(body)?;
     let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
-    let sender = RequestSource::new(&gateway.api.frontend.settings, client, &head);
+    let sender = RequestAddresses::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.api, gate);
     said.warnings.extend(gate.spec.policy_mismatches(&used, |_| true).warnings);
@@ -219,16 +219,16 @@ impl DryRun<'_> {
     async fn simulate(
         &self,
         head: &Head,
-        sender: RequestSource,
+        sender: RequestAddresses,
         body: &str,
         said: &mut ExplanationBody,
     ) -> Result<String, Problem> {
-        if Cors::of(&self.gate.spec, head).preflight(head).is_some() {
+        if CorsDecision::for_request(&self.gate.spec, head).preflight_headers(head).is_some() {
             said.status = Some(StatusCode::NO_CONTENT.as_u16());
             return Ok("the gate answers this preflight itself".to_owned());
         }
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
-        let mut matched = context.find()?;
+        let mut matched = context.match_route()?;
         matched.has_body_for_shadows = true;
         context.apply_method_field(&mut matched, body.as_bytes())?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, matched.route));
@@ -239,7 +239,7 @@ impl DryRun<'_> {
                 "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
             ));
         }
-        let plan = context.plan(&matched, body.as_bytes()).await?;
+        let plan = context.plan_checks(&matched, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
         let options = |at: usize| plan.limits.get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
@@ -267,7 +267,7 @@ impl DryRun<'_> {
         match matched.idempotency().and(plan.account) {
             Some(account) => {
                 let gate = &context.gate.spec;
-                self.key(gate, matched.requires_idempotency_key(), account, head)
+                self.explain_idempotency_key(gate, matched.requires_idempotency_key(), account, head)
                     .await
                     .map_err(|it| idempotency::with_key_header_name(gate, it))
             }
@@ -275,7 +275,13 @@ impl DryRun<'_> {
         }
     }
 
-    async fn key(&self, gate: &GateSpec, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
+    async fn explain_idempotency_key(
+        &self,
+        gate: &GateSpec,
+        is_required: bool,
+        account: Account,
+        head: &Head,
+    ) -> Result<String, Problem> {
         let header = gate.key_header();
         let Some(key) = idempotency::key_of(gate, &head.headers, is_required)? else {
             return Ok(format!("the API gets the request, which has no {header}"));

@@ -66,18 +66,25 @@ fn allowed_url(upstreams: &UpstreamClient, text: &str) -> Result<String, String>
 }
 
 impl GateParser<'_> {
-    pub(super) fn identify(&mut self, upstreams: &UpstreamClient, body: Object<IdentifyBody>) -> Option<IdentifySpec> {
+    pub(super) fn parse_identify(
+        &mut self,
+        upstreams: &UpstreamClient,
+        body: Object<IdentifyBody>,
+    ) -> Option<IdentifySpec> {
         let body = self.validator.object(body, "identify.");
         let url = self.required(body.url, "identify.url", "a URL");
-        let url = url.and_then(|text| self.read("identify.url", allowed_url(upstreams, &text)));
+        let url = url.and_then(|text| self.ok_or_record_error("identify.url", allowed_url(upstreams, &text)));
         let credential =
             self.optional(body.credential, "identify.credential", "a template like \"{header.x-api-key}\"");
-        let credential =
-            self.read("identify.credential", KeyTemplate::parse(credential.as_deref().unwrap_or(CREDENTIAL_DEFAULT)));
+        let credential = self.ok_or_record_error(
+            "identify.credential",
+            KeyTemplate::parse(credential.as_deref().unwrap_or(CREDENTIAL_DEFAULT)),
+        );
         let cache_ms = self.optional(body.cache_ms, "identify.cache_ms", MILLISECONDS).unwrap_or(IDENTITY_MS_DEFAULT);
         let outage_ms = self.optional(body.outage_ms, "identify.outage_ms", MILLISECONDS).unwrap_or(OUTAGE_MS_DEFAULT);
         let rate = self.optional(body.unknown_rate, "identify.unknown_rate", "a rate like \"100/min\"");
-        let rate = self.read("identify.unknown_rate", rate.as_deref().unwrap_or(UNKNOWN_RATE_DEFAULT).parse());
+        let rate =
+            self.ok_or_record_error("identify.unknown_rate", rate.as_deref().unwrap_or(UNKNOWN_RATE_DEFAULT).parse());
         Some(IdentifySpec { url: url?, credential: credential?, cache_ms, outage_ms, unknown_rate: rate? })
     }
 }

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{name, not_found};
+use super::{not_found, parse_gate_name};
 use crate::Gateway;
 
 #[derive(Serialize, ToSchema)]
@@ -44,7 +44,7 @@ pub struct InboxOut {
 }
 
 /// Returns the inboxes of a gate that have stored an event.
-pub async fn stored(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
+pub async fn list_stored_inboxes(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
     if !api.service.format().supports(Capability::Inboxes) {
         return Ok(Vec::new());
     }
@@ -67,13 +67,13 @@ pub async fn list_inboxes(
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<InboxesBody>, Problem> {
-    let name = name(&gate)?;
+    let name = parse_gate_name(&gate)?;
     let found = gateway.api.service.gates(deadline).await?.into_iter().find(|gate| gate.name == name);
     let mut all = BTreeMap::<String, InboxOut>::new();
     for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving_routes()) {
         all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());
     }
-    for InboxView { inbox, endpoint, stored, waiting } in stored(&gateway.api, name, deadline).await? {
+    for InboxView { inbox, endpoint, stored, waiting } in list_stored_inboxes(&gateway.api, name, deadline).await? {
         let out = all.entry(inbox.gate_and_inbox_names().1.to_owned()).or_default();
         (out.app_id, out.endpoint_id) = (Some(endpoint.app.to_string()), Some(endpoint.endpoint.to_string()));
         (out.stored, out.waiting) = (stored, waiting);

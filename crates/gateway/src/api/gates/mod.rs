@@ -57,7 +57,7 @@ pub struct GateDeletionBody {
     pending_nodes: Vec<u16>,
 }
 
-pub fn name(text: &str) -> Result<GateName, Problem> {
+pub fn parse_gate_name(text: &str) -> Result<GateName, Problem> {
     GateName::parse(text).map_err(|error| {
         Problem::invalid_fields(vec![FieldError { field: "gate".to_owned(), message: error.to_string() }])
     })
@@ -67,14 +67,19 @@ fn not_found(name: &str) -> Problem {
     Problem::not_found(format!("there is no gate {name:?}"))
 }
 
-fn masks(gates: Option<&GateTable>) -> SecretMasker<'_> {
+fn secret_masker(gates: Option<&GateTable>) -> SecretMasker<'_> {
     SecretMasker(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
 }
 
 /// Parses and validates a gate from JSON. The JSON may refer to secrets of the `stored` gate by their masks.
-pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
+pub fn parse_gate(
+    gateway: &Gateway,
+    name: &GateName,
+    stored: Option<&GateSpec>,
+    json: &[u8],
+) -> Result<GateSpec, Problem> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
-    let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
+    let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: secret_masker(here.as_deref()), format };
     let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
     match spec.required_format().filter(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
@@ -85,21 +90,25 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
 /// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
-    let secrets =
-        SecretContext { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
+    let secrets = SecretContext {
+        vault: &gateway.api.vault,
+        stored: Some(before),
+        masks: secret_masker(here.as_deref()),
+        format,
+    };
     [receive::orphaned_inbox_warnings(before, after), edit::unlinked_secret_warnings(secrets, before, after)].concat()
 }
 
 /// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
 pub async fn missing_listener_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
-    spec.receiving_routes().next().filter(|_| !gateway.has_port())?;
+    spec.receiving_routes().next().filter(|_| !gateway.has_listener())?;
     let responses = gateway.api.service.query_all_nodes(crate::HAS_GATE_PORT.into()).await;
     let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
     responses.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
 }
 
 /// Returns warnings about secrets that look like unexpanded variables, such as `${NAME}`.
-fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
+fn unexpanded_secret_warnings(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
     let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
     let is_variable =
         |sealed| decrypt_secret(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
@@ -137,17 +146,17 @@ pub async fn put_gate(
     PathSegments(gate): PathSegments<String>,
     JsonOrYaml(body): JsonOrYaml,
 ) -> Result<Response, Problem> {
-    let name = name(&gate)?;
+    let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
-    let new = Gate { spec: read(&gateway, &name, before, &body)?, name, revision: 0 };
+    let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.policies(deadline).await?;
-    let mut warnings = policies::check(&new.spec, &all_policies)?;
+    let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;
     warnings.extend(policies::untrusted_plan_warning(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
-    warnings.extend(unexpanded_secrets(&gateway, &spec));
+    warnings.extend(unexpanded_secret_warnings(&gateway, &spec));
     warnings.extend(missing_listener_warning(&gateway, &spec).await);
     match gateway.api.service.put_gate(name, spec, deadline).await? {
         PutGateOutcome::Stored { gate, created, pending_nodes } => {
@@ -158,7 +167,7 @@ pub async fn put_gate(
                 (true, false) => StatusCode::OK,
             };
             let here = gateway.api.service.local_gates();
-            let mut stored = GateAnswerBody::new(&gate, masks(here.as_deref()), node_numbers(pending_nodes));
+            let mut stored = GateAnswerBody::new(&gate, secret_masker(here.as_deref()), node_numbers(pending_nodes));
             stored.warnings.extend(warnings);
             Ok((status, Json(stored)).into_response())
         }
@@ -186,10 +195,10 @@ pub async fn get_gate(
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<GateAnswerBody>, Problem> {
-    let name = name(&gate)?;
+    let name = parse_gate_name(&gate)?;
     let gates = gateway.api.service.gates(deadline).await?;
     let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
-    Ok(Json(GateAnswerBody::new(found, masks(gateway.api.service.local_gates().as_deref()), Vec::new())))
+    Ok(Json(GateAnswerBody::new(found, secret_masker(gateway.api.service.local_gates().as_deref()), Vec::new())))
 }
 
 /// Lists all gates by name.
@@ -207,7 +216,7 @@ pub async fn list_gates(
     let gates = gateway.api.service.gates(deadline).await?;
     let here = gateway.api.service.local_gates();
     Ok(Json(GatesAnswerBody {
-        gates: gates.iter().map(|gate| GateAnswerBody::new(gate, masks(here.as_deref()), Vec::new())).collect(),
+        gates: gates.iter().map(|gate| GateAnswerBody::new(gate, secret_masker(here.as_deref()), Vec::new())).collect(),
     }))
 }
 
@@ -230,7 +239,7 @@ pub async fn delete_gate(
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    match gateway.api.service.delete_gate(name(&gate)?, deadline).await? {
+    match gateway.api.service.delete_gate(parse_gate_name(&gate)?, deadline).await? {
         None => Err(not_found(&gate)),
         Some(pending) if pending.is_empty() => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(pending) => {

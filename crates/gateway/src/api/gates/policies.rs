@@ -10,7 +10,7 @@ use crate::Gateway;
 
 /// Fails if a limit of the gate can't work with its policy. Otherwise returns warnings about limits that probably don't
 /// work as intended.
-pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Problem> {
+pub fn validate_limits(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Problem> {
     let found = spec.policy_mismatches(policies, |_| true);
     if found.errors.is_empty() { Ok(found.warnings) } else { Err(Problem::invalid_fields(found.errors)) }
 }

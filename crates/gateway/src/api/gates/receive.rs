@@ -131,7 +131,7 @@ pub struct SecretContext<'s> {
 pub struct SecretMasker<'m>(pub Option<&'m HashSecret>);
 
 impl SecretMasker<'_> {
-    fn of(self, secret: &SealedSecret) -> String {
+    fn mask(self, secret: &SealedSecret) -> String {
         let (SealedSecret::Clear(bytes) | SealedSecret::Encrypted { text: bytes, .. }) = secret;
         let hash = self.0.map(|key| key.hash(digest::digest(&digest::SHA256, bytes))).unwrap_or_default();
         format!("{MASK}{hash:.8}")
@@ -144,7 +144,7 @@ impl ReceiveOut {
             SignedBy::Provider(name) => (Some(name), None),
             SignedBy::Scheme(json) => (None, serde_json::from_str(&json).ok()),
         };
-        let secrets: Vec<String> = spec.secrets.iter().map(|secret| masks.of(secret)).collect();
+        let secrets: Vec<String> = spec.secrets.iter().map(|secret| masks.mask(secret)).collect();
         let masked = |(secret, successor): &(usize, usize)| {
             Some(SuccessorOut { secret: secrets.get(*secret)?.clone(), successor: secrets.get(*successor)?.clone() })
         };
@@ -154,7 +154,7 @@ impl ReceiveOut {
             successors: spec.succession.named.iter().filter_map(masked).collect(),
             secrets,
             inbox: spec.inbox.to_string(),
-            verify_token: spec.verify_token.map(|token| masks.of(&token)),
+            verify_token: spec.verify_token.map(|token| masks.mask(&token)),
             public_url: spec.public_url,
             rate_limit: spec.rate_limit,
             concurrency: spec.concurrency,
@@ -189,14 +189,14 @@ pub(super) fn orphaned_inbox_warnings(before: &GateSpec, after: &GateSpec) -> Ve
 }
 
 /// Returns whether the gate uses this secret as a plain token, which it already sends to its upstream.
-fn is_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
+fn is_used_as_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
     let mut routes =
         gate.into_iter().flat_map(GateSpec::receiving_routes).filter(|(_, spec)| spec.secrets.contains(secret));
     routes.any(|(_, spec)| SigningScheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
 impl GateParser<'_> {
-    pub(super) fn receive(
+    pub(super) fn parse_receive(
         &mut self,
         at: &str,
         body: Object<ReceiveBody>,
@@ -210,7 +210,8 @@ impl GateParser<'_> {
             // Normalize the JSON to the key order of a `GET` response, so that writing that response back changes
             // nothing.
             (None, Some(json)) => {
-                let json = self.read(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;
+                let json =
+                    self.ok_or_record_error(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;
                 ("scheme", SignedBy::Scheme(json.to_string()))
             }
             _ => {
@@ -218,22 +219,23 @@ impl GateParser<'_> {
                 return None;
             }
         };
-        let scheme = self.read(&path(field), SigningScheme::of(&signed_by))?;
+        let scheme = self.ok_or_record_error(&path(field), SigningScheme::of(&signed_by))?;
         if matches!(&scheme.token, Some(TokenLocation::Header(name)) if !passes_unchanged(name)) {
             self.validator.reject(path(field), "can't have its token in a header that the gate removes or changes");
         }
-        let secrets = self.texts(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
+        let secrets = self.string_list(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
         let secrets = secrets.iter().enumerate();
-        let secrets =
-            secrets.filter_map(|(number, text)| self.secret(&format!("{at}.secrets[{number}]"), text, Some(&scheme)));
+        let secrets = secrets
+            .filter_map(|(number, text)| self.parse_secret(&format!("{at}.secrets[{number}]"), text, Some(&scheme)));
         let secrets = secrets.collect();
         let is_of_meta = scheme.handshake == Some(Handshake::Meta);
         let verify_token =
             self.required_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
-        let verify_token = verify_token.and_then(|text| self.secret(&path("verify_token"), &text, None));
+        let verify_token = verify_token.and_then(|text| self.parse_secret(&path("verify_token"), &text, None));
         let what = "the start of the URL that the provider signs, like \"https://api.example.com\"";
         let public_url = self.required_if(scheme.signs(&SignedPart::Url), body.public_url, &path("public_url"), what);
-        let public_url = public_url.and_then(|text| self.read(&path("public_url"), public_url_prefix(&text, pattern)));
+        let public_url =
+            public_url.and_then(|text| self.ok_or_record_error(&path("public_url"), public_url_prefix(&text, pattern)));
         let mut number = |field: Field<u64>, name: &str, max: u64| match field {
             Field::Absent | Field::Null => None,
             given => self.validator.number(given, || path(name), 1..=max, &format!("a whole number from 1 to {max}")),
@@ -243,11 +245,12 @@ impl GateParser<'_> {
             number(body.concurrency, "concurrency", CONCURRENCY_MAX.into()).map_or(CONCURRENCY_MAX, |it| it as u32);
         let ordering_key =
             self.optional(body.ordering_key, &path("ordering_key"), "a template like \"{body.customer}\"");
-        let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
+        let ordering_key =
+            ordering_key.and_then(|text| self.ok_or_record_error(&path("ordering_key"), KeyTemplate::parse(&text)));
         let inbox = self
             .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
             .or_else(|| pattern.map(PathPattern::as_str).map(default_inbox_name))?;
-        let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
+        let inbox = self.ok_or_record_error(&path("inbox"), InboxName::parse(&inbox))?;
         let mut spec = ReceiveSpec {
             inbox,
             signed_by,
@@ -259,7 +262,7 @@ impl GateParser<'_> {
             ordering_key,
             succession: SecretSuccession::default(),
         };
-        self.successors(&path("successors"), body.successors, &mut spec);
+        self.parse_successors(&path("successors"), body.successors, &mut spec);
         Some(spec)
     }
 
@@ -275,15 +278,22 @@ impl GateParser<'_> {
     }
 
     /// Encrypts a new secret, or looks up the stored one for a mask. Error messages never contain the secret.
-    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&SigningScheme>) -> Option<SealedSecret> {
+    pub(super) fn parse_secret(
+        &mut self,
+        at: &str,
+        text: &str,
+        key_of: Option<&SigningScheme>,
+    ) -> Option<SealedSecret> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
         let SecretContext { vault, stored, masks, .. } = self.secrets;
         let secret = if text.starts_with(MASK) {
-            let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
+            let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.mask(secret) == text);
             match found {
                 None => Err("is the mask of no secret that this gate has; write the secret itself".to_owned()),
-                Some(secret) if key_of.is_some_and(|scheme| scheme.token.is_some()) && !is_token(stored, secret) => {
+                Some(secret)
+                    if key_of.is_some_and(|scheme| scheme.token.is_some()) && !is_used_as_token(stored, secret) =>
+                {
                     Err("would reach the upstream in clear text, which it doesn't today; write the secret itself"
                         .to_owned())
                 }
@@ -294,10 +304,12 @@ impl GateParser<'_> {
         } else {
             Ok(vault.seal(SecretPurpose::Receiving, text.as_bytes()))
         };
-        let secret = self.read(at, secret)?;
-        let clear =
-            self.read(at, decrypt_secret(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
-        self.read(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
+        let secret = self.ok_or_record_error(at, secret)?;
+        let clear = self.ok_or_record_error(
+            at,
+            decrypt_secret(vault, &secret).map_err(|why| format!("can't be kept, because {why}")),
+        )?;
+        self.ok_or_record_error(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
     }
 }
 

@@ -31,14 +31,14 @@ pub struct SuccessorOut {
 }
 
 impl GateParser<'_> {
-    pub(super) fn successors(
+    pub(super) fn parse_successors(
         &mut self,
         at: &str,
         field: Field<BoundedList<Object<SuccessorBody>, SECRETS_MAX>>,
         spec: &mut ReceiveSpec,
     ) {
         let list = self.optional(field, at, "a list of objects with secret and successor");
-        for (at, SuccessorBody { secret, successor }) in self.objects(list, at) {
+        for (at, SuccessorBody { secret, successor }) in self.object_list(list, at) {
             let secret = self.secret_index(&format!("{at}.secret"), secret, spec);
             let successor = self.secret_index(&format!("{at}.successor"), successor, spec);
             spec.succession.named.extend(secret.zip(successor));
@@ -48,8 +48,8 @@ impl GateParser<'_> {
     /// Reads a secret or its mask, and returns its index among the route's secrets.
     fn secret_index(&mut self, at: &str, field: Field<String>, spec: &ReceiveSpec) -> Option<usize> {
         let (text, vault) = (self.required(field, at, "one of secrets, or its mask")?, self.secrets.vault);
-        let clear = decrypt_secret(vault, &self.secret(at, &text, None)?);
+        let clear = decrypt_secret(vault, &self.parse_secret(at, &text, None)?);
         let found = spec.secrets.iter().position(|secret| decrypt_secret(vault, secret) == clear);
-        self.read(at, found.ok_or("must be one of the route's secrets, or the mask of one"))
+        self.ok_or_record_error(at, found.ok_or("must be one of the route's secrets, or the mask of one"))
     }
 }

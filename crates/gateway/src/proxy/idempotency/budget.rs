@@ -19,21 +19,24 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// A node's memory budget for buffered responses. One account gets at most half of it, so that its slow clients can't
 /// block the others.
-pub struct ResponseBudget {
+pub struct ResponseMemoryBudget {
     shares: Mutex<FairBudget<u64>>,
     hasher: RandomState,
 }
 
-/// A reserved part of the [`ResponseBudget`], which is released on drop.
+/// A reserved part of the [`ResponseMemoryBudget`], which is released on drop.
 pub struct MemoryReservation {
-    budget: Arc<ResponseBudget>,
+    budget: Arc<ResponseMemoryBudget>,
     account_hash: u64,
     bytes: usize,
 }
 
-impl ResponseBudget {
-    pub fn new(bytes: u64) -> Arc<ResponseBudget> {
-        Arc::new(ResponseBudget { shares: Mutex::new(FairBudget::new(bytes as usize)), hasher: RandomState::new() })
+impl ResponseMemoryBudget {
+    pub fn new(bytes: u64) -> Arc<ResponseMemoryBudget> {
+        Arc::new(ResponseMemoryBudget {
+            shares: Mutex::new(FairBudget::new(bytes as usize)),
+            hasher: RandomState::new(),
+        })
     }
 
     pub fn reserve(self: &Arc<Self>, account: &str) -> Option<MemoryReservation> {
@@ -97,14 +100,14 @@ mod tests {
     use super::*;
     use crate::proxy::idempotency::relay::BodyRelay;
 
-    async fn spend(budget: &Arc<ResponseBudget>, body: Body) -> Body {
+    async fn spend(budget: &Arc<ResponseMemoryBudget>, body: Body) -> Body {
         budget.reserve("ann").unwrap().attach_to(Response::new(body)).await.into_body()
     }
 
     #[tokio::test]
     async fn large_response_holds_its_reservation_until_its_bytes_are_written() {
         for (bytes, counted) in [(250_000, 250_000), (1_000, 0)] {
-            let budget = ResponseBudget::new(1 << 20);
+            let budget = ResponseMemoryBudget::new(1 << 20);
             let unwritten = spend(&budget, vec![0; bytes].into()).await.frame().await;
             assert_eq!([0, 1].map(|more| budget.shares().has_capacity((1 << 20) - counted + more)), [true, false]);
             drop(unwritten);
@@ -114,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn stream_holds_its_reservation_only_for_the_buffered_part() {
-        let (budget, (relay, body)) = (ResponseBudget::new(BODY_BYTES_MAX as u64), BodyRelay::open());
+        let (budget, (relay, body)) = (ResponseMemoryBudget::new(BODY_BYTES_MAX as u64), BodyRelay::open());
         let mut body = spend(&budget, body).await;
         for is_counted in [true, true, false] {
             relay.send(Bytes::from(vec![0; 100_000]));
@@ -126,7 +129,7 @@ mod tests {
     #[test]
     fn default_budget_fits_max_open_calls_for_one_account_and_still_admits_another() {
         let settings = onceward_settings::GateSettings::default();
-        let budget = ResponseBudget::new(settings.buffered_bytes());
+        let budget = ResponseMemoryBudget::new(settings.buffered_bytes());
         let held = Vec::from_iter(std::iter::from_fn(|| budget.reserve("ann")));
         assert!(held.len() == settings.max_open_calls as usize && budget.reserve("bob").is_some(), "{}", held.len());
     }

@@ -13,14 +13,19 @@ const EVENT: HeaderName = HeaderName::from_static("onceward-event");
 const EVENT_ID: HeaderName = HeaderName::from_static("onceward-event-id");
 
 impl IdempotentRequest {
-    pub(super) fn event(&self, token: u64, response: &BufferedResponse) -> Option<GateEvent> {
+    pub(super) fn event_to_publish(&self, token: u64, response: &BufferedResponse) -> Option<GateEvent> {
         let event_type = String::from_utf8_lossy(response.headers.get(EVENT)?.as_bytes());
         let event_type: String = event_type.chars().take(256).collect();
-        let message = self.message(token, &event_type, response);
+        let message = self.build_event_message(token, &event_type, response);
         Some(GateEvent { gate: self.gate.clone(), event_type, message })
     }
 
-    fn message(&self, token: u64, event_type: &str, response: &BufferedResponse) -> Result<NewMessage, String> {
+    fn build_event_message(
+        &self,
+        token: u64,
+        event_type: &str,
+        response: &BufferedResponse,
+    ) -> Result<NewMessage, String> {
         let listed = self.spec.events.iter().find(|listed| listed.as_str() == event_type);
         let event_type = listed.ok_or("the route doesn't list this type in idempotency.events")?.clone();
         let body = response.complete_body().ok_or("the answer is too large")?;

@@ -21,7 +21,7 @@ pub struct RequestFingerprints {
 
 impl RequestFingerprints {
     /// Computes both fingerprints. `overrides` are the methods named in the request's method override headers.
-    pub fn of(
+    pub fn compute(
         gate: &Gate,
         host: &str,
         request: &BufferedRequest,

@@ -14,7 +14,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
     response::Response,
 };
-pub use budget::ResponseBudget;
+pub use budget::ResponseMemoryBudget;
 use bytes::Bytes;
 pub use fingerprint::RequestFingerprints;
 use onceward_core::{
@@ -39,7 +39,7 @@ use super::{
     headers,
     idle_timeout::IdleTimeoutBody,
     leases::LeaseGuard,
-    upstreams::{UpstreamError, UpstreamTarget, request_to},
+    upstreams::{UpstreamError, UpstreamTarget, build_request},
 };
 use crate::{
     Gateway,
@@ -117,12 +117,12 @@ impl IdempotentRequest {
     /// to the end even after the client has its response or has disconnected.
     pub async fn run(mut self, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
         if faults::active(Fault::CallBeforeBegin) {
-            let _ = self.call(0, None).await;
+            let _ = self.call_upstream(0, None).await;
         }
-        let mut begun = self.begin().await;
+        let mut begun = self.claim_key().await;
         if matches!(begun, Ok(BeginOutcome::FingerprintMismatch)) {
             mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
-            begun = self.begin().await;
+            begun = self.claim_key().await;
         }
         // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
         // the client gets its response.
@@ -146,7 +146,7 @@ impl IdempotentRequest {
             }
             Err(ServiceError::Unknown) => {
                 let _ = client.send(Err(Problem::unavailable("not applied: the API was not called")));
-                return self.free_if_claimed().await;
+                return self.release_key_if_claimed().await;
             }
         };
         // Sending fails only if the client has disconnected.
@@ -155,7 +155,7 @@ impl IdempotentRequest {
 
     /// Claims the key, retrying if a reply is lost. Returns `ServiceError::Unknown` if at the deadline one of the tries
     /// may have claimed the key, or may still do so.
-    async fn begin(&self) -> Result<BeginOutcome, ServiceError> {
+    async fn claim_key(&self) -> Result<BeginOutcome, ServiceError> {
         let until = Instant::now() + DEADLINE;
         let mut is_unclear = false;
         loop {
@@ -188,11 +188,11 @@ impl IdempotentRequest {
 
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
-    async fn free_if_claimed(&self) {
+    async fn release_key_if_claimed(&self) {
         let until = Instant::now() + WRITE_RETRY_TIMEOUT;
         while Instant::now() < until {
             match self.gateway.api.service.begin(self.begin_request(0)).await {
-                Ok(BeginOutcome::Started { token, .. }) => return self.free(token).await,
+                Ok(BeginOutcome::Started { token, .. }) => return self.release_key(token).await,
                 Ok(_) => return,
                 Err(_) => sleep(RETRY_BACKOFF).await,
             }
@@ -200,18 +200,18 @@ impl IdempotentRequest {
     }
 
     async fn call_and_store(&self, token: u64, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
-        let result = match self.with_lease_renewal(token, self.call(token, lease_guard)).await {
+        let result = match self.with_lease_renewal(token, self.call_upstream(token, lease_guard)).await {
             Ok(answer) if self.spec.status_releases_key(answer.status.as_u16()) => {
-                self.free(token).await;
+                self.release_key(token).await;
                 Ok(answer.into())
             }
             Ok(answer) if matches!(answer.status.as_u16(), 502..=504) => Err(self.expire_lease(token).await),
-            Ok(answer) if answer.is_stream() => return self.stream(token, answer, client).await,
+            Ok(answer) if answer.is_stream() => return self.stream_and_store(token, answer, client).await,
             Ok(answer) => {
-                let command = self.completion(token, &answer);
+                let command = self.complete_command(token, &answer);
                 // Respond only after the response is stored, so that no retry can get a different one.
                 let notify = |stored: Result<(), Problem>| drop(client.send(stored.map(|()| answer.into())));
-                return self.with_lease_renewal(token, self.complete(command, notify)).await;
+                return self.with_lease_renewal(token, self.store_response(command, notify)).await;
             }
             Err(UpstreamError::OutcomeUnknown | UpstreamError::BrokenRequest) => Err(self.expire_lease(token).await),
             Err(UpstreamError::Unmetered) => {
@@ -219,7 +219,7 @@ impl IdempotentRequest {
                 Err(UpstreamError::Unmetered.into())
             }
             Err(UpstreamError::NotSent) => {
-                self.free(token).await;
+                self.release_key(token).await;
                 Err(UpstreamError::NotSent.into())
             }
         };
@@ -227,23 +227,27 @@ impl IdempotentRequest {
     }
 
     /// Streams the response to the client while it is read. The client sees its end only after it has been stored.
-    async fn stream(&self, token: u64, mut answer: BufferedResponse, client: ResponseSender) {
+    async fn stream_and_store(&self, token: u64, mut answer: BufferedResponse, client: ResponseSender) {
         let (relay, response) = answer.begin_response();
         let _ = client.send(Ok(response));
         if self.with_lease_renewal(token, answer.relay_stream(&relay)).await.is_err() {
             self.expire_lease(token).await;
             return;
         }
-        let command = self.completion(token, &answer);
+        let command = self.complete_command(token, &answer);
         let notify = |stored: Result<(), Problem>| {
             if stored.is_ok() {
-                relay.end(answer.into_rest());
+                relay.end(answer.into_unread_body());
             }
         };
-        self.with_lease_renewal(token, self.complete(command, notify)).await;
+        self.with_lease_renewal(token, self.store_response(command, notify)).await;
     }
 
-    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, UpstreamError> {
+    async fn call_upstream(
+        &self,
+        token: u64,
+        lease_guard: Option<LeaseGuard>,
+    ) -> Result<BufferedResponse, UpstreamError> {
         let BufferedRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
         let body = lease_guard
@@ -254,7 +258,7 @@ impl IdempotentRequest {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let request = request_to(method, uri, headers, Body::from(body));
+        let request = build_request(method, uri, headers, Body::from(body));
         let (upstreams, target, idle_timeout) =
             (self.gateway.upstreams.clone(), self.target.clone(), self.idle_timeout);
         let call = async move {
@@ -272,20 +276,20 @@ impl IdempotentRequest {
     async fn with_lease_renewal<T>(&self, token: u64, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            never = self.renew_forever(token) => match never {},
+            never = self.renew_lease_forever(token) => match never {},
         }
     }
 
-    async fn renew_forever(&self, token: u64) -> Infallible {
+    async fn renew_lease_forever(&self, token: u64) -> Infallible {
         loop {
             sleep(Duration::from_millis(CALL_LEASE_MS / 3)).await;
-            self.extend(token, CALL_LEASE_MS).await;
+            self.extend_lease(token, CALL_LEASE_MS).await;
         }
     }
 
     /// Sets the key's lease to `lease_ms` from now. A failure is only logged, because the next renewal may succeed. A
     /// takeover is ignored, because the running call can't be undone.
-    async fn extend(&self, token: u64, lease_ms: u64) {
+    async fn extend_lease(&self, token: u64, lease_ms: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let extend = ExtendCommand { account, key, token, lease_us: lease_ms * 1_000, wall_ms: 0 };
         if let Err(error) = self.gateway.api.service.extend(extend, Instant::now() + DEADLINE).await {
@@ -296,12 +300,12 @@ impl IdempotentRequest {
     /// Ends the lease at once because it is unknown whether the upstream acted, so that the route's `on_lease_expiry`
     /// applies. Returns the error for the client.
     async fn expire_lease(&self, token: u64) -> Problem {
-        self.extend(token, 0).await;
+        self.extend_lease(token, 0).await;
         UpstreamError::OutcomeUnknown.into()
     }
 
     /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
-    async fn free(&self, token: u64) {
+    async fn release_key(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let retires = self.gateway.api.service.format().supports(Capability::RetiredAttempts);
         let abandon = AbandonCommand { account, key, token, retires };
@@ -313,19 +317,19 @@ impl IdempotentRequest {
         }
     }
 
-    fn completion(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
+    fn complete_command(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
         let publishing = Outbox {
             retention_us: self.gateway.api.webhooks.retention_us(),
-            event: self.event(token, answer).map(Box::new),
+            event: self.event_to_publish(token, answer).map(Box::new),
             ..Outbox::default()
         };
-        let (account, key, response) = (self.account.clone(), self.key.clone(), answer.stored());
+        let (account, key, response) = (self.account.clone(), self.key.clone(), answer.to_stored());
         CompleteCommand { account, key, token, response: response.into(), wall_ms: 0, publishing, trace: None }
     }
 
     /// Stores the response, retrying while the outcome is unknown. `notify` is called once: with the result, or with an
     /// error if that is still unknown at the deadline.
-    async fn complete(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
+    async fn store_response(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(notify));
         while begun.elapsed() < WRITE_RETRY_TIMEOUT {
             let reply = self.gateway.api.service.complete(command.clone(), Instant::now() + DEADLINE).await;

@@ -109,7 +109,7 @@ impl BufferedResponse {
     pub fn begin_response(&self) -> (BodyRelay, Response) {
         let (relay, body) = BodyRelay::open();
         relay.send(Bytes::copy_from_slice(&self.read));
-        (relay, response(self.status, self.headers.clone(), body))
+        (relay, build_client_response(self.status, self.headers.clone(), body))
     }
 
     /// Relays a stream to the client until it ends, or becomes too large or too long-running to store.
@@ -119,7 +119,7 @@ impl BufferedResponse {
     }
 
     /// Returns the unread rest of the body.
-    pub fn into_rest(self) -> Body {
+    pub fn into_unread_body(self) -> Body {
         self.rest.unwrap_or_default()
     }
 
@@ -130,7 +130,7 @@ impl BufferedResponse {
 
     /// Returns the form in which the response is stored. If it is incomplete or too large, that is only its status and
     /// a marker.
-    pub fn stored(&self) -> Stored {
+    pub fn to_stored(&self) -> Stored {
         let status = self.status.as_u16();
         let stored = self.complete_body().zip(headers_to_store(&self.headers)).map(|(body, headers)| {
             let body = match String::from_utf8(body.to_vec()) {
@@ -167,7 +167,7 @@ fn headers_to_store(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> 
     fits.then_some(kept)
 }
 
-fn response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
+fn build_client_response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
     headers::strip_for_client(&mut headers, status);
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -178,10 +178,10 @@ fn response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response 
 impl From<BufferedResponse> for Response {
     fn from(answer: BufferedResponse) -> Response {
         if answer.rest.is_none() {
-            return response(answer.status, answer.headers, Body::from(answer.read.freeze()));
+            return build_client_response(answer.status, answer.headers, Body::from(answer.read.freeze()));
         }
         let (relay, response) = answer.begin_response();
-        relay.end(answer.into_rest());
+        relay.end(answer.into_unread_body());
         response
     }
 }

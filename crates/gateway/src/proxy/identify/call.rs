@@ -11,7 +11,7 @@ use url::Url;
 
 use crate::{
     bounds::{IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
-    proxy::upstreams::{UpstreamClient, UpstreamTarget, request_to},
+    proxy::upstreams::{UpstreamClient, UpstreamTarget, build_request},
 };
 
 pub enum IdentifyResponse {
@@ -36,7 +36,8 @@ pub async fn call_identify(
     let json = HeaderValue::from_static("application/json");
     let headers =
         [(header::CONTENT_TYPE, json.clone()), (header::ACCEPT, json), (header::CONTENT_LENGTH, body.len().into())];
-    let request = || request_to(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
+    let request =
+        || build_request(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
     // Retry once on a new connection. The server may have closed an idle one, and the lookup is idempotent.
     let answer = match upstreams.send_pooled(&target, request()).await {
         Ok(answer) => answer,

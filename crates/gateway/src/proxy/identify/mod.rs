@@ -37,16 +37,16 @@ type IdentifyResult = Result<Option<Identity>, Problem>;
 
 /// This node's cached `identify` results, for each gate.
 #[derive(Default)]
-pub struct IdentityCache(Mutex<HashMap<GateName, Arc<GateIdentities>>>);
+pub struct IdentityCache(Mutex<HashMap<GateName, Arc<GateIdentityCache>>>);
 
 /// The cache and the concurrency limit for one gate's `identify` URL.
-struct GateIdentities {
+struct GateIdentityCache {
     url: String,
     calls: Semaphore,
-    memory: Mutex<CacheState>,
+    memory: Mutex<IdentityCacheState>,
 }
 
-struct CacheState {
+struct IdentityCacheState {
     known: GenerationalCache<CachedIdentity>,
     /// The credentials that the upstream rejected, each with the time of the call.
     unknown: GenerationalCache<Instant>,
@@ -70,7 +70,7 @@ struct CachedIdentity {
 /// for the others.
 struct IdentityLookup {
     gateway: Arc<Gateway>,
-    directory: Arc<GateIdentities>,
+    directory: Arc<GateIdentityCache>,
     digest: CredentialHash,
     credential: String,
     /// The charge against the client's limit on unknown credentials, or `None` if this one is cached as valid.
@@ -78,7 +78,7 @@ struct IdentityLookup {
 }
 
 impl IdentityCache {
-    fn directory(&self, context: &RequestContext<'_>, url: &str) -> Arc<GateIdentities> {
+    fn for_gate(&self, context: &RequestContext<'_>, url: &str) -> Arc<GateIdentityCache> {
         let mut all = self.0.lock();
         if let Some(directory) = all.get(&context.gate.name).filter(|directory| directory.url == url) {
             return directory.clone();
@@ -86,7 +86,7 @@ impl IdentityCache {
         all.retain(|name, _| context.gates.named(name.as_str()).is_some());
         let (known, unknown) =
             (GenerationalCache::new(IDENTITIES_MAX), GenerationalCache::new(UNKNOWN_CREDENTIALS_MAX));
-        let memory = Mutex::new(CacheState {
+        let memory = Mutex::new(IdentityCacheState {
             known,
             unknown,
             unreadable: GenerationalCache::new(UNKNOWN_CREDENTIALS_MAX),
@@ -94,7 +94,7 @@ impl IdentityCache {
             logged_at: None,
         });
         let directory =
-            Arc::new(GateIdentities { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
+            Arc::new(GateIdentityCache { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
         all.insert(context.gate.name.clone(), directory.clone());
         directory
     }
@@ -112,11 +112,11 @@ impl IdentityCache {
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return Ok(None);
         }
-        let (directory, fresh_for) = (self.directory(context, &spec.url), Duration::from_millis(spec.cache_ms));
-        let digest =
-            u128::from_str_radix(&context.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
+        let (directory, fresh_for) = (self.for_gate(context, &spec.url), Duration::from_millis(spec.cache_ms));
+        let digest = u128::from_str_radix(&context.hash_secret().hash(&credential), 16)
+            .expect("a hash has 32 hexadecimal digits");
         let (answer, last) = {
-            let mut memory = directory.memory();
+            let mut memory = directory.lock_state();
             let is_due = |it: &&mut CachedIdentity| {
                 it.force_refreshed_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY)
             };
@@ -125,7 +125,7 @@ impl IdentityCache {
                 (must_refresh, known.force_refreshed_at) = (true, Some(Instant::now()));
             }
             let known = memory.known.get(digest).cloned();
-            let guess = known.is_none().then(|| UnknownKeyReservation::of(context, spec));
+            let guess = known.is_none().then(|| UnknownKeyReservation::new(context, spec));
             let last = known.filter(|it| it.asked_at.elapsed() < fresh_for + Duration::from_millis(spec.outage_ms));
             let is_recent = |at: Instant| at.elapsed() < IDENTIFY_NEGATIVE_TTL.min(fresh_for);
             match last {
@@ -135,7 +135,9 @@ impl IdentityCache {
                     return Ok(Some(it.identity));
                 }
                 None if memory.unknown.get(digest).is_some_and(|at| is_recent(*at)) => return Ok(None),
-                None if memory.unreadable.get(digest).is_some_and(|at| is_recent(*at)) => return Err(unavailable()),
+                None if memory.unreadable.get(digest).is_some_and(|at| is_recent(*at)) => {
+                    return Err(unavailable_error());
+                }
                 _ => {}
             }
             let lookup = IdentityLookup {
@@ -156,17 +158,17 @@ impl IdentityCache {
     }
 }
 
-fn unavailable() -> Problem {
+fn unavailable_error() -> Problem {
     Problem::unavailable("not applied: the API key can't be checked right now")
 }
 
-impl GateIdentities {
-    fn memory(&self) -> MutexGuard<'_, CacheState> {
+impl GateIdentityCache {
+    fn lock_state(&self) -> MutexGuard<'_, IdentityCacheState> {
         self.memory.lock()
     }
 
-    fn record(&self, digest: CredentialHash, asked_at: Instant, outcome: &IdentifyResult) {
-        let mut memory = self.memory();
+    fn record_result(&self, digest: CredentialHash, asked_at: Instant, outcome: &IdentifyResult) {
+        let mut memory = self.lock_state();
         memory.in_flight.remove(&digest);
         match outcome.clone() {
             Ok(Some(identity)) => {
@@ -181,8 +183,8 @@ impl GateIdentities {
         }
     }
 
-    fn log(&self, why: &str) {
-        let mut memory = self.memory();
+    fn log_failure(&self, why: &str) {
+        let mut memory = self.lock_state();
         if memory.logged_at.is_none_or(|at| at.elapsed() >= SERVER_LOGGED_EVERY) {
             memory.logged_at = Some(Instant::now());
             warn!(url = self.url, why, "identify gives no answer");
@@ -194,20 +196,21 @@ impl IdentityLookup {
     fn spawn(self) -> Shared<BoxFuture<'static, IdentifyResult>> {
         let task = tokio::spawn(async move {
             let asked_at = Instant::now();
-            let admitted = if let Some(guess) = &self.guess { guess.admit(&self.gateway).await } else { Ok(()) };
+            let admitted =
+                if let Some(guess) = &self.guess { guess.reserve_or_wait(&self.gateway).await } else { Ok(()) };
             let is_admitted = admitted.is_ok();
             let (outcome, label, is_guess) = match admitted {
                 Ok(()) => self.call().await,
                 Err(problem) => (Err(problem), "limited", false),
             };
             self.gateway.api.frontend.metrics.record_identification(label);
-            self.directory.record(self.digest, asked_at, &outcome);
+            self.directory.record_result(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
                 tokio::spawn(guess.settle(self.gateway, is_guess));
             }
             outcome
         });
-        task.map(|ended| ended.unwrap_or_else(|_| Err(unavailable()))).boxed().shared()
+        task.map(|ended| ended.unwrap_or_else(|_| Err(unavailable_error()))).boxed().shared()
     }
 
     /// Calls `identify`. Returns the result, its metric label, and whether it counts against the client's
@@ -221,17 +224,17 @@ impl IdentityLookup {
             Ok(call::IdentifyResponse::Known(identity)) => (Ok(Some(identity)), "known", false),
             Ok(call::IdentifyResponse::Unknown) => (Ok(None), "unknown", true),
             Ok(call::IdentifyResponse::Unreadable(status)) => {
-                self.directory.log(&format!("it answers {status}, and must answer 200 or 401"));
+                self.directory.log_failure(&format!("it answers {status}, and must answer 200 or 401"));
                 // Count each unparsable credential only once, so that an upstream that can't parse any doesn't lock out
                 // a client with a few keys.
-                let mut memory = self.directory.memory();
+                let mut memory = self.directory.lock_state();
                 let is_new = memory.unreadable.get(self.digest).is_none();
                 memory.unreadable.insert(self.digest, Instant::now());
-                (Err(unavailable()), "failed", is_new)
+                (Err(unavailable_error()), "failed", is_new)
             }
             Err(why) => {
-                self.directory.log(&why);
-                (Err(unavailable()), "failed", false)
+                self.directory.log_failure(&why);
+                (Err(unavailable_error()), "failed", false)
             }
         }
     }

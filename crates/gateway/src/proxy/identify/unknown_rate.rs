@@ -14,13 +14,13 @@ use onceward_http::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::unavailable;
+use super::unavailable_error;
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, IDENTIFY_TIMEOUT, STORE_RETRY_BACKOFF},
     proxy::{
         request_context::{RequestContext, check_limits},
-        secret_id,
+        unguessable_id,
     },
 };
 
@@ -30,14 +30,14 @@ pub struct UnknownKeyReservation {
 }
 
 impl UnknownKeyReservation {
-    pub fn of(context: &RequestContext<'_>, spec: &IdentifySpec) -> UnknownKeyReservation {
+    pub fn new(context: &RequestContext<'_>, spec: &IdentifySpec) -> UnknownKeyReservation {
         let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
         let mut item = CheckItem::new(Policy::implicit_name_for_rate(spec.unknown_rate), key, 1);
         item.options.lease_us = Some(CALL_LEASE_MS * 1_000);
-        UnknownKeyReservation { item, request_id: secret_id() }
+        UnknownKeyReservation { item, request_id: unguessable_id() }
     }
 
-    pub async fn admit(&self, gateway: &Gateway) -> Result<(), Problem> {
+    pub async fn reserve_or_wait(&self, gateway: &Gateway) -> Result<(), Problem> {
         let until = Instant::now() + Duration::from_millis(CALL_LEASE_MS);
         while let Some(refused) = self.try_reserve(gateway).await? {
             if !refused.usage.as_ref().is_some_and(|usage| usage.is_denied_by_reservations) {
@@ -46,7 +46,7 @@ impl UnknownKeyReservation {
                 return Err(Problem { retry_after_ms, ..Problem::new(Code::RateLimited, detail) });
             }
             if Instant::now() >= until {
-                return Err(unavailable());
+                return Err(unavailable_error());
             }
             sleep(STORE_RETRY_BACKOFF).await;
         }
@@ -57,7 +57,7 @@ impl UnknownKeyReservation {
     async fn try_reserve(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
         for mode in [CheckMode::Peek, CheckMode::Enforce] {
             let answer = check_limits(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
-            if let Some(refused) = answer.map_err(|_| unavailable())?.decision.results.pop_if(|it| !it.allowed) {
+            if let Some(refused) = answer.map_err(|_| unavailable_error())?.decision.results.pop_if(|it| !it.allowed) {
                 return Ok(Some(refused));
             }
         }

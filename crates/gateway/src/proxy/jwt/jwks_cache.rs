@@ -21,7 +21,7 @@ use url::Url;
 use super::keys::KeySet;
 use crate::proxy::{
     connections::UpstreamResponse,
-    upstreams::{UpstreamClient, UpstreamTarget, request_to},
+    upstreams::{UpstreamClient, UpstreamTarget, build_request},
 };
 
 /// Keys are fetched again after this time, so that a key that was withdrawn stops working.
@@ -104,7 +104,7 @@ impl JwksCache {
     fn spawn_fetch(&self, url: &str, source: Arc<JwksEntry>, fetching: OwnedMutexGuard<()>) -> JoinHandle<()> {
         let (upstreams, url) = (self.upstreams.clone(), url.to_owned());
         tokio::spawn(async move {
-            let fetched = timeout(FETCH_TIMEOUT, fetch(&upstreams, &url)).await;
+            let fetched = timeout(FETCH_TIMEOUT, fetch_key_set(&upstreams, &url)).await;
             let mut state = source.state.lock();
             (state.at, state.has_failed) = (Some(Instant::now()), !matches!(fetched, Ok(Ok(_))));
             match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
@@ -119,7 +119,7 @@ impl JwksCache {
     }
 }
 
-async fn fetch(upstreams: &UpstreamClient, url: &str) -> Result<KeySet, String> {
+async fn fetch_key_set(upstreams: &UpstreamClient, url: &str) -> Result<KeySet, String> {
     let mut url = Url::parse(url).map_err(|error| error.to_string())?;
     for _ in 0..=REDIRECTS_MAX {
         let response = get(upstreams, &url).await?;
@@ -150,6 +150,6 @@ async fn get(upstreams: &UpstreamClient, url: &Url) -> Result<UpstreamResponse, 
     let uri: Uri = url.as_str().parse().map_err(|_| "the URL is invalid")?;
     let headers = [(header::ACCEPT, "application/jwk-set+json, application/json"), (header::USER_AGENT, USER_AGENT)];
     let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    let response = upstreams.send_pooled(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
+    let response = upstreams.send_pooled(&target, build_request(&Method::GET, &uri, headers, Body::empty())).await;
     response.map_err(|_| format!("{origin} can't be reached, or didn't answer"))
 }

@@ -41,7 +41,7 @@ impl KeySet {
             serde_json::from_slice(json).map_err(|error| format!("a JWK Set (RFC 7517): {error}"))?;
         let mut set = KeySet::default();
         for (at, jwk) in document.keys.iter().enumerate() {
-            match is_for_signatures(jwk).then(|| VerificationKey::read(jwk)) {
+            match is_for_signatures(jwk).then(|| VerificationKey::from_jwk(jwk)) {
                 None => set.non_signing.push(at),
                 Some(Ok(key)) => set.keys.push(key),
                 Some(Err(why)) => set.unusable.push(format!("keys[{at}] {why}")),
@@ -51,7 +51,7 @@ impl KeySet {
     }
 
     /// Refuses a set without a key that we can use. The error completes "must be …".
-    pub fn require_key(self) -> Result<KeySet, String> {
+    pub fn require_usable_key(self) -> Result<KeySet, String> {
         if !self.keys.is_empty() {
             return Ok(self);
         }
@@ -77,7 +77,7 @@ fn is_for_signatures(jwk: &Value) -> bool {
 
 impl VerificationKey {
     /// Parses one JWK. The error completes "keys[N] …".
-    fn read(jwk: &Value) -> Result<VerificationKey, String> {
+    fn from_jwk(jwk: &Value) -> Result<VerificationKey, String> {
         let text = |name: &str| jwk[name].as_str().unwrap_or_default();
         // Some providers pad their numbers, or use the other alphabet of Base64.
         let number = |name: &str| text(name).trim_end_matches('=').replace('+', "-").replace('/', "_");
@@ -96,7 +96,7 @@ impl VerificationKey {
             // This includes symmetric `oct` keys, because a gate's JWK Set is not stored as a secret.
             _ => return Err("must be a public key of RSA, P-256, P-384 or Ed25519".to_owned()),
         };
-        let key = key.filter(|key| signatures::is_key_for(key, possible[0]));
+        let key = key.filter(|key| signatures::is_valid_key_for(key, possible[0]));
         let key = key.ok_or("has numbers that aren't a key of its type")?;
         let algorithms = match text("alg") {
             "" => possible.to_vec(),

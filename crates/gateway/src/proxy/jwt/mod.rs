@@ -21,14 +21,14 @@ pub struct JwtVerifier(JwksCache);
 
 impl JwtVerifier {
     pub fn new(upstreams: Arc<UpstreamClient>) -> JwtVerifier {
-        signatures::install();
+        signatures::install_crypto_provider();
         JwtVerifier(JwksCache::new(upstreams))
     }
 
     /// Returns the claims of the request's bearer token, or `None` if it has no valid one. Fails if the keys can't be
     /// fetched.
-    pub async fn claims(&self, spec: &JwtSpec, headers: &HeaderMap) -> Result<Option<Value>, Problem> {
-        let Some(token) = bearer(headers) else { return Ok(None) };
+    pub async fn verified_claims(&self, spec: &JwtSpec, headers: &HeaderMap) -> Result<Option<Value>, Problem> {
+        let Some(token) = bearer_token(headers) else { return Ok(None) };
         let Ok(header) = decode_header(token) else { return Ok(None) };
         let keys = match &spec.keys {
             JwtKeys::Given(json) => Arc::new(KeySet::parse(json.as_bytes()).unwrap_or_default()),
@@ -54,7 +54,7 @@ impl JwtVerifier {
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let value = values.next()?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;

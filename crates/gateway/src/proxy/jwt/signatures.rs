@@ -27,7 +27,7 @@ static RING: CryptoProvider = CryptoProvider {
 };
 
 /// Installs this provider as jsonwebtoken's default. Call it before decoding any token.
-pub(super) fn install() {
+pub(super) fn install_crypto_provider() {
     // The only possible error is that a provider is already installed.
     let _ = RING.install_default();
 }
@@ -49,7 +49,7 @@ impl Verifier<Vec<u8>> for RingVerifier {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
                 let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
                 if n.bits() < RING_MODULUS_BITS_MIN {
-                    short_rsa::verifies(self.algorithm, (&n, &e), message, signature)
+                    short_rsa::is_valid_signature(self.algorithm, (&n, &e), message, signature)
                 } else {
                     // Some providers write a leading zero byte, which ring would refuse.
                     let key = RsaPublicKeyComponents { n: n.to_bytes_be(), e: e.to_bytes_be() };
@@ -87,7 +87,7 @@ fn curve_algorithm(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgo
 
 /// Returns whether `key` is a mathematically valid public key for this algorithm. An invalid one would reject every
 /// token.
-pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
+pub(super) fn is_valid_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
     match (key.kind(), algorithm) {
         (DecodingKeyKind::RsaModulusExponent { n, e }, _) => {
             let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));

@@ -10,13 +10,13 @@ use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
 use super::cost::CostTracker;
 use crate::bounds::BACKGROUND_READ_BYTES_MAX;
 
-pub struct BackgroundRead {
+pub struct BackgroundReader {
     pub(super) time: Duration,
     /// Permits that limit these reads, which the limit on client connections doesn't cover.
     pub(super) permits: Arc<Semaphore>,
 }
 
-impl BackgroundRead {
+impl BackgroundReader {
     /// Spawns a task that awaits `body` and reads it to its end. If no permit is free, the call is dropped at once.
     pub(super) fn spawn(self, report: Arc<CostTracker>, body: impl Future<Output = Option<Body>> + Send + 'static) {
         let permit = self.permits.try_acquire_owned().ok().filter(|_| !self.time.is_zero());

@@ -56,7 +56,7 @@ impl CostTracker {
 
     /// Returns one item for each leased counter. `action` gets the call's cost so far, and whether the lease has a
     /// separate cost for its expiry.
-    fn leases(
+    fn lease_items(
         &self,
         record_outcome: impl Fn(&'static str),
         action: impl Fn(u64, bool) -> LeaseAction,
@@ -74,15 +74,18 @@ impl CostTracker {
 
     /// Returns the items that renew the leases. Where a lease has a cost for its expiry, that is set to the cost so
     /// far, which is charged if the node dies.
-    pub fn renewal(&self, lease_us: u64) -> Vec<LeaseItem> {
-        self.leases(drop, |expiry_cost, is_priced| match is_priced {
+    pub fn renewal_items(&self, lease_us: u64) -> Vec<LeaseItem> {
+        self.lease_items(drop, |expiry_cost, is_priced| match is_priced {
             true => LeaseAction::Reprice { lease_us, expiry_cost },
             false => LeaseAction::Extend { lease_us },
         })
     }
 
-    pub fn settlement(&self, metrics: &Metrics) -> Vec<LeaseItem> {
-        self.leases(|outcome| metrics.record_gate_cost(outcome), |cost, _| LeaseAction::Settle { cost: Some(cost) })
+    pub fn settlement_items(&self, metrics: &Metrics) -> Vec<LeaseItem> {
+        self.lease_items(
+            |outcome| metrics.record_gate_cost(outcome),
+            |cost, _| LeaseAction::Settle { cost: Some(cost) },
+        )
     }
 }
 
@@ -92,7 +95,7 @@ impl CallProgress {
         self.status = Some(status);
         self.header = match (costs.next(), costs.next()) {
             (None, _) => ReportedCost::Missing,
-            (Some(cost), None) => ReportedCost::of(cost.as_bytes()),
+            (Some(cost), None) => ReportedCost::parse(cost.as_bytes()),
             (Some(_), Some(_)) => ReportedCost::Invalid,
         };
     }
@@ -109,9 +112,9 @@ impl CallProgress {
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),
             // The text of an error response is not model output, and may echo the prompt, so it isn't counted.
             Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
-                (self.body.total(source), 0, self.is_complete)
+                (self.body.total_cost(source), 0, self.is_complete)
             }
-            Some(source) => (self.body.total(source), self.body.unreported_tokens(), self.is_complete),
+            Some(source) => (self.body.total_cost(source), self.body.unreported_tokens(), self.is_complete),
         };
         // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
         // estimate, or a client could avoid them by disconnecting.

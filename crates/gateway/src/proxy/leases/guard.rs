@@ -20,10 +20,10 @@ use onceward_http::problem::Problem;
 use tokio::{sync::oneshot, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{background_read::BackgroundRead, cost::CostTracker};
+use super::{background_read::BackgroundReader, cost::CostTracker};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    proxy::{upstreams::UpstreamError, usage::UsageInjector},
+    proxy::{upstreams::UpstreamError, usage::IncludeUsageInjector},
 };
 
 type PolledFrame = Option<Result<Frame<Bytes>, axum::Error>>;
@@ -33,15 +33,15 @@ pub struct LeaseGuard {
     report: Arc<CostTracker>,
     pub(super) has_slot: bool,
     /// The settings for reading on after a disconnect, or `None` once the client has disconnected.
-    read_on: Option<BackgroundRead>,
-    pub usage_asked: Option<UsageInjector>,
+    read_on: Option<BackgroundReader>,
+    pub usage_asked: Option<IncludeUsageInjector>,
     _ends: DropGuard,
 }
 
 type CallResult = Result<Response, UpstreamError>;
 
 impl LeaseGuard {
-    pub(super) fn new(report: Arc<CostTracker>, ended: CancellationToken, read_on: BackgroundRead) -> LeaseGuard {
+    pub(super) fn new(report: Arc<CostTracker>, ended: CancellationToken, read_on: BackgroundReader) -> LeaseGuard {
         LeaseGuard { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
     }
 

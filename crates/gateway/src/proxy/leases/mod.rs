@@ -19,7 +19,7 @@ use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
-use background_read::BackgroundRead;
+use background_read::BackgroundReader;
 use cost::CostTracker;
 pub use guard::{LeaseGuard, SettlementWait};
 use onceward_core::{
@@ -41,14 +41,14 @@ use tracing::Instrument;
 
 use super::{
     request_context::{RequestContext, check_limits},
-    secret_id,
+    unguessable_id,
 };
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, SETTLE_WAIT, UNCERTAIN_CALLS_MAX},
 };
 
-pub struct CallLeases {
+pub struct LeaseTracker {
     /// The policies that are known to count concurrency slots. The node learns this when a shard rejects a check
     /// without a lease.
     slot_policies: ArcSwap<BTreeSet<String>>,
@@ -67,11 +67,11 @@ pub struct Admission {
     pub quotas: QuotaCharges,
 }
 
-impl CallLeases {
-    pub fn new(tasks: TaskTracker, background_reads_max: usize) -> CallLeases {
+impl LeaseTracker {
+    pub fn new(tasks: TaskTracker, background_reads_max: usize) -> LeaseTracker {
         let [background_reads, uncertain_calls] =
             [background_reads_max, UNCERTAIN_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
-        CallLeases {
+        LeaseTracker {
             slot_policies: ArcSwap::default(),
             tasks,
             stopping: CancellationToken::new(),
@@ -95,16 +95,18 @@ impl CallLeases {
         let limits = &plan.limits;
         let mut retries = limits.iter();
         loop {
-            let (checked, taken) = if limits.iter().any(|limit| self.is_leased(context.gateway, limit)) {
-                let read_on = BackgroundRead {
+            let (checked, taken) = if limits.iter().any(|limit| self.needs_lease(context.gateway, limit)) {
+                let read_on = BackgroundReader {
                     time: Duration::from_millis(matched.route.read_on_ms()),
                     permits: self.background_reads.clone(),
                 };
-                Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
+                Box::pin(self.check_with_leases(context, limits, &plan.checks, read_on)).await
             } else {
                 let checked = check_limits(context.gateway, CheckMode::Enforce, &plan.checks, None).await;
-                let quotas =
-                    checked.as_ref().map(|answer| QuotaCharges::of(&plan.checks, answer, None)).unwrap_or_default();
+                let quotas = checked
+                    .as_ref()
+                    .map(|answer| QuotaCharges::from_decision(&plan.checks, answer, None))
+                    .unwrap_or_default();
                 (checked, Admission { leased: None, quotas })
             };
             match checked {
@@ -118,12 +120,12 @@ impl CallLeases {
 
     /// Refunds the quota units of a request that never reached the upstream. The refund continues if the client stops
     /// waiting.
-    pub async fn refund(&self, gateway: &Arc<Gateway>, quotas: QuotaCharges) {
+    pub async fn refund_quotas(&self, gateway: &Arc<Gateway>, quotas: QuotaCharges) {
         let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.refund(gateway.clone()))).await;
     }
 
     /// Settles the leases of the calls that are still running, because the node is shutting down.
-    pub async fn abandon(&self) {
+    pub async fn settle_running_calls(&self) {
         self.stopping.cancel();
         // Leases that aren't settled within this time expire.
         let _ = timeout(SETTLE_WAIT, self.tasks.wait()).await;
@@ -131,7 +133,7 @@ impl CallLeases {
 
     /// Returns whether a limit needs a lease: it depends on the response, counts slots, or is billed. A billed quota
     /// has one so that it charges only calls that may have reached the upstream.
-    fn is_leased(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
+    fn needs_lease(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
         let policy = limit.policy.as_str();
         limit.options.cost_depends_on_response()
             || self.slot_policies.load().contains(policy)
@@ -147,17 +149,17 @@ impl CallLeases {
         }
     }
 
-    async fn reserve(
+    async fn check_with_leases(
         &self,
         context: &RequestContext<'_>,
         limits: &[Cow<'_, LimitSpec>],
         checks: &[CheckItem],
-        read_on: BackgroundRead,
+        read_on: BackgroundReader,
     ) -> (CheckResult, Admission) {
         let mut items = checks.to_vec();
         let has_expiry_costs = context.gateway.api.service.format().supports(Capability::FailedCalls);
         for (item, limit) in items.iter_mut().zip(limits) {
-            item.options.lease_us = self.is_leased(context.gateway, limit).then_some(CALL_LEASE_MS * 1_000);
+            item.options.lease_us = self.needs_lease(context.gateway, limit).then_some(CALL_LEASE_MS * 1_000);
             item.options.expiry_cost = Some(limit.cost).filter(|cost| has_expiry_costs && *cost < item.cost);
         }
         let report = Arc::new(CostTracker::new(&items, limits));
@@ -165,7 +167,7 @@ impl CallLeases {
         let mut lease_guard = LeaseGuard::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
         // Use a fresh id rather than the client's request id, which a client could reuse.
-        let (request_id, asked) = (secret_id(), items.clone());
+        let (request_id, asked) = (unguessable_id(), items.clone());
         let task = LeaseTask::new(context, request_id.clone(), report, ended.clone());
         let (span, uncertain_calls) = (Span::child("lease", SpanKind::Internal), self.uncertain_calls.clone());
         self.tasks.spawn(
@@ -183,8 +185,10 @@ impl CallLeases {
                 }
             }
         }
-        let quotas =
-            checked.as_ref().map(|answer| QuotaCharges::of(&items, answer, Some(request_id))).unwrap_or_default();
+        let quotas = checked
+            .as_ref()
+            .map(|answer| QuotaCharges::from_decision(&items, answer, Some(request_id)))
+            .unwrap_or_default();
         (checked, Admission { leased: Some((lease_guard, SettlementWait::new(ended, settled))), quotas })
     }
 }

@@ -22,7 +22,11 @@ pub struct QuotaCharges {
 }
 
 impl QuotaCharges {
-    pub(super) fn of(items: &[CheckItem], answer: &CheckDecision, request_id: Option<String>) -> QuotaCharges {
+    pub(super) fn from_decision(
+        items: &[CheckItem],
+        answer: &CheckDecision,
+        request_id: Option<String>,
+    ) -> QuotaCharges {
         let mut taken: Vec<CheckItem> = Vec::new();
         for (item, result) in items.iter().zip(&answer.decision.results) {
             let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, UsageKind::Quota(_)));
@@ -36,7 +40,7 @@ impl QuotaCharges {
 
     pub(super) async fn refund(self, gateway: Arc<Gateway>) {
         join_all(self.items.iter().map(async |item| {
-            while !self.try_once(&gateway, item).await {
+            while !self.try_refund(&gateway, item).await {
                 sleep(STORE_RETRY_BACKOFF).await;
             }
         }))
@@ -44,7 +48,7 @@ impl QuotaCharges {
     }
 
     /// Tries the refund once. Returns false if it should be retried, which is then safe.
-    async fn try_once(&self, gateway: &Gateway, item: &CheckItem) -> bool {
+    async fn try_refund(&self, gateway: &Gateway, item: &CheckItem) -> bool {
         let (CheckItem { policy, key, cost, .. }, service) = (item.clone(), &gateway.api.service);
         match self.request_id.clone() {
             Some(request_id) => {

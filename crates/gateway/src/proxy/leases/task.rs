@@ -74,7 +74,7 @@ impl LeaseTask {
         }
         let permit = is_uncertain.then(|| uncertain_calls.try_acquire());
         let retries_forever = permit.as_ref().is_none_or(Result::is_ok);
-        let items = self.report.settlement(&self.gateway.api.frontend.metrics);
+        let items = self.report.settlement_items(&self.gateway.api.frontend.metrics);
         let outcomes = self.settle(&items, retries_forever).await;
         // The check may still be in flight and take the leases later, so settle again after its deadline.
         if !is_admitted && outcomes.contains(&LeaseOutcome::NoLease) {
@@ -89,7 +89,7 @@ impl LeaseTask {
         let mut pause = LEASE / 3;
         loop {
             sleep(pause).await;
-            let items = self.report.renewal(CALL_LEASE_MS * 1_000);
+            let items = self.report.renewal_items(CALL_LEASE_MS * 1_000);
             pause = if self.submit(&items).await.is_some() { LEASE / 3 } else { LEASE / 12 };
         }
     }

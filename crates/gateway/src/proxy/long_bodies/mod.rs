@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     fields::{FieldValues, METHOD_FIELD},
-    request_context::{RequestContext, with_guess_hint},
+    request_context::{RequestContext, with_parser_guess_hint},
 };
 
 const TOO_LATE: &str = "comes too late for its route; put it into the query";
@@ -41,7 +41,7 @@ pub struct StreamedFieldChecker {
 impl StreamedFieldChecker {
     /// Wraps `body` so that it is scanned as it is read. A `_method` field in the buffered `start` is applied at once,
     /// as for a short body.
-    pub fn watch(
+    pub fn wrap_body(
         context: &RequestContext<'_>,
         found: &mut RouteMatch<'_, '_>,
         start: &[u8],
@@ -51,10 +51,10 @@ impl StreamedFieldChecker {
         let splitter = |names| {
             FieldSplitter::new(headers, names).ok_or_else(|| {
                 let detail = "a long form needs a plain Content-Type, and at most one boundary without spaces";
-                with_guess_hint(true, Problem::invalid(detail))
+                with_parser_guess_hint(true, Problem::invalid(detail))
             })
         };
-        for excerpt in splitter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
+        for excerpt in splitter(vec![METHOD_FIELD.to_owned()])?.push_chunk(start, false).iter().take(LIMITS_MAX) {
             if let FieldExcerpt::Complete(field) = excerpt {
                 context.apply_method_field(found, field)?;
             }
@@ -72,7 +72,8 @@ impl StreamedFieldChecker {
                 let frame = body.frame().await.transpose()?;
                 let data = frame.as_ref().and_then(|frame| frame.data_ref());
                 let passed = before + data.map_or(0, |data| data.len());
-                let excerpts = splitter.read(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
+                let excerpts =
+                    splitter.push_chunk(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
                 if !excerpts.is_empty() {
                     let (go_on, verdict) = oneshot::channel();
                     drop(sender.send((excerpts, go_on)));
@@ -93,7 +94,7 @@ impl StreamedFieldChecker {
 
     /// Checks the limits of each field that is found, and returns the first denial. It never completes otherwise.
     /// `plan` has the checks that are already charged.
-    pub async fn refusal<'v>(
+    pub async fn wait_for_denial<'v>(
         mut self,
         context: &RequestContext<'v>,
         plan: &mut RequestPlan<'v>,
@@ -101,7 +102,7 @@ impl StreamedFieldChecker {
     ) -> Problem {
         while let Some((excerpts, go_on)) = self.found.recv().await {
             for excerpt in excerpts {
-                if let Err(refusal) = self.admit(context, excerpt, plan, limit_headers).await {
+                if let Err(refusal) = self.check_field(context, excerpt, plan, limit_headers).await {
                     return refusal;
                 }
             }
@@ -110,7 +111,7 @@ impl StreamedFieldChecker {
         pending().await
     }
 
-    async fn admit<'v>(
+    async fn check_field<'v>(
         &mut self,
         context: &RequestContext<'v>,
         excerpt: FieldExcerpt,
@@ -118,29 +119,30 @@ impl StreamedFieldChecker {
         limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let is_wanted = |body: &[u8]| {
-            let read = |body, name| FieldValues::of_parameter(context.head, body, name);
+            let read = |body, name| FieldValues::find_parameter(context.head, body, name);
             self.names.iter().any(|name| read(body, name) != read(&[], name))
         };
         match excerpt {
             FieldExcerpt::Complete(field) | FieldExcerpt::Truncated(field) if !is_wanted(&field) => return Ok(()),
             FieldExcerpt::Complete(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
             _ => {
-                return Err(self.invalid(&format!(
+                return Err(self.invalid_field_error(&format!(
                     "must be one plain field of less than {FIELD_BYTES_MAX} bytes, between plain boundaries"
                 )));
             }
         }
-        let mut found = context.find()?;
+        let mut found = context.match_route()?;
         self.seen.iter().try_for_each(|field| context.apply_method_field(&mut found, field))?;
         let drops_key = !self.honours_key && context.head.headers.contains_key(context.gate.spec.key_header());
         let has_missed =
             found.reads_body() || found.query_parameter_names().any(|name| self.names.iter().all(|it| it != name));
         if has_missed || (drops_key && found.idempotency().is_some()) {
-            return Err(self.invalid(TOO_LATE));
+            return Err(self.invalid_field_error(TOO_LATE));
         }
         for field in &self.seen {
-            let plan = context.plan(&found, field).await?;
-            let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
+            let plan = context.plan_checks(&found, field).await?;
+            let checks =
+                add_uncharged_checks(context, plan, charged).ok_or_else(|| self.invalid_field_error(TOO_LATE))?;
             context
                 .check_without_leases(
                     &RequestPlan { guessed: (0..checks.len()).collect(), checks, ..RequestPlan::default() },
@@ -151,14 +153,17 @@ impl StreamedFieldChecker {
         Ok(())
     }
 
-    fn invalid(&self, why: &str) -> Problem {
-        with_guess_hint(true, Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or "))))
+    fn invalid_field_error(&self, why: &str) -> Problem {
+        with_parser_guess_hint(
+            true,
+            Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or "))),
+        )
     }
 }
 
 /// Adds the part of `plan`'s checks that isn't charged yet to `charged`, and returns it. Returns `None` if the plan
 /// can't be applied to a call that has already begun.
-fn add_uncharged(
+fn add_uncharged_checks(
     context: &RequestContext<'_>,
     plan: RequestPlan<'_>,
     charged: &mut RequestPlan<'_>,

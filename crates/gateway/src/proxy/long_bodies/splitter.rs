@@ -6,7 +6,7 @@ use axum::http::HeaderMap;
 use memchr::{memchr2, memmem};
 
 use crate::proxy::{
-    fields::{content_type_of, may_mention, may_name_part, media_type_of},
+    fields::{content_type_of, may_have_part_named, may_mention, media_type_of},
     multipart::unambiguous_boundary,
 };
 
@@ -45,7 +45,7 @@ struct JsonPosition {
 
 impl JsonPosition {
     /// Skips ahead to the first byte that may end a top-level member, and returns the rest from there.
-    fn skip<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+    fn skip_to_member_end<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
         while let Some(byte) = bytes.get(at) {
             if self.is_in_string {
@@ -92,19 +92,19 @@ impl FieldSplitter {
     }
 
     /// Consumes the next chunk, and returns the fields that it completes.
-    pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<FieldExcerpt> {
+    pub fn push_chunk(&mut self, bytes: &[u8], is_last: bool) -> Vec<FieldExcerpt> {
         if self.delimiter.is_empty() {
             self.read_json(bytes);
             return take(&mut self.found);
         }
         let (bytes, delimiter, mut from) = ([&self.tail, bytes].concat(), self.delimiter.clone(), 0);
         for at in memmem::find_iter(&bytes, &delimiter).chain(is_last.then_some(bytes.len())) {
-            self.keep(&bytes[from..at]);
+            self.append_to_field(&bytes[from..at]);
             self.end_field();
             from = bytes.len().min(at + delimiter.len());
         }
         let certain = bytes.len().saturating_sub(delimiter.len() - 1).max(from);
-        self.keep(&bytes[from..certain]);
+        self.append_to_field(&bytes[from..certain]);
         self.tail = bytes[certain..].to_vec();
         take(&mut self.found)
     }
@@ -122,7 +122,7 @@ impl FieldSplitter {
     fn read_json(&mut self, mut bytes: &[u8]) {
         while !self.json.is_over {
             if self.field.len() == FIELD_BYTES_MAX {
-                bytes = self.json.skip(bytes);
+                bytes = self.json.skip_to_member_end(bytes);
             }
             let Some((byte, rest)) = bytes.split_first() else { return };
             self.read_json_byte(*byte);
@@ -152,10 +152,10 @@ impl FieldSplitter {
             b'}' | b']' => at.depth -= 1,
             _ => {}
         }
-        self.keep(&[byte]);
+        self.append_to_field(&[byte]);
     }
 
-    fn keep(&mut self, bytes: &[u8]) {
+    fn append_to_field(&mut self, bytes: &[u8]) {
         let remaining = FIELD_BYTES_MAX - self.field.len();
         self.field.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
         if (1..=bytes.len()).contains(&remaining) {
@@ -190,7 +190,7 @@ impl FieldSplitter {
                 && field[0] == b'\n'
                 && memmem::find(field, b"\n\n").is_some() =>
             {
-                self.names.iter().any(|name| may_name_part(field, name)).then_some(FieldExcerpt::Unreadable)
+                self.names.iter().any(|name| may_have_part_named(field, name)).then_some(FieldExcerpt::Unreadable)
             }
             _ if delimiter.len() > 1 && !(field.starts_with(b"\r\n") && field[2].is_ascii_alphabetic()) => {
                 Some(FieldExcerpt::Unreadable)
@@ -213,7 +213,7 @@ impl FieldSplitter {
 fn wanted_field_is_held_back_until_it_is_complete() {
     let mut splitter = FieldSplitter::new(&HeaderMap::new(), vec!["id".to_owned()]).unwrap();
     for (bytes, waiting) in [("paid=1", 0), ("&id=1", 4), ("2", 5), ("&", 0)] {
-        splitter.read(bytes.as_bytes(), false);
+        splitter.push_chunk(bytes.as_bytes(), false);
         assert_eq!(splitter.bytes_to_hold_back(), waiting, "{bytes}");
     }
 }
@@ -234,7 +234,7 @@ fn fields_are_the_same_for_any_chunk_size() {
             let headers = HeaderMap::from_iter([(axum::http::header::CONTENT_TYPE, kind.parse().unwrap())]);
             let mut splitter = FieldSplitter::new(&headers, vec!["id".to_owned()]).unwrap();
             let chunks = body.as_bytes().chunks(size).chain([&b""[..]]);
-            let found: Vec<_> = chunks.flat_map(|chunk| splitter.read(chunk, chunk.is_empty())).collect();
+            let found: Vec<_> = chunks.flat_map(|chunk| splitter.push_chunk(chunk, chunk.is_empty())).collect();
             assert_eq!(
                 found,
                 [FieldExcerpt::Truncated(field.into()), FieldExcerpt::Complete(field.into())],

@@ -26,7 +26,7 @@ pub(super) struct EventDestination<'g> {
 
 impl<'g> EventDestination<'g> {
     /// Resolves the destination of `event`. The error says why it can't be sent.
-    pub(super) fn of(
+    pub(super) fn resolve(
         event: &InboxEvent,
         (gate, inbox): (&'g GateSpec, &str),
         vault: &Vault,
@@ -34,12 +34,13 @@ impl<'g> EventDestination<'g> {
     ) -> Result<EventDestination<'g>, String> {
         let ((path, query), then) = (event.request.path_and_query(), event.request.route.as_ref());
         let own_secrets = |signer: &RouteSigner| {
-            then.map(|then| signer.fingerprints.signing_for(&then.verified_by)).unwrap_or_default()
+            then.map(|then| signer.fingerprints.signing_indexes_for(&then.verified_by)).unwrap_or_default()
         };
         let has_secret =
-            |spec| RouteSigner::of(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
+            |spec| RouteSigner::from_spec(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
         let can_sign = |spec| {
-            let substitutes = || RouteSigner::of(spec, vault, gates).ok()?.fingerprints.substitutes(then?);
+            let substitutes =
+                || RouteSigner::from_spec(spec, vault, gates).ok()?.fingerprints.substitute_indexes(then?);
             has_secret(spec) || substitutes().is_some_and(|all| !all.is_empty())
         };
         let respell = |route: &RouteSpec| route.path.rewrite_path(path, then.map(|then| &then.path));
@@ -71,10 +72,10 @@ impl<'g> EventDestination<'g> {
         // Only the route that has the target may sign for it.
         let at_target = receiving_at(respelled.as_deref().unwrap_or(path));
         let (route, spec) = at_target.unwrap_or((heir, spec));
-        let signer = RouteSigner::of(spec, vault, gates)?;
+        let signer = RouteSigner::from_spec(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
-            let substitutes = match then.and_then(|then| signer.fingerprints.substitutes(then)) {
+            let substitutes = match then.and_then(|then| signer.fingerprints.substitute_indexes(then)) {
                 Some(substitutes) if at_target.is_some() || respelled.is_some() => substitutes,
                 Some(_) => Vec::new(),
                 None => UnrecordedEdit {
@@ -83,7 +84,7 @@ impl<'g> EventDestination<'g> {
                     at_target: respelled.is_some().then_some(route),
                     is_secret_elsewhere: gate.receiving_routes().any(|(_, spec)| can_sign(spec)),
                 }
-                .guess(&event.request, inbox, &signer.fingerprints),
+                .guess_signing_secrets(&event.request, inbox, &signer.fingerprints),
             };
             secrets = rotate_by_attempt(substitutes, event.tries);
         }

@@ -25,7 +25,7 @@ const UNTYPED: &str = "event";
 
 impl IncomingWebhook<'_> {
     /// Returns the request that the upstream will get, without its signature or its token.
-    pub(super) fn request(
+    pub(super) fn request_to_store(
         &self,
         RouteSigner { scheme, fingerprints, .. }: &RouteSigner,
         verified_by: &[usize],
@@ -53,7 +53,7 @@ impl IncomingWebhook<'_> {
         ReceivedRequest { target, headers, body, route }
     }
 
-    pub(super) fn event(
+    pub(super) fn build_event(
         &self,
         inbox: &QualifiedInboxName,
         signer @ RouteSigner { scheme, .. }: &RouteSigner,
@@ -64,7 +64,7 @@ impl IncomingWebhook<'_> {
         let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
         let fill = |template: &KeyTemplate| self.found.render_template(template, &parts, secret);
         let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
-        let body = || without_numbers_of(scheme.attempt_member.as_deref(), &request.body);
+        let body = || split_around_numeric_field(scheme.attempt_member.as_deref(), &request.body);
         let event_id = match &named_id {
             Some(id) => Name::parse(id).unwrap_or_else(|_| hash_as_id([id.as_bytes()])),
             None => {
@@ -85,12 +85,12 @@ impl IncomingWebhook<'_> {
             } else {
                 event_id.clone()
             };
-            Box::new(self.subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
+            Box::new(self.identify_subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
         });
         let ordering_key = self.spec.ordering_key.as_ref().and_then(fill);
         let retention_us = gateway.api.webhooks.retention_us();
         let message = NewMessage {
-            event_type: event_type(named_type.as_deref().unwrap_or(UNTYPED)),
+            event_type: sanitize_event_type(named_type.as_deref().unwrap_or(UNTYPED)),
             event_id: Some(event_id),
             channels: Vec::new(),
             tags: Vec::new(),
@@ -106,7 +106,7 @@ impl IncomingWebhook<'_> {
 
 /// Splits a JSON text around the numeric values of all fields named `member`, so that a hash of the parts ignores those
 /// values.
-fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [u8]> {
+fn split_around_numeric_field<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [u8]> {
     let (name, mut parts) = (member.map(|member| format!("\"{member}\":")), Vec::new());
     while let Some(end) = name.as_ref().and_then(|name| Some(memmem::find(body, name.as_bytes())? + name.len())) {
         parts.push(&body[..end]);
@@ -123,7 +123,7 @@ fn hash_as_id<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
 }
 
 /// Converts a provider's type, such as `orders/create` or `Push Hook`, to the characters that event types allow.
-fn event_type(text: &str) -> Name {
+fn sanitize_event_type(text: &str) -> Name {
     let allowed = |it: char| match it {
         '/' | ':' | '.' => '.',
         '-' => '-',

@@ -43,7 +43,12 @@ pub(super) struct UnrecordedEdit<'g> {
 impl UnrecordedEdit<'_> {
     /// Returns the indexes of the secrets to sign with. There are none if the edit looks like a split of the route
     /// rather than a rotation.
-    pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &SecretFingerprints) -> Vec<usize> {
+    pub(super) fn guess_signing_secrets(
+        &self,
+        request: &ReceivedRequest,
+        inbox: &str,
+        secrets: &SecretFingerprints,
+    ) -> Vec<usize> {
         let (path, then) = (&self.heir.path, request.route.as_ref());
         let is_rotation = match then {
             Some(then) => {
@@ -63,6 +68,6 @@ impl UnrecordedEdit<'_> {
             }
         };
         let candidates = if is_rotation { &secrets.present[..] } else { &[] };
-        secrets.signing_for(&secrets.likeliest(candidates, then.map_or(&[], |then| &then.secrets)))
+        secrets.signing_indexes_for(&secrets.likeliest_successors(candidates, then.map_or(&[], |then| &then.secrets)))
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     Gateway,
     proxy::{
         headers,
-        upstreams::{UpstreamError, request_to},
+        upstreams::{UpstreamError, build_request},
     },
 };
 
@@ -78,11 +78,12 @@ async fn forward(
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =
-        EventDestination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(ForwardError::unsent)?;
+        EventDestination::resolve(&event, (&gate.spec, name), &gateway.api.vault, &gates)
+            .map_err(ForwardError::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
-        let (mut headers, body) = (headers_of(&event, gate), &event.request.body);
+        let (mut headers, body) = (upstream_headers(&event, gate), &event.request.body);
         match token {
             Some((location, secret)) => location.write(&mut headers, &mut target, secret),
             None => {
@@ -97,11 +98,11 @@ async fn forward(
         }
         let (uri, body) = (target.parse::<Uri>().map_err(|_| "its path can't be requested")?, Body::from(body.clone()));
         headers::set_body_framing(&mut headers, &Method::POST, &body);
-        Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
+        Ok::<_, String>(build_request(&Method::POST, &uri, headers, body))
     };
-    let mut response = call(gateway, gate, route, signed(target).map_err(ForwardError::unsent)?).await?;
+    let mut response = call_upstream(gateway, gate, route, signed(target).map_err(ForwardError::unsent)?).await?;
     if let Some(other) = other_target.filter(|_| matches!(response.status().as_u16(), 300..400 | 404 | 405)) {
-        response = call(gateway, gate, route, signed(other).map_err(ForwardError::unsent)?).await?;
+        response = call_upstream(gateway, gate, route, signed(other).map_err(ForwardError::unsent)?).await?;
     }
     if let Some((_, secret)) = token {
         mask_token(response.body_mut(), secret);
@@ -109,7 +110,7 @@ async fn forward(
     Ok(response.map(BytesMut::freeze))
 }
 
-fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
+fn upstream_headers(event: &InboxEvent, gate: &Gate) -> HeaderMap {
     let header = |(name, value): &(String, Bytes)| {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::from_maybe_shared(value.clone()).ok()?))
     };
@@ -122,14 +123,14 @@ fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
 }
 
 /// Sends the request, and returns the upstream's response with the start of its body.
-async fn call(
+async fn call_upstream(
     gateway: &Gateway,
     gate: &Gate,
     route: &RouteSpec,
     request: Request<Body>,
 ) -> Result<Response<BytesMut>, ForwardError> {
     let target = gateway
-        .target(gate, route)
+        .upstream_target(gate, route)
         .map_err(|_| ForwardError::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
     let response = gateway.upstreams.send_pooled(&target, request).await.map_err(|error| match error {
         UpstreamError::NotSent => ForwardError::unsent("the upstream can't be reached; the node's log says why"),

@@ -30,7 +30,7 @@ pub enum RejectionCause {
 }
 
 impl RejectionCause {
-    pub(super) fn as_outcome(self) -> &'static str {
+    pub(super) fn metric_label(self) -> &'static str {
         match self {
             RejectionCause::Header => "wrong_header",
             RejectionCause::Secret => "wrong_secret",
@@ -60,7 +60,7 @@ pub struct VerificationStats {
     pub refusals: RejectionsByCause,
 }
 
-pub(super) struct LocalInbox {
+pub(super) struct LocalInboxState {
     /// The inbox's memory budget for large request bodies, with one permit per byte.
     pub buffered: Arc<Semaphore>,
     /// Large bodies are verified one at a time, so that a flood of them takes one core at most.
@@ -69,7 +69,7 @@ pub(super) struct LocalInbox {
     last_verified_wall_ms: AtomicU64,
 }
 
-impl LocalInbox {
+impl LocalInboxState {
     pub(super) fn record_verified(&self, wall_ms: u64) {
         self.last_verified_wall_ms.store(wall_ms, Relaxed);
     }
@@ -85,7 +85,7 @@ impl LocalInbox {
 /// inboxes.
 pub struct LocalInboxes {
     buffered_bytes_max: usize,
-    known: Mutex<HashMap<QualifiedInboxName, Arc<LocalInbox>>>,
+    known: Mutex<HashMap<QualifiedInboxName, Arc<LocalInboxState>>>,
 }
 
 impl LocalInboxes {
@@ -98,10 +98,10 @@ impl LocalInboxes {
         }
     }
 
-    pub(super) fn get(&self, inbox: &QualifiedInboxName) -> Arc<LocalInbox> {
+    pub(super) fn get(&self, inbox: &QualifiedInboxName) -> Arc<LocalInboxState> {
         let new = || {
             let buffered = Arc::new(Semaphore::new(self.buffered_bytes_max));
-            Arc::new(LocalInbox {
+            Arc::new(LocalInboxState {
                 buffered,
                 verifying: Semaphore::new(1),
                 refusals: Mutex::default(),
@@ -111,8 +111,8 @@ impl LocalInboxes {
         self.known.lock().entry(inbox.clone()).or_insert_with(new).clone()
     }
 
-    pub fn verifications(&self) -> Vec<VerificationStats> {
-        let of = |(inbox, local): (&QualifiedInboxName, &Arc<LocalInbox>)| VerificationStats {
+    pub fn verification_stats(&self) -> Vec<VerificationStats> {
+        let of = |(inbox, local): (&QualifiedInboxName, &Arc<LocalInboxState>)| VerificationStats {
             inbox: inbox.clone(),
             last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
             refusals: local.refusals.lock().clone(),

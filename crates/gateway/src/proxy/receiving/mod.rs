@@ -26,7 +26,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use inboxes::{LocalInbox, RejectionCause};
+use inboxes::{LocalInboxState, RejectionCause};
 use onceward_core::{
     faults::{self, Fault},
     gates::{ReceiveSpec, RouteMatch},
@@ -126,7 +126,7 @@ impl IncomingWebhook<'_> {
         let (gateway, inbox) =
             (self.context.gateway, QualifiedInboxName::new(&self.context.gate.name, &self.spec.inbox));
         let (local, signer) =
-            (gateway.inboxes.get(&inbox), RouteSigner::of(self.spec, &gateway.api.vault, self.context.gates));
+            (gateway.inboxes.get(&inbox), RouteSigner::from_spec(self.spec, &gateway.api.vault, self.context.gates));
         let taken = match &signer {
             Ok(signer) => self.verify_and_store(signer, &inbox, &local, headers, body).await,
             Err(why) => Err(cannot_verify_error(&inbox, why).into()),
@@ -151,7 +151,7 @@ impl IncomingWebhook<'_> {
                 return WebhookHandling::ForUpstream(body);
             }
             Err(WebhookRejection(cause, problem)) => {
-                count(cause.as_outcome());
+                count(cause.metric_label());
                 if cause == RejectionCause::TooLarge {
                     gateway.api.frontend.metrics.received_too_large.inc();
                 }
@@ -169,7 +169,7 @@ impl IncomingWebhook<'_> {
         &self,
         signer: &RouteSigner<'_>,
         inbox: &QualifiedInboxName,
-        local: &LocalInbox,
+        local: &LocalInboxState,
         headers: HeaderMap,
         body: Body,
     ) -> Result<AcceptedWebhook, WebhookRejection> {
@@ -226,8 +226,8 @@ impl IncomingWebhook<'_> {
         if is_of_slack && !body.trim_ascii_start().starts_with(b"{") {
             return Ok(AcceptedWebhook::ForUpstream(body));
         }
-        let request = self.request(signer, &verified_by, target, headers, body);
-        let event = self.event(inbox, signer, signed_id, request);
+        let request = self.request_to_store(signer, &verified_by, target, headers, body);
+        let event = self.build_event(inbox, signer, signed_id, request);
         drop(permit);
         Ok(self.store(event).await?)
     }

@@ -47,7 +47,11 @@ pub(super) fn hash_secret(gates: &GateTable) -> &HashSecret {
 
 impl<'s> RouteSigner<'s> {
     /// Decrypts the route's secrets and loads its scheme. The error says why this node can't use the route.
-    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &GateTable) -> Result<RouteSigner<'s>, String> {
+    pub(super) fn from_spec(
+        spec: &'s ReceiveSpec,
+        vault: &Vault,
+        gates: &GateTable,
+    ) -> Result<RouteSigner<'s>, String> {
         let scheme =
             SigningScheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = decrypt_secrets(spec, vault)?;
@@ -74,7 +78,7 @@ fn decrypt_secrets(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, Stri
 
 impl<'s> SecretFingerprints<'s> {
     /// Computes the fingerprints of a route's secrets, or returns `None` if this node can't decrypt them.
-    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<SecretFingerprints<'static>> {
+    pub fn from_spec(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<SecretFingerprints<'static>> {
         let SecretFingerprints { present, successors, implied, candidates } =
             SecretFingerprints::new(spec, &decrypt_secrets(spec, vault).ok()?, key);
         Some(SecretFingerprints { present, successors, implied, candidates: candidates.into_owned().into() })
@@ -109,7 +113,7 @@ impl<'s> SecretFingerprints<'s> {
     }
 
     /// Returns the other secrets that have the same last successor as one of `secrets`.
-    pub(super) fn related_to(&self, secrets: &[u32]) -> Vec<u32> {
+    pub(super) fn secrets_of_same_subscriber(&self, secrets: &[u32]) -> Vec<u32> {
         let is_related = |other: &u32| {
             !secrets.contains(other) && secrets.iter().any(|own| self.subscriber_of(*own) == self.subscriber_of(*other))
         };
@@ -120,18 +124,18 @@ impl<'s> SecretFingerprints<'s> {
 
     /// Returns the indexes of the route's secrets that sign in place of `secrets`: the last successor of each, or the
     /// secret itself if it has none.
-    pub(super) fn signing_for(&self, secrets: &[u32]) -> Vec<usize> {
+    pub(super) fn signing_indexes_for(&self, secrets: &[u32]) -> Vec<usize> {
         unique(secrets.iter().filter_map(|secret| self.index_of(self.successor_chain(*secret).last()?)))
     }
 
     /// Returns the number of subscribers, which is the number of secrets without a successor.
     pub fn subscriber_count(&self) -> usize {
-        self.signing_for(&self.present).len()
+        self.signing_indexes_for(&self.present).len()
     }
 
     /// Returns the route's current secrets, and then those with a recorded successor or candidates. There may be
     /// duplicates.
-    pub fn known(&self) -> impl Iterator<Item = u32> {
+    pub fn known_secrets(&self) -> impl Iterator<Item = u32> {
         let present = self.present.iter().copied();
         present.chain(self.successors.iter().map(|it| it.0)).chain(self.candidates.iter().map(|it| it.0))
     }
@@ -148,7 +152,7 @@ impl<'s> SecretFingerprints<'s> {
     ///
     /// The list is empty if those have all moved to other routes. `None` means that the route doesn't know the event's
     /// secrets.
-    pub(super) fn substitutes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
+    pub(super) fn substitute_indexes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
         let mut found = Vec::from_iter(then.verified_by.iter().copied().filter(|it| self.candidates(*it).is_some()));
         if found.iter().any(|secret| self.candidates(*secret).is_some_and(|it| it.is_empty())) {
             return Some(Vec::new());
@@ -156,16 +160,16 @@ impl<'s> SecretFingerprints<'s> {
         // A substitute may itself have been replaced.
         for at in 0.. {
             let Some(&secret) = found.get(at) else { break };
-            if self.signing_for(&[secret]).is_empty() {
+            if self.signing_indexes_for(&[secret]).is_empty() {
                 let next = Vec::from_iter(self.candidates(secret).iter().flat_map(SuccessorCandidates::secrets));
-                found = unique(found.into_iter().chain(self.likeliest(&next, &then.secrets)));
+                found = unique(found.into_iter().chain(self.likeliest_successors(&next, &then.secrets)));
             }
         }
-        (!found.is_empty()).then(|| self.signing_for(&found))
+        (!found.is_empty()).then(|| self.signing_indexes_for(&found))
     }
 
     /// Returns the candidates that were added since the route had the `previous` secrets, or all of them if none was.
-    pub(super) fn likeliest(&self, candidates: &[u32], previous: &[u32]) -> Vec<u32> {
+    pub(super) fn likeliest_successors(&self, candidates: &[u32], previous: &[u32]) -> Vec<u32> {
         let is_added = |secret: &u32| {
             previous.iter().all(|it| self.successor_chain(*it).last() != self.successor_chain(*secret).last())
         };
@@ -205,9 +209,12 @@ mod tests {
             implied: Vec::new(),
             candidates: Cow::default(),
         };
-        assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
-        assert_eq!(route.signing_for(&[6, 20, 10, 30]), [3, 0]);
-        assert_eq!([route.related_to(&[30]), route.related_to(&[10])], [vec![20, 40, 5], vec![]]);
+        assert_eq!([5, 20, 40, 10].map(|secret| route.signing_indexes_for(&[secret])), [[3], [3], [3], [0]]);
+        assert_eq!(route.signing_indexes_for(&[6, 20, 10, 30]), [3, 0]);
+        assert_eq!(
+            [route.secrets_of_same_subscriber(&[30]), route.secrets_of_same_subscriber(&[10])],
+            [vec![20, 40, 5], vec![]]
+        );
     }
 
     #[test]
@@ -222,12 +229,12 @@ mod tests {
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
             assert_eq!(
-                [0, 1].map(|tries| rotate_by_attempt(with(present).substitutes(&then).unwrap(), tries)),
+                [0, 1].map(|tries| rotate_by_attempt(with(present).substitute_indexes(&then).unwrap(), tries)),
                 [[expected]; 2]
             );
         }
         assert_eq!(
-            [0, 1].map(|tries| rotate_by_attempt(with(&[40, 30]).substitutes(&then).unwrap(), tries)),
+            [0, 1].map(|tries| rotate_by_attempt(with(&[40, 30]).substitute_indexes(&then).unwrap(), tries)),
             [[0, 1], [1, 0]]
         );
     }

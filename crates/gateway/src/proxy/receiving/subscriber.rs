@@ -20,7 +20,7 @@ use super::{IncomingWebhook, signer::RouteSigner};
 use crate::proxy::request_context::host_of;
 
 impl IncomingWebhook<'_> {
-    pub(super) fn subscriber(
+    pub(super) fn identify_subscriber(
         &self,
         RouteSigner { scheme, fingerprints, .. }: &RouteSigner,
         (id, event_type): (&Name, &Option<String>),
@@ -46,10 +46,10 @@ impl IncomingWebhook<'_> {
         let parts = (host, parameters, Vec::from_iter(scheme.subscriber.iter().map(fill)));
         // Two names: the wildcard segments stay the same if the route moves, and the whole path stays the same if the
         // route is split or widened.
-        let open = ("open", decoded(self.found.wildcard_segments()));
-        let whole = ("whole", decoded(path.split('/').filter(|segment| !segment.is_empty())));
+        let open = ("open", percent_decode_segments(self.found.wildcard_segments()));
+        let whole = ("whole", percent_decode_segments(path.split('/').filter(|segment| !segment.is_empty())));
 
-        let related = fingerprints.related_to(verified_by);
+        let related = fingerprints.secrets_of_same_subscriber(verified_by);
         let is_other = |secret: &u32| !verified_by.contains(secret) && !related.contains(secret);
         InboxSubscriber {
             event: hash(&(id, event_type, &query)).into(),
@@ -67,7 +67,7 @@ impl IncomingWebhook<'_> {
     }
 }
 
-fn decoded<'s>(segments: impl Iterator<Item = &'s str>) -> Vec<Vec<u8>> {
+fn percent_decode_segments<'s>(segments: impl Iterator<Item = &'s str>) -> Vec<Vec<u8>> {
     segments.map(|segment| percent_decode_str(segment).collect()).collect()
 }
 

@@ -12,7 +12,7 @@ use hyper::body::{Frame, SizeHint};
 pub trait BodyEditor: Unpin {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>);
     /// Returns the bytes that the editor has held back. It is called at the end of the body.
-    fn rest(&mut self) -> Vec<u8>;
+    fn finish(&mut self) -> Vec<u8>;
 }
 
 /// A body whose chunks pass through a [`BodyEditor`]. Trailers are dropped.
@@ -43,7 +43,7 @@ impl<E: BodyEditor> HttpBody for EditedBody<E> {
             match ready!(Pin::new(source).poll_frame(context)).transpose()? {
                 Some(frame) => frame.data_ref().into_iter().for_each(|chunk| editor.edit(chunk, &mut out)),
                 None => {
-                    (out, *body) = (editor.rest(), None);
+                    (out, *body) = (editor.finish(), None);
                     out.resize(length.map_or(out.len(), |length| length as usize), b' ');
                 }
             }

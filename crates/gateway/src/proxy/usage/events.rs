@@ -7,7 +7,7 @@ use super::edited_body::BodyEditor;
 use crate::bounds::USAGE_TEXT_BYTES_MAX;
 
 #[derive(Default)]
-pub struct UsageFilter {
+pub struct UsageEventFilter {
     event: Vec<u8>,
     /// Whether the current event is passed through unbuffered, because it is too long to be the usage event.
     is_passing: bool,
@@ -16,7 +16,7 @@ pub struct UsageFilter {
     has_dropped: bool,
 }
 
-impl BodyEditor for UsageFilter {
+impl BodyEditor for UsageEventFilter {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         for &byte in chunk {
             let ends_crlf = std::mem::replace(&mut self.is_after_cr, byte == b'\r') && byte == b'\n';
@@ -37,7 +37,7 @@ impl BodyEditor for UsageFilter {
         }
     }
 
-    fn rest(&mut self) -> Vec<u8> {
+    fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.event)
     }
 }

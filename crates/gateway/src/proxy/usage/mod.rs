@@ -19,7 +19,7 @@ use axum::{
 };
 use bytes::Bytes;
 use edited_body::{BodyEditor, EditedBody};
-use events::UsageFilter;
+use events::UsageEventFilter;
 pub use request::may_request_background_mode;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
@@ -28,9 +28,9 @@ use super::upstreams::UpstreamError;
 /// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
 /// The flag stays unset if the request couldn't be parsed.
 #[derive(Clone, Default)]
-pub struct UsageInjector(Arc<OnceLock<bool>>);
+pub struct IncludeUsageInjector(Arc<OnceLock<bool>>);
 
-impl UsageInjector {
+impl IncludeUsageInjector {
     /// Adds the option to a buffered body. A body that doesn't need it is returned unchanged.
     pub fn edit_buffered(&self, body: Bytes) -> Bytes {
         let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
@@ -52,7 +52,7 @@ impl UsageInjector {
         match self.0.get() {
             Some(true) if filter_response.status().is_success() => {
                 filter_response.headers_mut().remove(header::CONTENT_LENGTH);
-                Ok(filter_response.map(|body| Body::new(EditedBody::new(body, UsageFilter::default(), None))))
+                Ok(filter_response.map(|body| Body::new(EditedBody::new(body, UsageEventFilter::default(), None))))
             }
             None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(UpstreamError::Unmetered),
             _ => Ok(filter_response),
@@ -80,11 +80,11 @@ mod tests {
     /// Returns the JSON that the upstream gets, and whether the option was added. Asserts that both are the same for
     /// any chunking.
     async fn edit(text: &str) -> (Value, Option<bool>) {
-        let asked = UsageInjector::default();
+        let asked = IncludeUsageInjector::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
         let whole = (read(&asked.edit_buffered(text.to_owned().into())), asked.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
-            let asked = UsageInjector::default();
+            let asked = IncludeUsageInjector::default();
             let body = asked.edit_streaming(body);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
             assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
@@ -147,8 +147,8 @@ mod tests {
             assert_eq!(edit(text).await.1, None, "{text}");
         }
         let answer = |kind| Response::builder().header("content-type", kind).body(Body::empty()).expect("valid");
-        assert!(UsageInjector::default().filter_response(answer("text/event-stream")).is_err());
-        assert!(UsageInjector::default().filter_response(answer("application/json")).is_ok());
+        assert!(IncludeUsageInjector::default().filter_response(answer("text/event-stream")).is_err());
+        assert!(IncludeUsageInjector::default().filter_response(answer("application/json")).is_ok());
     }
 
     #[tokio::test]
@@ -164,7 +164,7 @@ mod tests {
         for usage in ["data: {\"choices\":[],\"usage\":{}}\n\n", "id: 1\ndata:{\"usage\":\ndata:{}}\n\n"] {
             for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
                 let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
-                let asked = UsageInjector(Arc::new(true.into()));
+                let asked = IncludeUsageInjector(Arc::new(true.into()));
                 let answer = asked.filter_response(Response::new(in_chunks(&text(usage), size))).expect("a stream");
                 assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
             }

@@ -36,7 +36,7 @@ pub enum ReportedCost {
 }
 
 impl ReportedCost {
-    pub fn of(number: &[u8]) -> ReportedCost {
+    pub fn parse(number: &[u8]) -> ReportedCost {
         let digits = number.strip_suffix(b".0").unwrap_or(number);
         let digits = str::from_utf8(digits).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
         digits.and_then(|text| text.parse().ok()).map_or(ReportedCost::Invalid, ReportedCost::bounded)
@@ -61,15 +61,15 @@ pub struct UsageReader {
     is_after_cr: bool,
     scanner: JsonScanner,
     /// The usage from the JSON objects that are complete.
-    complete: UsageFields,
+    complete: ParsedUsage,
     /// Like `complete`, but including the object that is being read.
-    latest: UsageFields,
+    latest: ParsedUsage,
     /// The scanner's counts of output bytes before the current object.
     written_before: [u64; 2],
 }
 
 #[derive(Clone, Copy, Default)]
-struct UsageFields {
+struct ParsedUsage {
     fields: [ReportedCost; FIELDS.len()],
     iterations: ReportedCost,
     is_last_event: bool,
@@ -98,7 +98,7 @@ impl UsageReader {
         self.complete.is_last_event && self.state != ReaderState::Json
     }
 
-    pub fn total(&self, source: CostSource) -> ReportedCost {
+    pub fn total_cost(&self, source: CostSource) -> ReportedCost {
         let fields = FIELDS.iter().zip(self.complete.fields).filter(|((of, _), _)| *of == source);
         let total = fields.fold(ReportedCost::Missing, |total, (_, reading)| total.plus(reading));
         match (total, self.complete.iterations) {
@@ -151,7 +151,7 @@ impl UsageReader {
     fn scan(&mut self, byte: u8) {
         let UsageReader { scanner, complete, latest, .. } = self;
         let mut has_ended = false;
-        scanner.read(byte, &mut |found| match found {
+        scanner.push_byte(byte, &mut |found| match found {
             ScanEvent::Member(names, value) => latest.record_field(names, value),
             ScanEvent::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
             ScanEvent::Word(_) => {}
@@ -174,7 +174,7 @@ impl UsageReader {
     }
 }
 
-impl UsageFields {
+impl ParsedUsage {
     fn record_field(&mut self, names: &[&[u8]], value: ScannedValue<'_>) {
         self.is_error |= matches!((names, value), ([b"type"], ScannedValue::Text(kind)) if ERRORS.contains(&kind));
         let members = match (names, value) {
@@ -187,7 +187,7 @@ impl UsageFields {
         };
         let field = |name: &[u8]| FIELDS.iter().position(|(_, field)| *field == name);
         let reading =
-            if let ScannedValue::Word(number) = value { ReportedCost::of(number) } else { ReportedCost::Invalid };
+            if let ScannedValue::Word(number) = value { ReportedCost::parse(number) } else { ReportedCost::Invalid };
         match members {
             [b"iterations"] => self.iterations = ReportedCost::Missing,
             [b"iterations", b"", name] if field(name).is_some_and(|at| FIELDS[at].0 == CostSource::Anthropic) => {
@@ -213,7 +213,7 @@ mod tests {
         let in_chunks = |size: usize| {
             let mut reader = UsageReader::default();
             let ends: Vec<bool> = text.as_bytes().chunks(size).map(|chunk| reader.read(chunk)).collect();
-            (reader.total(source), ends.contains(&true))
+            (reader.total_cost(source), ends.contains(&true))
         };
         let whole = in_chunks(usize::MAX);
         assert!([1, 2, 7].into_iter().all(|size| in_chunks(size) == whole), "{text}");

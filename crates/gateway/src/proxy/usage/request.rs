@@ -51,7 +51,7 @@ enum JsonPosition {
 }
 
 /// Compares field names ignoring case as Go's decoder does, which also reads `ſ` as `s` and the Kelvin sign as `k`.
-fn is_named(name: &str, ours: &str) -> bool {
+fn field_name_matches(name: &str, ours: &str) -> bool {
     name.to_uppercase().to_lowercase() == ours
 }
 
@@ -81,17 +81,17 @@ impl RequestEditor {
         }
     }
 
-    fn read(&mut self, byte: u8, out: &mut Vec<u8>) {
+    fn edit_byte(&mut self, byte: u8, out: &mut Vec<u8>) {
         let is_structure = !self.is_in_text;
         self.is_in_text ^= byte == b'"' && !self.is_escaped;
         self.is_escaped = byte == b'\\' && !self.is_escaped;
         match (self.position, byte) {
-            (JsonPosition::Start, b'{') => self.pass(JsonPosition::BeforeName, byte, out),
+            (JsonPosition::Start, b'{') => self.copy_byte(JsonPosition::BeforeName, byte, out),
             (JsonPosition::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => {
                 out.push(byte)
             }
             // A NUL byte indicates JSON in UTF-16, which is passed through unedited.
-            (JsonPosition::Start | JsonPosition::Done, _) | (_, 0) => self.pass(JsonPosition::Done, byte, out),
+            (JsonPosition::Start | JsonPosition::Done, _) | (_, 0) => self.copy_byte(JsonPosition::Done, byte, out),
             (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
             (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
             (JsonPosition::BeforeName | JsonPosition::Name, _) => self.read_name(byte, out),
@@ -108,7 +108,7 @@ impl RequestEditor {
         }
     }
 
-    fn pass(&mut self, position: JsonPosition, byte: u8, out: &mut Vec<u8>) {
+    fn copy_byte(&mut self, position: JsonPosition, byte: u8, out: &mut Vec<u8>) {
         self.position = position;
         out.push(byte);
     }
@@ -120,13 +120,13 @@ impl RequestEditor {
             return;
         }
         let name: String = serde_json::from_slice(&self.held).unwrap_or_default();
-        if is_named(&name, "stream_options") {
+        if field_name_matches(&name, "stream_options") {
             self.position = JsonPosition::Options;
             return self.held.clear();
         }
         self.position = match () {
-            () if is_named(&name, "stream") => JsonPosition::Stream,
-            () if is_named(&name, "background") => JsonPosition::Background,
+            () if field_name_matches(&name, "stream") => JsonPosition::Stream,
+            () if field_name_matches(&name, "background") => JsonPosition::Background,
             () => JsonPosition::OtherMember,
         };
         self.begin_member(out);
@@ -152,33 +152,33 @@ impl RequestEditor {
             return;
         }
         let given = self.options.take();
-        let (options, is_added) = if self.is_stream { with_usage(given.as_deref()) } else { (given, false) };
+        let (options, is_added) = if self.is_stream { with_include_usage(given.as_deref()) } else { (given, false) };
         if let Some(options) = options {
             self.begin_member(out);
             out.extend([&b"\"stream_options\":"[..], &options].concat());
         }
         self.is_added.get_or_init(|| is_added);
-        self.pass(JsonPosition::Done, b'}', out);
+        self.copy_byte(JsonPosition::Done, b'}', out);
     }
 }
 
 /// Returns `stream_options` with `include_usage` set, and whether the client had not set it itself.
-fn with_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
+fn with_include_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
     let mut options: BTreeMap<String, &RawValue> =
         given.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
     let has_asked = options.get("include_usage").is_some_and(|value| value.get() == "true");
-    options.retain(|name, _| !is_named(name, "include_usage"));
+    options.retain(|name, _| !field_name_matches(name, "include_usage"));
     options.insert("include_usage".to_owned(), RawValue::TRUE);
     (serde_json::to_vec(&options).ok(), !has_asked)
 }
 
 impl BodyEditor for RequestEditor {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
-        chunk.iter().for_each(|byte| self.read(*byte, out));
+        chunk.iter().for_each(|byte| self.edit_byte(*byte, out));
     }
 
     /// Drops any bytes that are still held back, because they belong to a malformed object.
-    fn rest(&mut self) -> Vec<u8> {
+    fn finish(&mut self) -> Vec<u8> {
         Vec::new()
     }
 }

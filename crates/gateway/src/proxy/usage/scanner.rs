@@ -65,7 +65,7 @@ impl JsonToken {
         }
     }
 
-    fn complete(&self) -> Option<&[u8]> {
+    fn bytes_if_complete(&self) -> Option<&[u8]> {
         (self.0.len() <= TOKEN_BYTES_MAX).then_some(&self.0)
     }
 }
@@ -76,12 +76,12 @@ impl JsonScanner {
         (self.state, self.depth, self.is_after_colon) = (ScannerState::Between, 0, false);
     }
 
-    pub fn read(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
+    pub fn push_byte(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
         let is_in_word = !byte.is_ascii_whitespace() && !b"{}[]:,\"".contains(&byte);
-        self.count(byte);
+        self.count_output_byte(byte);
         match (self.state, byte) {
             (ScannerState::Text, b'"') => {
-                self.emit(self.token.complete().map_or(ScannedValue::Other, ScannedValue::Text), found);
+                self.emit(self.token.bytes_if_complete().map_or(ScannedValue::Other, ScannedValue::Text), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
             }
             (ScannerState::Text | ScannerState::Escape, _) => {
@@ -94,20 +94,20 @@ impl JsonScanner {
             }
             (ScannerState::Word, _) if is_in_word => self.token.push(byte),
             (ScannerState::Word, _) => {
-                self.emit(self.token.complete().map_or(ScannedValue::Other, ScannedValue::Word), found);
+                self.emit(self.token.bytes_if_complete().map_or(ScannedValue::Other, ScannedValue::Word), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
-                self.read(byte, found);
+                self.push_byte(byte, found);
             }
             (ScannerState::Between, _) if is_in_word => {
                 self.token.0.clear();
                 self.token.push(byte);
                 self.state = ScannerState::Word;
             }
-            (ScannerState::Between, _) => self.punctuate(byte, found),
+            (ScannerState::Between, _) => self.handle_punctuation(byte, found),
         }
     }
 
-    fn count(&mut self, byte: u8) {
+    fn count_output_byte(&mut self, byte: u8) {
         match (self.state, byte, self.counts_in) {
             (ScannerState::Between, b':', _) if self.depth > 1 && ERRORS.contains(&&self.names[0].0[..]) => {
                 self.counts_in = None;
@@ -123,7 +123,7 @@ impl JsonScanner {
         }
     }
 
-    fn punctuate(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
+    fn handle_punctuation(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
         match (byte, self.depth) {
             (b'"', _) => {
                 self.token.0.clear();
@@ -171,7 +171,7 @@ mod tests {
             [("{\"", "a"), ("{\"a\":\"", "\\\""), ("{\"a\":", "1"), ("{\"a\":", "["), ("", "{\"a\":")]
         {
             let mut scanner = JsonScanner::default();
-            start.bytes().chain(filler.repeat(100_000).bytes()).for_each(|byte| scanner.read(byte, &mut |_| {}));
+            start.bytes().chain(filler.repeat(100_000).bytes()).for_each(|byte| scanner.push_byte(byte, &mut |_| {}));
             let kept: usize = scanner.names.iter().chain([&scanner.token]).map(|token| token.0.capacity()).sum();
             assert!(kept <= 256, "{start}{filler}: {kept}");
         }

@@ -107,7 +107,7 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, repor
                                 None => span.quiet { "Off" },
                             }
                         }
-                        @let answers = last_hour.get(&RouteId::of(name, route)).copied().unwrap_or_default();
+                        @let answers = last_hour.get(&RouteId::new(name, route)).copied().unwrap_or_default();
                         td.number data-label="Requests" { (number(answers.all)) }
                         td.number data-label="4xx" { (errors(Tone::Warning, answers.client_errors)) }
                         td.number data-label="5xx" { (errors(Tone::Bad, answers.server_errors)) }
