@@ -15,10 +15,10 @@ use onceward_core::{
 use onceward_http::{
     Routes,
     audit::AuditMode::Unaudited,
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::Deadline,
-    json::{DUPLICATE, Validator, excerpt},
-    openapi::NoQuorum,
+    json::{DUPLICATE, Validator, truncate_for_error},
+    openapi::NoQuorumResponse,
     problem::Problem,
     routes,
 };
@@ -102,11 +102,13 @@ fn parse_query(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
     for (at, (name, value)) in parameters.iter().enumerate() {
         // `parse` would also accept a sign.
         let number = value.parse::<u64>().ok().filter(|_| !value.starts_with('+'));
-        let mut must_be =
-            |allowed| validator.reject(excerpt(name), format!("must be {allowed}, not {:?}", excerpt(value)));
+        let mut must_be = |allowed| {
+            validator
+                .reject(truncate_for_error(name), format!("must be {allowed}, not {:?}", truncate_for_error(value)))
+        };
         match (name.as_str(), number, AuditSection::parse(value)) {
             _ if parameters[..at].iter().any(|(earlier, _)| earlier == name) => {
-                validator.reject(excerpt(name), DUPLICATE)
+                validator.reject(truncate_for_error(name), DUPLICATE)
             }
             ("after", Some(after), _) => query.from = AuditCursor::After(after),
             ("after", ..) => must_be("the number of an event"),
@@ -114,7 +116,7 @@ fn parse_query(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
             ("limit", ..) => must_be("a whole number from 1 to 250"),
             ("section", _, Some(section)) => query.section = Some(section),
             ("section", ..) => must_be("cluster, services, tenants or forbidden"),
-            _ => validator.reject(excerpt(name), "is unknown; expected one of: after, limit, section"),
+            _ => validator.reject(truncate_for_error(name), "is unknown; expected one of: after, limit, section"),
         }
     }
     validator.finish(Some(query))
@@ -134,7 +136,7 @@ fn parse_query(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
         (status = 200, description = "one event on each line", body = EventBody, content_type = "application/x-ndjson"),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the upgrade is not finished"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 async fn export_audit_log(

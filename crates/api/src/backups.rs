@@ -22,9 +22,9 @@ use onceward_http::{
         AuditMode::{Change, Secret, Unaudited},
         AuditSection,
     },
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::{Deadline, JsonBody, PathSegments},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::Problem,
     routes,
 };
@@ -78,7 +78,7 @@ pub struct BackupBody {
     responses(
         (status = 200, description = "the status", body = StatusBody),
         (status = 409, description = "conflict: the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
     )
 )]
 pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<StatusBody>, Problem> {
@@ -102,7 +102,7 @@ pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline)
         (status = 200, description = "the shard's file of a backup", content_type = "application/octet-stream"),
         (status = 404, description = "not_found: no such shard"),
         (status = 409, description = "conflict: the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
     )
 )]
 pub async fn export_shard(
@@ -134,7 +134,7 @@ pub async fn export_shard(
         (status = 204, description = "it is noted"),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

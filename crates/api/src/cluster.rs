@@ -11,7 +11,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::{ClusterStatus, UpgradeOutcome};
@@ -240,7 +240,7 @@ pub struct ReplacementBody {
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such node"),
         (status = 409, description = "conflict: the other nodes that are up are no majority in some shard"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -264,7 +264,7 @@ pub async fn replace_node(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such node"),
         (status = 409, description = "conflict: the empty data directory has been admitted already"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -311,7 +311,7 @@ pub struct UpgradeBody {
         (status = 200, description = "the cluster has the newest format", body = UpgradeBody),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the detail names the nodes that are down or too old"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

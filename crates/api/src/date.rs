@@ -3,8 +3,8 @@
 use axum::{Json, extract::State};
 use onceward_http::{
     call::{Deadline, JsonBody},
-    json::{Field, Validator, excerpt, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    json::{Field, Validator, object, read_object, truncate_for_error},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::time_zones;
@@ -40,7 +40,7 @@ pub struct DateAnswerBody {
         (status = 200, description = "all shards have the date", body = DateAnswerBody),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the clocks show another day, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -55,7 +55,7 @@ pub async fn set_date(
     let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
     let noon = today.as_deref().and_then(|today| time_zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
     if let (Some(today), None) = (&today, noon) {
-        validator.reject("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
+        validator.reject("today", format!("must be {ALLOWED}, not {:?}", truncate_for_error(today)));
     }
     let requested_ms = validator.finish(noon)?.wall_ms;
     match app.service.set_date(requested_ms, deadline).await? {

@@ -16,8 +16,8 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, PathSegments},
-    json::excerpt,
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::truncate_for_error,
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, policy_not_found},
 };
 use onceward_shard::{PolicyRemoval, ServiceError};
@@ -137,7 +137,7 @@ async fn remove_policy(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
         (status = 412, description = "precondition_failed: If-Match doesn't hold"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -151,10 +151,12 @@ pub async fn delete_policy(
     let removal = match parameters.iter().find(|(name, _)| name == "purge").map(|(_, value)| value.as_str()) {
         None | Some("false") => PolicyRemoval::Restorable,
         Some("true") => {
-            audit::detail("purge", "true");
+            audit::add_event_detail("purge", "true");
             PolicyRemoval::Purge
         }
-        Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),
+        Some(other) => {
+            return Err(Problem::invalid(format!("purge must be true or false, not {:?}", truncate_for_error(other))));
+        }
     };
     if let Some(condition) = condition
         && !condition.is_satisfied_by(Some(&stored_policy(&app, &policy, deadline).await?))
@@ -167,7 +169,7 @@ pub async fn delete_policy(
 /// Lists the deleted policies of this name that can be restored.
 #[utoipa::path(
     get, path = "/v1/policies/{policy}/deleted", tag = "policies", params(("policy" = String, Path)),
-    responses((status = 200, description = "all of them, perhaps none", body = DeletedPoliciesBody), NoQuorum)
+    responses((status = 200, description = "all of them, perhaps none", body = DeletedPoliciesBody), NoQuorumResponse)
 )]
 pub async fn list_deleted_policies(
     State(app): State<App>,
@@ -195,7 +197,7 @@ pub async fn list_deleted_policies(
         ),
         (status = 404, description = "not_found: no such deleted policy"),
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -222,7 +224,7 @@ pub async fn restore_policy(
         ),
         (status = 404, description = "not_found: no such deleted policy"),
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -249,7 +251,7 @@ pub async fn purge_deleted_policies(
         ),
         (status = 404, description = "not_found: no such deleted policy"),
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -70,7 +70,7 @@ pub async fn readyz(State(app): State<App>, uri: Uri) -> Response {
     let detail = if stopping { "the node is stopping".to_owned() } else { readiness.detail };
     let problem = Problem::unavailable(detail);
     let waiting_shards = readiness.waiting_shards.iter().map(|shard| shard.0).collect();
-    problem.respond_with(&NotReadyBody { problem: problem.members(), ready: false, waiting_shards })
+    problem.response_with_body(&NotReadyBody { problem: problem.common_members(), ready: false, waiting_shards })
 }
 
 /// Returns the metrics for Prometheus, in the OpenMetrics text format.

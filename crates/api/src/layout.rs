@@ -10,8 +10,8 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{BoundedList, Field, Validator, excerpt, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    json::{BoundedList, Field, Validator, object, read_object, truncate_for_error},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_settings::is_host_port;
@@ -77,7 +77,7 @@ pub struct ReplicasAnswerBody {
         (status = 200, description = "the node is awaited, or is a member already", body = StandingBody),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the id or the address is taken, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -97,10 +97,10 @@ pub async fn join_node(
     if let Some(address) =
         address.as_deref().filter(|it| it.len() > ADDRESS_BYTES_MAX || !is_plain(it) || !is_host_port(it))
     {
-        validator.reject("peer_address", format!("must be {ALLOWED}, not {:?}", excerpt(address)));
+        validator.reject("peer_address", format!("must be {ALLOWED}, not {:?}", truncate_for_error(address)));
     }
     let peer_address = validator.finish(address)?;
-    audit::detail("address", &peer_address);
+    audit::add_event_detail("address", &peer_address);
     Ok(Json(membership_body(
         node,
         &submit_layout_change(&app, LayoutChange::Join { node, peer_address }, deadline).await?,
@@ -117,7 +117,7 @@ pub async fn join_node(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such node, or it is drained already"),
         (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -143,7 +143,7 @@ pub async fn drain_node(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: the cluster has never had one of the nodes"),
         (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -155,8 +155,9 @@ pub async fn drain_nodes(
     const ALLOWED: &str = "a list of 1 to 32 numbers of nodes";
     let mut validator = Validator::default();
     let body: DrainBody = read_object(&body, &mut validator)?;
-    let listed =
-        validator.required(body.nodes, || "nodes".to_owned(), ALLOWED).map(|nodes| nodes.all().unwrap_or_default());
+    let listed = validator
+        .required(body.nodes, || "nodes".to_owned(), ALLOWED)
+        .map(|nodes| nodes.into_vec_if_within_limit().unwrap_or_default());
     if listed.as_ref().is_some_and(Vec::is_empty) {
         validator.reject("nodes", format!("must be {ALLOWED}"));
     }
@@ -164,7 +165,7 @@ pub async fn drain_nodes(
     let named: BTreeSet<_> =
         listed.into_iter().flatten().enumerate().filter_map(read).map(|id| NodeId(id as u16)).collect();
     let named = validator.finish(Some(named))?;
-    audit::detail("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
+    audit::add_event_detail("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
     let mut members = named.clone();
     loop {
         match app
@@ -188,7 +189,7 @@ pub async fn drain_nodes(
         (status = 200, description = "the number is set", body = ReplicasAnswerBody),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: there are too few nodes, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -205,7 +206,7 @@ pub async fn put_replicas(
         validator.reject("replicas", format!("must be 3 or 5, not {asked}"));
     }
     let replicas = validator.finish(replicas)?;
-    audit::detail("replicas", replicas);
+    audit::add_event_detail("replicas", replicas);
     let layout = submit_layout_change(&app, LayoutChange::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }

@@ -20,8 +20,10 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{BoundedList, BoundedMap, DUPLICATE, Field, FromJson, Object, Validator, excerpt, object, read_object},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{
+        BoundedList, BoundedMap, DUPLICATE, Field, FromJson, Object, Validator, object, read_object, truncate_for_error,
+    },
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
 use onceward_shard::{PutPolicyOutcome, time_zones};
@@ -208,7 +210,7 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     if let Some(other) = named.filter(|named| named != name.as_str()) {
         validator.reject(
             "name",
-            format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other)),
+            format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), truncate_for_error(&other)),
         );
     }
     validator.optional(body.revision, path("revision"), "a whole number");
@@ -246,13 +248,13 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
 fn parse_exemptions(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
     let list = validator.optional(field, || "exempt".to_owned(), "a list of keys").unwrap_or_default();
     let count = list.count;
-    let Some(list) = list.all() else {
+    let Some(list) = list.into_vec_if_within_limit() else {
         validator.reject("exempt", format!("has {count} entries; at most {EXEMPT_MAX} are allowed"));
         return Vec::new();
     };
     let keys = list.into_iter().enumerate();
     keys.filter_map(|(at, key)| {
-        validator.required(key.or_integer(), || format!("exempt[{at}]"), "a key, or a prefix ending in *")
+        validator.required(key.accept_integer(), || format!("exempt[{at}]"), "a key, or a prefix ending in *")
     })
     .collect()
 }
@@ -262,14 +264,14 @@ fn parse_time_zone(validator: &mut Validator, field: Field<String>) -> Option<St
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
     let name = time_zones::name(text.trim());
     if name.is_none() {
-        validator.reject("time_zone", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject("time_zone", format!("must be {ALLOWED}, not {:?}", truncate_for_error(&text)));
     }
     name
 }
 
 fn parse_notify_at(validator: &mut Validator, field: Field<BoundedList<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
     let list = validator.optional(field, || "notify_at".to_owned(), "a list of percentages").unwrap_or_default();
-    let Some(list) = list.all() else {
+    let Some(list) = list.into_vec_if_within_limit() else {
         validator.reject("notify_at", format!("has more than {THRESHOLDS_MAX} percentages"));
         return Vec::new();
     };
@@ -288,12 +290,12 @@ fn parse_overrides_or_plans(
     let given =
         validator.optional(field, || name.to_owned(), &format!("an object of {name} by {by}")).unwrap_or_default();
     let (count, mut drafts) = (given.count, BTreeMap::new());
-    let Some(given) = given.all() else {
+    let Some(given) = given.into_vec_if_within_limit() else {
         validator.reject(name, format!("has {count} entries; at most {max} are allowed"));
         return drafts;
     };
     for (key, value) in given {
-        let at = format!("{name}[{:?}]", excerpt(&key));
+        let at = format!("{name}[{:?}]", truncate_for_error(&key));
         let Some(value) = validator.required(value, || at.clone(), OverrideBody::WHAT) else { continue };
         let draft = match value {
             OverrideBody::Word(word) => OverrideDraft::Text(word),
@@ -498,7 +500,7 @@ pub(crate) fn shard_numbers(shards: &[ShardId]) -> Vec<u16> {
             status = 413,
             description = "too_large: the policy or the body is too large, or there are too many policies"
         ),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -591,7 +593,7 @@ pub(crate) async fn put_outcome_response(
     responses(
         (status = 200, description = "the policy", body = PolicyAnswerBody),
         (status = 404, description = "not_found: no such policy"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_policy(
@@ -618,7 +620,7 @@ pub async fn stored_policy(app: &App, policy: &str, deadline: Instant) -> Result
     get, path = "/v1/policies", tag = "policies",
     responses(
         (status = 200, description = "all policies", body = PoliciesAnswerBody),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_policies(

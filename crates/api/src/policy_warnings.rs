@@ -12,7 +12,7 @@ use onceward_core::{
         AppRef, EndpointSpec, EndpointView, ListPage, PageRequest, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX,
     },
 };
-use onceward_http::{bounds::FIELD_ERRORS_MAX, json::excerpt};
+use onceward_http::{bounds::FIELD_ERRORS_MAX, json::truncate_for_error};
 use onceward_traffic::{RefusalFilter, RefusalSearch};
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
             }
             None => return None,
         };
-        Some(format!("the override {:?} {why}", excerpt(key)))
+        Some(format!("the override {:?} {why}", truncate_for_error(key)))
     });
     let exempt = spec.exempt.patterns().iter().filter_map(|key| {
         let why = match (
@@ -82,7 +82,7 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
             }
             _ => format!("literally: {}", AddressKeys::spelling_hint(key)?),
         };
-        Some(format!("exempt takes {:?} {why}", excerpt(key)))
+        Some(format!("exempt takes {:?} {why}", truncate_for_error(key)))
     });
     let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
     let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
@@ -116,7 +116,11 @@ pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String>
     let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, EnteredKey::Exemption(key)));
     let overrides = spec.overrides.keys().map(|key| ("override", key, EnteredKey::Key(key)));
     let warnings = exempt.chain(overrides).filter_map(|(what, key, named)| {
-        Some(format!("the {what} {:?} of {name:?} {}", excerpt(key), unmatched_key_warning(gates, name, named)?))
+        Some(format!(
+            "the {what} {:?} of {name:?} {}",
+            truncate_for_error(key),
+            unmatched_key_warning(gates, name, named)?
+        ))
     });
     warnings.take(FIELD_ERRORS_MAX).collect()
 }

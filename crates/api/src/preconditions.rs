@@ -11,7 +11,7 @@ use axum::{
 };
 use onceward_core::{format::Capability, system::WriteCondition};
 use onceward_http::{
-    json::excerpt,
+    json::truncate_for_error,
     problem::{Code, Problem, RequestPart},
 };
 
@@ -31,7 +31,7 @@ impl FromRequestParts<App> for Precondition {
             values.map(String::from).reduce(|all, value| format!("{all},{value}"))
         };
         let condition = parse(joined(IF_MATCH).as_deref(), joined(IF_NONE_MATCH).as_deref())
-            .map_err(|why| Problem::invalid(why).in_part(RequestPart::Header))?;
+            .map_err(|why| Problem::invalid(why).with_request_part(RequestPart::Header))?;
         if condition.is_some() {
             require_cluster_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
         }
@@ -49,7 +49,10 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<W
         (Some("*"), None) => Ok(Some(WriteCondition::Present)),
         (Some(tags), None) => match tags.split(',').map(revision).collect::<Option<Vec<u64>>>() {
             Some(revisions) if revisions.len() <= TAGS_MAX => Ok(Some(WriteCondition::Revisions(revisions))),
-            _ => Err(format!("If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}", excerpt(tags))),
+            _ => Err(format!(
+                "If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}",
+                truncate_for_error(tags)
+            )),
         },
     }
 }

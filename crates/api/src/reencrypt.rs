@@ -13,7 +13,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::Deadline,
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::{ReencryptCursor, ReencryptProgress};
@@ -46,7 +46,7 @@ pub struct ReencryptedBody {
         (status = 200, description = "one page is done", body = ReencryptedBody),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: this node has no key, or the upgrade is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

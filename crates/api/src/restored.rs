@@ -16,9 +16,9 @@ use onceward_http::{
         AuditMode::{Change, Unaudited},
         AuditSection,
     },
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::Deadline,
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
     routes,
 };
@@ -77,7 +77,7 @@ impl From<RestoreRecord> for RestoredBody {
 /// Returns the time range a restored cluster may have lost, and what it holds back.
 #[utoipa::path(
     get, path = "/v1/cluster/restored", tag = "cluster",
-    responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotApplied)
+    responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotAppliedResponse)
 )]
 pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<RestoredBody>, Problem> {
     Ok(Json(read_restore_state(&app, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
@@ -91,7 +91,7 @@ pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) 
     responses(
         (status = 200, description = "deliveries are released, now or before", body = RestoredBody),
         (status = 409, description = "conflict: the cluster was never restored"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -110,7 +110,7 @@ pub async fn release_deliveries(
     responses(
         (status = 200, description = "unknown keys can begin, or already could", body = RestoredBody),
         (status = 409, description = "conflict: the cluster was never restored"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

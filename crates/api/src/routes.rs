@@ -6,7 +6,7 @@ use onceward_http::{
         AuditMode::{Change, Unaudited},
         AuditSection,
     },
-    auth::Access::{Either, Open, OrSupport, Unbound},
+    auth::AccessRequirement::{Either, Open, OrSupport, Unbound},
     routes,
 };
 use onceward_settings::Permission;
@@ -21,7 +21,7 @@ pub fn routes(app: &App) -> Routes {
     // A check precedes every request to the caller's own API, so it bypasses the router, which would take a sixth of
     // its time.
     let check =
-        routes! { app; limits::check::check => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }.with_shortcut();
+        routes! { app; limits::check::check => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }.with_fast_path();
     let others = routes! { app;
         health::livez => Open, Unaudited;
         health::readyz => Open, Unaudited;
@@ -73,10 +73,11 @@ pub fn routes(app: &App) -> Routes {
         idempotency::delete::delete_key => Unbound(Permission::Policies), Change(AuditSection::Services);
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
-    let others = others.with_snake_case(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
+    let others =
+        others.with_snake_case_aliases(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
     let handlers = idempotency::batch::BatchHandlers::new(app, &others);
     let others = others
         .merge(routes! { handlers; idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX; });
-    let webhooks = webhooks::routes(app).with_snake_case(|_| true);
-    check.with_modifier(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
+    let webhooks = webhooks::routes(app).with_snake_case_aliases(|_| true);
+    check.with_openapi_modifier(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
 }

@@ -9,10 +9,10 @@ use axum::{
 use onceward_api::{App, webhooks::event_type_import::PerOperationTimeout};
 use onceward_gateway::Gateway;
 use onceward_http::{
-    auth::{Access, Caller},
+    auth::{AccessRequirement, Caller},
     call::JsonBody,
     json::{BoundedMap, DUPLICATE, Field, FromJson, RawObject, Validator, object, read_object},
-    openapi::NoQuorum,
+    openapi::NoQuorumResponse,
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
@@ -94,7 +94,7 @@ object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endp
         (status = 400, description = "invalid_request; each error has a field like policies[\"api\"].rate"),
         (status = 403, description = "forbidden: the token lacks the permission for a section"),
         (status = 413, description = "too_large: the body has more than 8 MiB"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn diff_configuration(
@@ -103,7 +103,7 @@ pub async fn diff_configuration(
     request: Request,
 ) -> Result<Json<DiffOut>, Problem> {
     let only_reads = request.uri().query().is_some_and(|query| query.split('&').any(|it| it == "read_only=true"));
-    let has = |right| caller.check_access(Access::Unbound(right));
+    let has = |right| caller.check_access(AccessRequirement::Unbound(right));
     let may_compare = |section: Section| match section.permission() {
         _ if only_reads && has(Permission::Diff).is_ok() => Ok(()),
         Permission::Policies if only_reads && has(Permission::Limits).is_ok() => Ok(()),
@@ -169,7 +169,7 @@ impl SectionReader {
         let validator = &mut self.validator;
         let given = validator.optional(field, || section.name().to_owned(), SectionEntriesIn::<T>::WHAT)?;
         self.sections.push(section);
-        let Some(given) = given.0.all() else {
+        let Some(given) = given.0.into_vec_if_within_limit() else {
             validator.reject(section.name(), format!("must have at most {} entries", section.entries_max()));
             return None;
         };

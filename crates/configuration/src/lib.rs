@@ -27,7 +27,7 @@ use onceward_http::{
         AuditMode::{Change, Unaudited},
         AuditSection,
     },
-    auth::Access::{AnyToken, Open},
+    auth::AccessRequirement::{AnyToken, Open},
     bounds::DOCUMENT_BYTES_MAX,
     routes,
 };

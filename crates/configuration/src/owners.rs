@@ -15,10 +15,10 @@ use onceward_core::{
 };
 use onceward_http::{
     audit,
-    auth::{Access, Caller},
+    auth::{AccessRequirement, Caller},
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, RawObject, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use tokio::time::Instant;
@@ -117,7 +117,7 @@ object!(OwnerBody { owner });
         (status = 400, description = "invalid_request, or limit_reached: 2000 names in the section have an owner"),
         (status = 404, description = "not_found: no such section"),
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -130,7 +130,7 @@ pub async fn put_owner(
 ) -> Result<StatusCode, Problem> {
     let unknown = || Problem::not_found(format!("the sections are {}", Section::ALL.map(Section::name).join(", ")));
     let right = Section::ALL.into_iter().find(|known| known.name() == section).ok_or_else(unknown)?.permission();
-    caller.check_access(Access::Unbound(right))?;
+    caller.check_access(AccessRequirement::Unbound(right))?;
     let mut validator = Validator::default();
     let body: OwnerBody = read_object(&body, &mut validator)?;
     if name.len() > NAME_BYTES_MAX {
@@ -139,7 +139,7 @@ pub async fn put_owner(
     let owner = validator.required(body.owner, || "owner".to_owned(), "a string");
     let owner = validator.finish(owner)?;
     check_owner(&app, &owner)?;
-    audit::detail("owner", &owner);
+    audit::add_event_detail("owner", &owner);
     let command = SystemCommand::SetOwner(SetOwner { section, name, owner: Some(owner).filter(|it| !it.is_empty()) });
     match app.service.submit(ShardId::SYSTEM, command.into(), deadline).await? {
         Reply::System(SystemReply::Done) => Ok(StatusCode::NO_CONTENT),

@@ -7,7 +7,7 @@ use onceward_core::{
     webhooks::EndpointSpec,
 };
 use onceward_http::{
-    json::{RawObject, excerpt},
+    json::{RawObject, truncate_for_error},
     problem::Problem,
 };
 use tokio::time::Instant;
@@ -120,7 +120,8 @@ async fn edit_warnings(
 ) -> Result<Vec<String>, Problem> {
     let denied = before.spec.overrides.iter().filter(|(_, given)| **given == Override::Deny);
     let lifted = denied.filter(|(key, _)| after.overrides.get(*key) != Some(&Override::Deny));
-    let mut warnings: Vec<_> = lifted.map(|(key, _)| format!("lifts the deny of the key {:?}", excerpt(key))).collect();
+    let mut warnings: Vec<_> =
+        lifted.map(|(key, _)| format!("lifts the deny of the key {:?}", truncate_for_error(key))).collect();
     let removed: Vec<_> = before.spec.plans.keys().filter(|plan| !after.plans.contains_key(*plan)).collect();
     if removed.is_empty() {
         return Ok(warnings);

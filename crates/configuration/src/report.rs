@@ -8,7 +8,7 @@ use onceward_core::{
     webhooks::bounds::{EVENT_TYPES_MAX, OPERATIONAL_ENDPOINTS_MAX},
 };
 use onceward_http::{
-    json::{RawObject, Validator, excerpt},
+    json::{RawObject, Validator, truncate_for_error},
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
@@ -184,7 +184,11 @@ impl DiffReport {
     pub fn reject_unknown_fields(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
         let names: BTreeMap<String, IgnoredAny> = serde_json::from_str(entry.text()).unwrap_or_default();
         for name in names.keys().filter(|name| !known.contains(&name.as_str())) {
-            self.record_error(at, &excerpt(name), format!("is unknown; expected one of: {}", known.join(", ")));
+            self.record_error(
+                at,
+                &truncate_for_error(name),
+                format!("is unknown; expected one of: {}", known.join(", ")),
+            );
         }
     }
 

@@ -68,7 +68,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Caller, Infallible> {
-        let caller = context(&parts.extensions).caller.get().cloned();
+        let caller = request_context(&parts.extensions).caller.get().cloned();
         Ok(caller.expect("operations that are open to everybody don't ask who calls"))
     }
 }
@@ -81,7 +81,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Deadline {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Deadline, Problem> {
-        Deadline::from_headers(&context(&parts.extensions), &parts.headers)
+        Deadline::from_headers(&request_context(&parts.extensions), &parts.headers)
     }
 }
 
@@ -92,7 +92,7 @@ impl Deadline {
     }
 }
 
-pub fn context(extensions: &axum::http::Extensions) -> Arc<RequestContext> {
+pub fn request_context(extensions: &axum::http::Extensions) -> Arc<RequestContext> {
     extensions.get::<Arc<RequestContext>>().expect("the edge puts it there before it routes").clone()
 }
 
@@ -120,19 +120,19 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<JsonBody, Problem> {
-        Ok(JsonBody(CountedBody::from_request(request, state).await?.into_bytes()))
+        Ok(JsonBody(BudgetedBody::from_request(request, state).await?.into_bytes()))
     }
 }
 
 /// Like [`JsonBody`], but with a separate budget permit, for a handler that drops the bytes and keeps the equally large
 /// parsed values.
-pub struct CountedBody {
+pub struct BudgetedBody {
     pub bytes: Bytes,
     /// The permit from the budget for large bodies. Hold it as long as any part of the body is in memory.
     pub budget_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl CountedBody {
+impl BudgetedBody {
     fn into_bytes(self) -> Bytes {
         match self.budget_permit {
             Some(budget_permit) => attach_permit(self.bytes, budget_permit),
@@ -141,38 +141,38 @@ impl CountedBody {
     }
 }
 
-impl<S: Send + Sync> FromRequest<S> for CountedBody {
+impl<S: Send + Sync> FromRequest<S> for BudgetedBody {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, _: &S) -> Result<CountedBody, Problem> {
-        let context = context(request.extensions());
+    async fn from_request(request: Request, _: &S) -> Result<BudgetedBody, Problem> {
+        let context = request_context(request.extensions());
         if context.body_bytes_max() == 0 {
             // The operation takes no body. Ignore whatever was sent, because SDKs differ in that.
-            return Ok(CountedBody { bytes: Bytes::new(), budget_permit: None });
+            return Ok(BudgetedBody { bytes: Bytes::new(), budget_permit: None });
         }
         require_json(request.headers())?;
         read_json(request, &context, <[u8]>::len).await
     }
 }
 
-/// Like [`CountedBody`], but if the content type is `application/octet-stream`, only the first line is JSON and the
+/// Like [`BudgetedBody`], but if the content type is `application/octet-stream`, only the first line is JSON and the
 /// rest is raw bytes.
-pub struct JsonAndRaw {
-    pub json: CountedBody,
+pub struct JsonWithRawBody {
+    pub json: BudgetedBody,
     /// The raw bytes after the line of JSON.
     pub raw: Option<Bytes>,
 }
 
-impl<S: Send + Sync> FromRequest<S> for JsonAndRaw {
+impl<S: Send + Sync> FromRequest<S> for JsonWithRawBody {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, state: &S) -> Result<JsonAndRaw, Problem> {
+    async fn from_request(request: Request, state: &S) -> Result<JsonWithRawBody, Problem> {
         let media_type = request.headers().get(header::CONTENT_TYPE);
         if !media_type.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"application/octet-stream")) {
-            return Ok(JsonAndRaw { json: CountedBody::from_request(request, state).await?, raw: None });
+            return Ok(JsonWithRawBody { json: BudgetedBody::from_request(request, state).await?, raw: None });
         }
         let first_line = |body: &[u8]| body.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let context = context(request.extensions());
+        let context = request_context(request.extensions());
         let mut json = read_json(request, &context, first_line).await?;
         let raw = Some(json.bytes.split_off(first_line(&json.bytes)));
         if !json.bytes.trim_ascii_end().ends_with(b"}") {
@@ -181,7 +181,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonAndRaw {
                  line break; for JSON alone, send application/json",
             ));
         }
-        Ok(JsonAndRaw { json, raw })
+        Ok(JsonWithRawBody { json, raw })
     }
 }
 
@@ -190,11 +190,11 @@ async fn read_json(
     request: Request,
     context: &RequestContext,
     json_bytes: fn(&[u8]) -> usize,
-) -> Result<CountedBody, Problem> {
+) -> Result<BudgetedBody, Problem> {
     require_uncompressed(request.headers())?;
     let (mut head, body) = request.into_parts();
     let renaming = head.extensions.remove::<FieldRenamer>().map(|renaming| (renaming, head));
-    let mut body = read(body, context.body_bytes_max(), &context.frontend).await?;
+    let mut body = read_budgeted_body(body, context.body_bytes_max(), &context.frontend).await?;
     reject_byte_order_mark(&body.bytes)?;
     if let Some((renaming, head)) = renaming {
         let json_bytes = json_bytes(&body.bytes);
@@ -211,9 +211,9 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
 
     async fn from_request(request: Request, _: &S) -> Result<TextBody, Problem> {
         require_uncompressed(request.headers())?;
-        let context = context(request.extensions());
+        let context = request_context(request.extensions());
         let max = context.body_bytes_max();
-        let body = read_whole(request.into_body(), max, &context.frontend).await?;
+        let body = read_body_bytes(request.into_body(), max, &context.frontend).await?;
         let text = str::from_utf8(&body).map_err(|_| Problem::invalid("the body must be text in UTF-8"))?;
         Ok(TextBody(text.to_owned()))
     }
@@ -266,21 +266,22 @@ fn reject_byte_order_mark(body: &[u8]) -> Result<(), Problem> {
 }
 
 /// Reads a body of any type, up to `max` bytes. A large one counts against the node's budget until it is dropped.
-pub async fn read_whole(body: Body, max: usize, frontend: &FrontendState) -> Result<Bytes, Problem> {
-    Ok(read(body, max, frontend).await?.into_bytes())
+pub async fn read_body_bytes(body: Body, max: usize, frontend: &FrontendState) -> Result<Bytes, Problem> {
+    Ok(read_budgeted_body(body, max, frontend).await?.into_bytes())
 }
 
-/// Like [`read_whole`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
+/// Like [`read_body_bytes`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
 /// node's whole budget.
-pub async fn read_with_share(
+pub async fn read_with_sender_budget(
     body: Body,
     max: usize,
     frontend: &FrontendState,
     share: &Arc<Semaphore>,
 ) -> Result<Bytes, Problem> {
     let mut budget_permit = None;
-    let bytes =
-        read_counting(body, max, frontend, |bytes| charge_budget(share, &mut budget_permit, bytes)).await?.into_bytes();
+    let bytes = read_with_timeout(body, max, frontend, |bytes| charge_budget(share, &mut budget_permit, bytes))
+        .await?
+        .into_bytes();
     Ok(match budget_permit {
         Some(budget_permit) => attach_permit(bytes, budget_permit),
         None => bytes,
@@ -296,7 +297,7 @@ pub struct PeekedBody {
 
 /// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
 /// slowly.
-pub async fn peek(mut body: Body, max: usize, frontend: &FrontendState) -> Result<PeekedBody, Problem> {
+pub async fn peek_body(mut body: Body, max: usize, frontend: &FrontendState) -> Result<PeekedBody, Problem> {
     let (mut start, mut budget_permit, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
@@ -312,7 +313,7 @@ pub async fn peek(mut body: Body, max: usize, frontend: &FrontendState) -> Resul
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
     let is_complete = timeout(wait, reading).await.unwrap_or(Ok(false))?;
-    let start = CountedBody { bytes: start.freeze(), budget_permit }.into_bytes();
+    let start = BudgetedBody { bytes: start.freeze(), budget_permit }.into_bytes();
     if is_complete && trailers.is_none() {
         return Ok(PeekedBody { body: start.clone().into(), start, is_complete });
     }
@@ -321,18 +322,18 @@ pub async fn peek(mut body: Body, max: usize, frontend: &FrontendState) -> Resul
 }
 
 /// Reads a body of at most `max` bytes.
-async fn read(body: Body, max: usize, frontend: &FrontendState) -> Result<CountedBody, Problem> {
-    read_counting(body, max, frontend, |_| true).await
+async fn read_budgeted_body(body: Body, max: usize, frontend: &FrontendState) -> Result<BudgetedBody, Problem> {
+    read_with_timeout(body, max, frontend, |_| true).await
 }
 
 /// Reads a body with a timeout. `fits` is called with each size that the body grows to, and can reject it.
-async fn read_counting(
+async fn read_with_timeout(
     body: Body,
     max: usize,
     frontend: &FrontendState,
     fits: impl FnMut(usize) -> bool,
-) -> Result<CountedBody, Problem> {
-    let mut reading = pin!(read_untimed(body, max, frontend, fits));
+) -> Result<BudgetedBody, Problem> {
+    let mut reading = pin!(read_without_timeout(body, max, frontend, fits));
     // A small body arrives together with its head, so it needs no timer.
     if let Some(read) = reading.as_mut().now_or_never() {
         return read;
@@ -343,18 +344,18 @@ async fn read_counting(
     })
 }
 
-async fn read_untimed(
+async fn read_without_timeout(
     mut body: Body,
     max: usize,
     frontend: &FrontendState,
     mut fits: impl FnMut(usize) -> bool,
-) -> Result<CountedBody, Problem> {
+) -> Result<BudgetedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
     let mut budget_permit = None;
     let expected = body.size_hint().lower();
     if expected > max as u64 {
-        return Err(too_large(max));
+        return Err(body_too_large_problem(max));
     }
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
@@ -362,7 +363,7 @@ async fn read_untimed(
         let Ok(data) = frame.into_data() else { continue };
         let bytes = first.len() + rest.len() + data.len();
         if bytes > max {
-            return Err(too_large(max));
+            return Err(body_too_large_problem(max));
         }
         if !fits(bytes) || !charge_budget(&frontend.body_budget, &mut budget_permit, bytes) {
             frontend.metrics.refused_bodies.inc();
@@ -382,10 +383,10 @@ async fn read_untimed(
         }
     }
     let bytes = if rest.is_empty() { first } else { rest.freeze() };
-    Ok(CountedBody { bytes, budget_permit })
+    Ok(BudgetedBody { bytes, budget_permit })
 }
 
-fn too_large(max: usize) -> Problem {
+fn body_too_large_problem(max: usize) -> Problem {
     Problem::new(Code::TooLarge, format!("the body is over {max} bytes; nothing was done"))
 }
 

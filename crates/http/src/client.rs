@@ -8,7 +8,7 @@ use onceward_dispatch::Cidr;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-pub fn is_trusted(trusted: &[Cidr], address: IpAddr) -> bool {
+pub fn is_trusted_proxy(trusted: &[Cidr], address: IpAddr) -> bool {
     let address = address.to_canonical();
     trusted.iter().any(|range| range.contains(&address))
 }
@@ -21,7 +21,7 @@ pub fn is_trusted(trusted: &[Cidr], address: IpAddr) -> bool {
 /// disagree, either may be forged, so the proxy itself counts as the client.
 pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let peer = peer.to_canonical();
-    if !is_trusted(trusted, peer) {
+    if !is_trusted_proxy(trusted, peer) {
         return peer;
     }
     let named = |header: HeaderName, read: fn(&str) -> Option<IpAddr>| {
@@ -29,10 +29,10 @@ pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> Ip
             let values = headers.get_all(header).into_iter().rev();
             let elements = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
             let elements = elements.map(|element| element.trim_ascii()).filter(|element| !element.is_empty());
-            last_untrusted(trusted, peer, elements.map(|element| read(std::str::from_utf8(element).ok()?)))
+            nearest_untrusted_address(trusted, peer, elements.map(|element| read(std::str::from_utf8(element).ok()?)))
         })
     };
-    match (named(FORWARDED, forwarded_for), named(X_FORWARDED_FOR, address)) {
+    match (named(FORWARDED, parse_forwarded_for), named(X_FORWARDED_FOR, parse_address)) {
         (Some(one), Some(other)) if one != other => peer,
         (Some(client), _) | (None, Some(client)) => client,
         (None, None) => peer,
@@ -41,11 +41,11 @@ pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> Ip
 
 /// Returns the nearest address that is not a trusted proxy. `callers` are ordered from the nearest to the farthest, and
 /// each was reported by the one before. `None` is an entry that could not be parsed.
-fn last_untrusted(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = Option<IpAddr>>) -> IpAddr {
+fn nearest_untrusted_address(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = Option<IpAddr>>) -> IpAddr {
     let mut client = peer;
     for caller in callers {
         match caller {
-            Some(caller) if is_trusted(trusted, client) => client = caller.to_canonical(),
+            Some(caller) if is_trusted_proxy(trusted, client) => client = caller.to_canonical(),
             _ => break,
         }
     }
@@ -54,7 +54,7 @@ fn last_untrusted(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = 
 
 /// Parses the address in an element of `Forwarded` (RFC 7239), like `for="[2001:db8::1]:4711";proto=https`. Returns
 /// `None` if any part of the element is malformed, because a client may influence the parts other than `for`.
-fn forwarded_for(element: &str) -> Option<IpAddr> {
+fn parse_forwarded_for(element: &str) -> Option<IpAddr> {
     let mut client = None;
     for pair in element.split(';') {
         let (name, value) = pair.trim().split_once('=')?;
@@ -69,11 +69,11 @@ fn forwarded_for(element: &str) -> Option<IpAddr> {
             return None;
         }
     }
-    address(client?)
+    parse_address(client?)
 }
 
 /// Parses an address, with or without a port: `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]:80`.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let host = match (text.strip_prefix('['), text.split_once(':')) {
         (Some(bracketed), _) => bracketed.split_once(']')?.0,
         (None, Some((host, port))) if !port.contains(':') => host,
@@ -84,7 +84,7 @@ fn address(text: &str) -> Option<IpAddr> {
 
 /// Returns the network that counts as one client: an IPv4 address, or the /64 of an IPv6 address, because one customer
 /// has a whole /64.
-pub fn network(client: IpAddr) -> IpAddr {
+pub fn client_network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();

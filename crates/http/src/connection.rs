@@ -44,10 +44,10 @@ use crate::{
         HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT, OVERFLOW_CONNECTION_TIMEOUT,
         REFUSED_HTTP2_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
     },
-    connection_slots::{ConnectionSlot, NoSlot},
+    connection_slots::{ConnectionLimitError, ConnectionSlot},
     metrics::Metrics,
     problem::Problem,
-    write_timeout::WriteTimeout,
+    write_timeout::WriteTimeoutStream,
 };
 
 /// The HTTP version that a listener serves.
@@ -68,7 +68,7 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
 
     /// Handles a request on an overflow connection, that is, one beyond the connection limit. All but health checks are
     /// rejected with `refusal`.
-    fn respond_overflow(
+    fn respond_over_limit(
         &self,
         refusal: Problem,
         peer: IpAddr,
@@ -92,7 +92,7 @@ pub struct ConnectionServer<F> {
 
 /// A connection's slot in the listener, or the reason why it has none, and its idle tracking.
 struct ConnectionAdmission {
-    slot: Result<ConnectionSlot, NoSlot>,
+    slot: Result<ConnectionSlot, ConnectionLimitError>,
     /// A reference count for idle detection. A request, its response and a blocked write each hold a clone.
     in_use: Arc<()>,
 }
@@ -105,18 +105,23 @@ impl<F: RequestHandler> ConnectionServer<F> {
 
     /// Serves one request on a connection beyond the limit. A health check gets its response, and any other request is
     /// rejected.
-    pub async fn serve_overflow(self, stream: TcpStream, client: SocketAddr, full: NoSlot) {
+    pub async fn serve_overflow(self, stream: TcpStream, client: SocketAddr, full: ConnectionLimitError) {
         if timeout(OVERFLOW_CONNECTION_TIMEOUT, self.handshake_and_serve(stream, client, Err(full))).await.is_err() {
             debug!(%client, "a spare connection took too long");
         }
     }
 
-    async fn handshake_and_serve(&self, stream: TcpStream, client: SocketAddr, slot: Result<ConnectionSlot, NoSlot>) {
+    async fn handshake_and_serve(
+        &self,
+        stream: TcpStream,
+        client: SocketAddr,
+        slot: Result<ConnectionSlot, ConnectionLimitError>,
+    ) {
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%client, %error, "cannot set TCP_NODELAY");
         }
         let admission = ConnectionAdmission { slot, in_use: Arc::default() };
-        let stream = WriteTimeout::new(stream, self.idle_timeout, &admission.in_use);
+        let stream = WriteTimeoutStream::new(stream, self.idle_timeout, &admission.in_use);
         let Some(tls) = &self.tls else { return self.serve_protocol(stream, client, &admission).await };
         match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => self.serve_protocol(stream, client, &admission).await,
@@ -189,7 +194,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
             let request = request.map(|body| RequestBody::new(body, unread.clone(), Some(in_use.clone())));
             let responding = match slot {
                 Ok(_) => self.handler.respond(client.ip(), request),
-                Err(full) => self.handler.respond_overflow(Problem::from(*full), client.ip(), request),
+                Err(full) => self.handler.respond_over_limit(Problem::from(*full), client.ip(), request),
             };
             responding.map(move |mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -198,10 +203,11 @@ impl<F: RequestHandler> ConnectionServer<F> {
                     let kept = response.extensions().clone();
                     *upgraded.lock() = Some((other_side, kept));
                 }
-                Ok::<_, Infallible>(response.map(|body| hold_in_use(body, in_use)))
+                Ok::<_, Infallible>(response.map(|body| attach_in_use_guard(body, in_use)))
             })
         };
-        let mut serving = self.http(slot.is_ok()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
+        let mut serving =
+            self.http1_builder(slot.is_ok()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
         // Polling a cancellation token takes its lock, so each connection gets its own child token.
         let mut stopping = pin!(self.stop.child_token().cancelled_owned().fuse());
         let ended = poll_fn(|context| {
@@ -244,11 +250,11 @@ impl<F: RequestHandler> ConnectionServer<F> {
         }
         let _ = stream.shutdown().await;
         if unread.load(Ordering::Relaxed) || ended.is_err_and(|error| error.is_parse()) {
-            linger(stream).await;
+            lingering_close(stream).await;
         }
     }
 
-    fn http(&self, keep_alive: bool) -> http1::Builder {
+    fn http1_builder(&self, keep_alive: bool) -> http1::Builder {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .keep_alive(keep_alive)
@@ -260,7 +266,7 @@ impl<F: RequestHandler> ConnectionServer<F> {
 }
 
 /// Wraps a body so that it holds `in_use` until it is dropped.
-fn hold_in_use(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
+fn attach_in_use_guard(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
     body.map_err(move |error| {
         let _held = &in_use;
         error
@@ -281,7 +287,7 @@ async fn tunnel(client: &mut (impl AsyncRead + AsyncWrite + Unpin), first: Bytes
 
 /// Reads and discards input after the last response, within limits, so that a client that is still sending sees the
 /// response instead of a reset.
-async fn linger(mut stream: impl AsyncRead + Unpin) {
+async fn lingering_close(mut stream: impl AsyncRead + Unpin) {
     let reading = async {
         let mut buffer = vec![0; 16 << 10];
         let mut left = LINGER_BYTES_MAX;

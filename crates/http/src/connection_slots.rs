@@ -20,14 +20,14 @@ use onceward_dispatch::Cidr;
 use parking_lot::Mutex;
 
 use crate::{
-    client::{is_trusted, network},
+    client::{client_network, is_trusted_proxy},
     problem::Problem,
 };
 
 /// The maximum number of clients, and of connections, that the search for an idle connection examines.
 const SEARCHED_MAX: usize = 8_192;
 
-pub struct ConnectionSlots {
+pub struct ConnectionLimiter {
     max: usize,
     per_client_max: u32,
     held: Arc<Mutex<SlotTable>>,
@@ -62,18 +62,18 @@ const EVICTED: u64 = u64::MAX;
 
 /// The reason why a connection gets no slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoSlot {
+pub enum ConnectionLimitError {
     /// All slots are taken.
     Node,
     /// This client already has its share of `max` connections.
     Client { max: u32 },
 }
 
-impl From<NoSlot> for Problem {
-    fn from(full: NoSlot) -> Problem {
+impl From<ConnectionLimitError> for Problem {
+    fn from(full: ConnectionLimitError) -> Problem {
         Problem::unavailable(match full {
-            NoSlot::Node => "not applied: too many connections to this node are open".to_owned(),
-            NoSlot::Client { max } => format!(
+            ConnectionLimitError::Node => "not applied: too many connections to this node are open".to_owned(),
+            ConnectionLimitError::Client { max } => format!(
                 "not applied: your address has {max} connections open, its share of http.max_connections; \
                  a proxy may have more if it is listed in http.trusted_proxies"
             ),
@@ -90,10 +90,10 @@ pub struct ConnectionSlot {
     epoch: Instant,
 }
 
-impl ConnectionSlots {
-    pub fn new(max: u32, trusted_proxies: Vec<Cidr>) -> ConnectionSlots {
+impl ConnectionLimiter {
+    pub fn new(max: u32, trusted_proxies: Vec<Cidr>) -> ConnectionLimiter {
         let per_client_max = (max / 2).max(1);
-        ConnectionSlots {
+        ConnectionLimiter {
             max: max as usize,
             per_client_max,
             held: Arc::default(),
@@ -102,15 +102,16 @@ impl ConnectionSlots {
         }
     }
 
-    pub fn take(&self, address: IpAddr) -> Result<ConnectionSlot, NoSlot> {
-        let is_proxy = is_trusted(&self.trusted_proxies, address);
-        let client = if is_proxy { Client::Proxy(address) } else { Client::Network(network(address)) };
+    pub fn try_acquire(&self, address: IpAddr) -> Result<ConnectionSlot, ConnectionLimitError> {
+        let is_proxy = is_trusted_proxy(&self.trusted_proxies, address);
+        let client = if is_proxy { Client::Proxy(address) } else { Client::Network(client_network(address)) };
         let mut held = self.held.lock();
         let own = held.clients.get(&client).map_or(0, HashMap::len);
         if !is_proxy && own >= self.per_client_max as usize {
-            held.evict_longest_idle(|owner, _| owner == client).ok_or(NoSlot::Client { max: self.per_client_max })?;
+            held.evict_longest_idle(|owner, _| owner == client)
+                .ok_or(ConnectionLimitError::Client { max: self.per_client_max })?;
         } else if held.count >= self.max {
-            held.evict_longest_idle(|owner, count| owner == client || count > own).ok_or(NoSlot::Node)?;
+            held.evict_longest_idle(|owner, count| owner == client || count > own).ok_or(ConnectionLimitError::Node)?;
         }
         let activity = Arc::new(ConnectionActivity { state: AtomicU64::new(BUSY), task: AtomicWaker::new() });
         let number = held.last_number + 1;
@@ -130,11 +131,11 @@ impl SlotTable {
             connections.take(SEARCHED_MAX).min_by_key(|(_, (_, activity))| activity.state.load(SeqCst))?;
         activity.state.fetch_update(SeqCst, SeqCst, |state| (state < BUSY).then_some(EVICTED)).ok()?;
         activity.task.wake();
-        self.free(client, number);
+        self.release_slot(client, number);
         Some(())
     }
 
-    fn free(&mut self, client: Client, number: u64) {
+    fn release_slot(&mut self, client: Client, number: u64) {
         let Some(connections) = self.clients.get_mut(&client) else { return };
         self.count -= usize::from(connections.remove(&number).is_some());
         if connections.is_empty() {
@@ -159,7 +160,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.held.lock().free(self.client, self.number);
+        self.held.lock().release_slot(self.client, self.number);
     }
 }
 
@@ -169,16 +170,16 @@ mod tests {
 
     #[test]
     fn client_gets_half_of_the_slots_and_a_trusted_proxy_gets_all() {
-        let slots = ConnectionSlots::new(8, vec!["10.0.0.0/8".parse().expect("a range")]);
-        let take = |client: &str| slots.take(client.parse().expect("an address"));
-        let full = |taken: Result<ConnectionSlot, NoSlot>| taken.err();
+        let slots = ConnectionLimiter::new(8, vec!["10.0.0.0/8".parse().expect("a range")]);
+        let take = |client: &str| slots.try_acquire(client.parse().expect("an address"));
+        let full = |taken: Result<ConnectionSlot, ConnectionLimitError>| taken.err();
         let mut one: Vec<ConnectionSlot> = (0..4).filter_map(|host| take(&format!("2001:db8::{host}")).ok()).collect();
-        assert_eq!(full(take("2001:db8::9")), Some(NoSlot::Client { max: 4 }));
+        assert_eq!(full(take("2001:db8::9")), Some(ConnectionLimitError::Client { max: 4 }));
         let other = take("2001:db8:0:1::9");
         assert!(other.is_ok());
         let proxy: Vec<_> = (0..3).map(|_| take("10.0.0.1")).collect();
         assert!(proxy.iter().all(Result::is_ok));
-        assert_eq!(full(take("192.0.2.1")), Some(NoSlot::Node));
+        assert_eq!(full(take("192.0.2.1")), Some(ConnectionLimitError::Node));
 
         one.pop();
         assert_eq!(full(take("2001:db8::9")), None);
@@ -190,14 +191,17 @@ mod tests {
 
     #[test]
     fn idle_connection_is_evicted_only_by_its_own_client_or_one_with_fewer_connections() {
-        let slots = ConnectionSlots::new(8, Vec::new());
-        let take = |host: u8| slots.take([192, 0, 2, host].into());
+        let slots = ConnectionLimiter::new(8, Vec::new());
+        let take = |host: u8| slots.try_acquire([192, 0, 2, host].into());
         let [modest, hoarded @ ..] = [1, 2, 2, 2, 2, 3, 3, 3].map(|host| take(host).expect("there is room"));
         modest.mark_idle(Waker::noop());
-        assert_eq!((take(2).err(), take(3).err()), (Some(NoSlot::Client { max: 4 }), Some(NoSlot::Node)));
+        assert_eq!(
+            (take(2).err(), take(3).err()),
+            (Some(ConnectionLimitError::Client { max: 4 }), Some(ConnectionLimitError::Node))
+        );
         hoarded[0].mark_idle(Waker::noop());
         let _newer = take(3).expect("an idle connection yields");
         assert!(modest.try_mark_busy() && !hoarded[0].try_mark_busy());
-        assert_eq!(take(4).err(), Some(NoSlot::Node));
+        assert_eq!(take(4).err(), Some(ConnectionLimitError::Node));
     }
 }

@@ -56,7 +56,7 @@ const LEADER: HeaderName = HeaderName::from_static("onceward-leader");
 /// The entry point for requests on the node's HTTP port. It applies the common limits, and routes each request to its
 /// handler.
 #[derive(Clone)]
-pub struct HttpEdge {
+pub struct HttpService {
     frontend: Arc<FrontendState>,
     /// This node's id, as a header value.
     node: HeaderValue,
@@ -66,13 +66,13 @@ pub struct HttpEdge {
     large: LargeResponseBudget,
 }
 
-impl HttpEdge {
-    pub fn new(frontend: Arc<FrontendState>, routes: Routes) -> HttpEdge {
+impl HttpService {
+    pub fn new(frontend: Arc<FrontendState>, routes: Routes) -> HttpService {
         let (node, large, shortcut) =
             (frontend.node.into(), LargeResponseBudget::new(&frontend), routes.shortcut.clone());
         frontend.audited_operations.get_or_init(|| routes.audited_summaries());
-        let router = openapi::with_document(routes).into_router();
-        HttpEdge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
+        let router = openapi::with_openapi_route(routes).into_router();
+        HttpService { frontend, node, router, shortcut, in_flight: Arc::default(), large }
     }
 
     /// Handles one request that `peer` sent. It never fails: every error is turned into a response.
@@ -98,7 +98,7 @@ impl HttpEdge {
     {
         let started = Instant::now();
         let serial = request_id::next_serial();
-        let request_id = request_id::with_serial(request.headers(), serial);
+        let request_id = request_id::from_headers_or_serial(request.headers(), serial);
         let traceparent = request_id::traceparent(request.headers());
         // The span adds the request id to log lines. For a rate-limit check it costs more than the decision, so it is
         // skipped unless the level is `debug`, the only one that logs single checks.
@@ -120,7 +120,7 @@ impl HttpEdge {
 
         let is_webhooks = svix::is_webhooks_path(request.uri().path());
         let traced = self.frontend.sampling.span(request.headers());
-        let (slot, routed) = match span.in_scope(|| self.route(refusal, shortcut, request, &context)) {
+        let (slot, routed) = match span.in_scope(|| self.admit_and_route(refusal, shortcut, request, &context)) {
             Ok((slot, routed)) => (Some(slot), routed),
             Err(problem) => (None, ready(problem.into_response()).boxed()),
         };
@@ -128,7 +128,7 @@ impl HttpEdge {
             let (mut response, leader) = track_serving_leader(traced.in_scope(routed.instrument(span.clone()))).await;
             drop(slot);
             if is_webhooks {
-                response = svix::rewrite(response);
+                response = svix::rewrite_error_response(response);
             }
 
             let took = started.elapsed();
@@ -150,7 +150,7 @@ impl HttpEdge {
         }
     }
 
-    fn route<'e, B>(
+    fn admit_and_route<'e, B>(
         &'e self,
         refusal: Option<Problem>,
         shortcut: Option<&'e Route>,
@@ -161,42 +161,42 @@ impl HttpEdge {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<axum::BoxError>,
     {
-        self.check_head(&request)?;
-        let is_health = is_health(&request);
+        self.validate_request_head(&request)?;
+        let is_health = is_health_or_metrics(&request);
         if let Some(refusal) = refusal.filter(|_| !is_health) {
             return Err(refusal);
         }
         let max = if is_health { u32::MAX } else { self.frontend.settings.max_in_flight };
-        let Some(slot) = InFlightSlot::take(&self.in_flight, max) else {
+        let Some(slot) = InFlightSlot::try_acquire(&self.in_flight, max) else {
             self.frontend.metrics.refused_in_flight.inc();
             return Err(Problem::unavailable("not applied: too many requests are in flight on this node"));
         };
         let (mut parts, body) = request.into_parts();
-        apply_target_host(&mut parts);
-        svix::trim_slash(&mut parts.uri);
+        set_host_from_absolute_uri(&mut parts);
+        svix::trim_trailing_slash(&mut parts.uri);
         parts.extensions.insert(context.clone());
         let request = Request::from_parts(parts, Body::new(body));
         let routed = match shortcut {
             Some(route) => route.respond(request),
-            None => self.find_route(request, is_health, context.clone()).boxed(),
+            None => self.call_router(request, is_health, context.clone()).boxed(),
         };
         Ok((slot, routed))
     }
 
-    async fn find_route(&self, request: Request<Body>, is_health: bool, context: Arc<RequestContext>) -> Response {
+    async fn call_router(&self, request: Request<Body>, is_health: bool, context: Arc<RequestContext>) -> Response {
         let response = match self.router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         };
         match large_responses::is_large(&response) {
             true if is_health => self.large.try_charge(response).await,
-            true => self.count(response, &context).await,
+            true => self.charge_large_response(response, &context).await,
             false => response,
         }
     }
 
     /// Charges a large response to the budget for large bodies.
-    async fn count(&self, response: Response, context: &RequestContext) -> Response {
+    async fn charge_large_response(&self, response: Response, context: &RequestContext) -> Response {
         let reads = context.operation.get().is_some_and(|operation| operation.method == "GET");
         if !reads && !response.headers().contains_key(REPLAYED) {
             // The request has changed something, so its response must be sent even if the budget is exhausted.
@@ -213,7 +213,7 @@ impl HttpEdge {
         }
     }
 
-    fn check_head<B>(&self, request: &Request<B>) -> Result<(), Problem> {
+    fn validate_request_head<B>(&self, request: &Request<B>) -> Result<(), Problem> {
         check_host(request)?;
         let target = request.uri().path_and_query().map_or("", |target| target.as_str());
         if target.len() > TARGET_BYTES_MAX {
@@ -246,12 +246,12 @@ impl HttpEdge {
     }
 }
 
-impl RequestHandler for HttpEdge {
+impl RequestHandler for HttpService {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(self.respond(peer, request))
     }
 
-    fn respond_overflow(
+    fn respond_over_limit(
         &self,
         refusal: Problem,
         peer: IpAddr,
@@ -280,7 +280,7 @@ fn annotate_span(span: &Span, operation: Option<&Operation>, status: StatusCode)
 
 /// Returns whether the request is a health check or a metrics scrape. These are served under overload, so that an
 /// orchestrator doesn't take the node for dead.
-fn is_health<B>(request: &Request<B>) -> bool {
+fn is_health_or_metrics<B>(request: &Request<B>) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD)
         && matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics")
 }
@@ -301,7 +301,7 @@ pub fn check_host<B>(request: &Request<B>) -> Result<(), Problem> {
 }
 
 /// Replaces the Host header with the host of an absolute target like `http://host/path`.
-pub fn apply_target_host(parts: &mut Parts) {
+pub fn set_host_from_absolute_uri(parts: &mut Parts) {
     let host = parts.uri.authority().map(|authority| authority.as_str().rsplit('@').next().unwrap_or_default());
     if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
         parts.headers.insert(HOST, host);
@@ -318,7 +318,7 @@ fn is_percent_encoded(path: &[u8]) -> bool {
 struct InFlightSlot<'a>(&'a AtomicU32);
 
 impl<'a> InFlightSlot<'a> {
-    fn take(in_flight: &'a AtomicU32, max: u32) -> Option<InFlightSlot<'a>> {
+    fn try_acquire(in_flight: &'a AtomicU32, max: u32) -> Option<InFlightSlot<'a>> {
         let slot = InFlightSlot(in_flight);
         (in_flight.fetch_add(1, Ordering::Relaxed) < max).then_some(slot)
     }

@@ -41,7 +41,7 @@ pub enum Field<T> {
 
 impl Field<String> {
     /// Also accepts an integer, and converts it to a string.
-    pub fn or_integer(self) -> Field<String> {
+    pub fn accept_integer(self) -> Field<String> {
         match self {
             Field::Wrong(found) if found.parse::<i128>().is_ok() => Field::Given(found.into_owned()),
             field => field,
@@ -190,7 +190,7 @@ impl<T, const MAX: usize> Default for BoundedList<T, MAX> {
 
 impl<T, const MAX: usize> BoundedList<T, MAX> {
     /// Returns all elements, or `None` if there were more than `MAX`.
-    pub fn all(self) -> Option<Vec<Field<T>>> {
+    pub fn into_vec_if_within_limit(self) -> Option<Vec<Field<T>>> {
         (self.count <= MAX).then_some(self.kept)
     }
 }
@@ -229,7 +229,7 @@ impl<T, const MAX: usize> Default for BoundedMap<T, MAX> {
 
 impl<T, const MAX: usize> BoundedMap<T, MAX> {
     /// Returns all members, or `None` if there were more than `MAX`.
-    pub fn all(self) -> Option<Vec<(String, Field<T>)>> {
+    pub fn into_vec_if_within_limit(self) -> Option<Vec<(String, Field<T>)>> {
         (self.count <= MAX).then_some(self.kept)
     }
 }
@@ -337,7 +337,7 @@ pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'s
     // Limit unknown and duplicate names separately: unknown ones may be ignored later, and must not crowd out
     // duplicates.
     if extra.iter().filter(|extra| extra.is_duplicate() == twice).count() < FIELD_ERRORS_MAX {
-        extra.push(ExtraMember { name: excerpt(name), known });
+        extra.push(ExtraMember { name: truncate_for_error(name), known });
     }
 }
 
@@ -345,7 +345,7 @@ pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'s
 pub const DUPLICATE: &str = "appears twice";
 
 /// Truncates text from the caller, so that it can be quoted in an error message.
-pub fn excerpt(text: &str) -> String {
+pub fn truncate_for_error(text: &str) -> String {
     text.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
@@ -432,13 +432,13 @@ pub fn read_object<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Valida
 }
 
 /// Reads a body that must be an object with `T`'s members. Unknown members are ignored.
-pub fn read_tolerantly<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Validator) -> Result<T, Problem> {
+pub fn read_ignoring_unknown<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Validator) -> Result<T, Problem> {
     let object = parse(body)?;
-    Ok(validator.tolerant_object(object, ""))
+    Ok(validator.object_ignoring_unknown(object, ""))
 }
 
-/// Like [`read_tolerantly`], but rejects the unknown members for whose names `refused` returns true.
-pub fn read_rejecting<T: for<'de> Members<'de>>(
+/// Like [`read_ignoring_unknown`], but rejects the unknown members for whose names `refused` returns true.
+pub fn read_rejecting_unknown_if<T: for<'de> Members<'de>>(
     body: &[u8],
     validator: &mut Validator,
     refused: fn(&str) -> bool,
@@ -449,7 +449,7 @@ pub fn read_rejecting<T: for<'de> Members<'de>>(
 }
 
 fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
-    let invalid = |detail| Problem::invalid(detail).in_part(RequestPart::Body);
+    let invalid = |detail| Problem::invalid(detail).with_request_part(RequestPart::Body);
     let read = || Ok(serde_json::from_str(text(body)?));
     let is_large = body.len() > BODY_BYTES_UNCOUNTED;
     let found = match if is_large { run_blocking(read) } else { read() }.map_err(invalid)? {
@@ -519,7 +519,7 @@ impl Validator {
     }
 
     /// Returns the members of an object. Unknown ones are ignored, and duplicates are errors.
-    pub fn tolerant_object<T>(&mut self, mut object: Object<T>, at: &str) -> T {
+    pub fn object_ignoring_unknown<T>(&mut self, mut object: Object<T>, at: &str) -> T {
         object.extra.retain(ExtraMember::is_duplicate);
         self.object(object, at)
     }
@@ -586,7 +586,7 @@ impl Validator {
     ) -> Option<Vec<Field<T>>> {
         let list = self.required(field, || path.to_owned(), allowed)?;
         let count = list.count;
-        let elements = list.all().filter(|elements| !elements.is_empty());
+        let elements = list.into_vec_if_within_limit().filter(|elements| !elements.is_empty());
         if elements.is_none() {
             self.reject(path, format!("must be {allowed}, not of {count}"));
         }
@@ -617,7 +617,7 @@ impl Validator {
             _ if self.errors.is_empty() && !self.too_large.is_empty() => Err(Problem::too_large_fields(self.too_large)),
             _ => {
                 self.errors.append(&mut self.too_large);
-                Err(Problem::invalid_fields(self.errors).in_part(self.part))
+                Err(Problem::invalid_fields(self.errors).with_request_part(self.part))
             }
         }
     }
@@ -665,13 +665,13 @@ mod tests {
             let list = format!("[{}]", vec!["1"; count].join(","));
             let Ok(Field::Given(list)) = serde_json::from_str::<Field<BoundedList<u64, 4>>>(&list) else { panic!() };
             assert_eq!((list.kept.len(), list.count), (count.min(4), count));
-            assert_eq!(list.all().is_some(), count <= 4);
+            assert_eq!(list.into_vec_if_within_limit().is_some(), count <= 4);
             let object = format!("{{{}}}", vec![r#""a":"b""#; count].join(","));
             let Ok(Field::Given(object)) = serde_json::from_str::<Field<BoundedMap<String, 4>>>(&object) else {
                 panic!()
             };
             assert_eq!((object.kept.len(), object.count), (count.min(4), count));
-            assert_eq!(object.all().is_some(), count <= 4);
+            assert_eq!(object.into_vec_if_within_limit().is_some(), count <= 4);
         }
     }
 }

@@ -36,32 +36,32 @@ impl LargeResponseBudget {
 
     /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.
     pub async fn charge_until(&self, response: Response, until: Instant) -> Option<Response> {
-        let bytes = self.bytes(&response);
+        let bytes = self.bytes_to_charge(&response);
         if let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes) {
-            return Some(hold(response, permit).await);
+            return Some(attach_permit_to_response(response, permit).await);
         }
         let _waiting_permit = self.waiting.try_acquire_many(bytes).ok()?;
         let permit = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
-        Some(hold(response, permit).await)
+        Some(attach_permit_to_response(response, permit).await)
     }
 
     /// Charges the response to the budget if there is free capacity. Otherwise it is sent uncharged.
     pub async fn try_charge(&self, response: Response) -> Response {
-        match self.budget.clone().try_acquire_many_owned(self.bytes(&response)) {
-            Ok(permit) => hold(response, permit).await,
+        match self.budget.clone().try_acquire_many_owned(self.bytes_to_charge(&response)) {
+            Ok(permit) => attach_permit_to_response(response, permit).await,
             Err(_) => response,
         }
     }
 
     /// Returns the number of bytes to charge. A response that is larger than the budget takes all of it.
-    fn bytes(&self, response: &Response) -> u32 {
+    fn bytes_to_charge(&self, response: &Response) -> u32 {
         u32::try_from(response.body().size_hint().lower()).unwrap_or(u32::MAX).min(self.bytes_max)
     }
 }
 
 /// Attaches the permit to the body's bytes, not to the body. hyper drops a body as soon as it has the last frame, long
 /// before that frame is written.
-async fn hold(response: Response, permit: OwnedSemaphorePermit) -> Response {
+async fn attach_permit_to_response(response: Response, permit: OwnedSemaphorePermit) -> Response {
     let (parts, body) = response.into_parts();
     // The whole body is in memory, so this neither waits nor fails nor copies.
     let bytes = body.collect().await.map(Collected::to_bytes).unwrap_or_default();

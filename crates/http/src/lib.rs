@@ -1,10 +1,10 @@
 //! The HTTP layer that all front ends of a node share: listeners, TLS, authentication, errors, JSON and metrics.
 //!
-//! This crate defines no operations. Each front end declares its own with [`routes!`], and the [`HttpEdge`] serves
+//! This crate defines no operations. Each front end declares its own with [`routes!`], and the [`HttpService`] serves
 //! them.
 //!
 //! - [`Listener`], [`RequestHandler`], [`tls`]: accepting connections within limits, and graceful shutdown
-//! - [`HttpEdge`], [`Routes`], [`Pages`], [`call`]: routing a request to its handler, and the handler's extractors
+//! - [`HttpService`], [`Routes`], [`PageRouter`], [`call`]: routing a request to its handler, and the handler's extractors
 //! - [`FrontendState`]: the state that all listeners share
 //! - [`auth`], [`client`]: the caller's identity and address
 //! - [`audit`]: the log of calls that change the configuration or read a secret
@@ -37,9 +37,9 @@ pub mod tls;
 mod write_timeout;
 
 pub use connection::{RequestBody, RequestHandler};
-pub use edge::{HttpEdge, REPLAYED, apply_target_host, check_host};
+pub use edge::{HttpService, REPLAYED, check_host, set_host_from_absolute_uri};
 pub use frontend::FrontendState;
 pub use listener::{Listener, ServeError};
-pub use pages::Pages;
+pub use pages::PageRouter;
 pub use request_id::{REQUEST_ID, TRACEPARENT, from_headers as request_id_of};
-pub use routes::{InternalHandler, Operation, Routes};
+pub use routes::{BatchItemHandler, Operation, Routes};

@@ -15,7 +15,7 @@ use tracing::warn;
 use crate::{
     bounds::{HEADERS_HARD_FACTOR, OVERFLOW_CONNECTIONS_MAX, SHUTDOWN_TIMEOUT},
     connection::{ConnectionServer, Protocol, RequestHandler},
-    connection_slots::{ConnectionSlots, NoSlot},
+    connection_slots::{ConnectionLimitError, ConnectionLimiter},
     tls::{self, KeyPair},
 };
 
@@ -41,7 +41,7 @@ pub struct Listener {
     socket: TcpListener,
     pairs: Vec<Arc<KeyPair>>,
     overflow_max: usize,
-    slots: ConnectionSlots,
+    slots: ConnectionLimiter,
     idle_timeout: Duration,
     headers_max: usize,
     protocol: Protocol,
@@ -83,8 +83,8 @@ impl Listener {
         Ok(Listener {
             socket,
             pairs,
-            overflow_max: overflow_connections(settings.max_connections) as usize,
-            slots: ConnectionSlots::new(settings.max_connections, settings.trusted_proxies.0.clone()),
+            overflow_max: max_overflow_connections(settings.max_connections) as usize,
+            slots: ConnectionLimiter::new(settings.max_connections, settings.trusted_proxies.0.clone()),
             idle_timeout: Duration::from_millis(u64::from(settings.idle_timeout_ms)),
             headers_max: settings.max_headers as usize * HEADERS_HARD_FACTOR,
             protocol,
@@ -122,7 +122,7 @@ impl Listener {
                     continue;
                 }
             };
-            match slots.take(client.ip()) {
+            match slots.try_acquire(client.ip()) {
                 Ok(slot) => drop(tasks.spawn(connections.clone().serve(stream, client, slot))),
                 Err(full) => {
                     refused_connections.inc();
@@ -146,7 +146,7 @@ impl Listener {
 }
 
 /// Returns how many connections a listener accepts beyond its limit, to send them an error or to serve health checks.
-pub fn overflow_connections(max_connections: u32) -> u32 {
+pub fn max_overflow_connections(max_connections: u32) -> u32 {
     max_connections.clamp(OVERFLOW_CONNECTIONS_MIN, OVERFLOW_CONNECTIONS_MAX as u32)
 }
 
@@ -168,16 +168,16 @@ impl OverflowConnections {
         self.tasks.push_back(task);
     }
 
-    fn warn_limit_reached(&mut self, client: SocketAddr, full: NoSlot) {
+    fn warn_limit_reached(&mut self, client: SocketAddr, full: ConnectionLimitError) {
         if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL) {
             return;
         }
         self.warned_at = Some(Instant::now());
         match full {
-            NoSlot::Node => {
+            ConnectionLimitError::Node => {
                 warn!("http.max_connections is reached: further connections may only ask for the node's health")
             }
-            NoSlot::Client { max } => warn!(
+            ConnectionLimitError::Client { max } => warn!(
                 client = %client.ip(), max,
                 "this address has its share of http.max_connections; if it is a proxy, list it in http.trusted_proxies"
             ),

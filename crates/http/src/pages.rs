@@ -15,27 +15,30 @@ use crate::{
 };
 
 /// A router for HTML pages whose handlers share a state. Each page must declare how it is audited.
-pub struct Pages<S>(Router<S>);
+pub struct PageRouter<S>(Router<S>);
 
-impl<S: Clone + Send + Sync + 'static> Default for Pages<S> {
-    fn default() -> Pages<S> {
-        Pages(Router::new())
+impl<S: Clone + Send + Sync + 'static> Default for PageRouter<S> {
+    fn default() -> PageRouter<S> {
+        PageRouter(Router::new())
     }
 }
 
-impl<S: Clone + Send + Sync + 'static> Pages<S> {
+impl<S: Clone + Send + Sync + 'static> PageRouter<S> {
     /// Adds a page. A path may be added once for each method.
-    pub fn route(self, path: &str, handler: MethodRouter<S>, audited: AuditMode) -> Pages<S> {
+    pub fn route(self, path: &str, handler: MethodRouter<S>, audited: AuditMode) -> PageRouter<S> {
         let handler = match audited {
             AuditMode::Unaudited => handler,
             _ => handler.route_layer(from_fn_with_state(audited, audit::page_middleware)),
         };
-        Pages(self.0.route(path, handler))
+        PageRouter(self.0.route(path, handler))
     }
 
     /// Wraps the pages that were added so far in the middleware `guard`.
-    pub fn guarded_by<F: Future<Output = Response> + Send + 'static>(self, guard: fn(Request, Next) -> F) -> Pages<S> {
-        Pages(self.0.route_layer(from_fn(guard)))
+    pub fn with_guard<F: Future<Output = Response> + Send + 'static>(
+        self,
+        guard: fn(Request, Next) -> F,
+    ) -> PageRouter<S> {
+        PageRouter(self.0.route_layer(from_fn(guard)))
     }
 
     pub fn with_state(self, state: S) -> Routes {

@@ -149,13 +149,13 @@ impl Problem {
     /// Returns an error for one or more invalid fields. Its `detail` names them all.
     pub fn invalid_fields(mut errors: Vec<FieldError>) -> Problem {
         errors.truncate(bounds::FIELD_ERRORS_MAX);
-        let detail = sentences(&errors);
+        let detail = format_field_errors(&errors);
         Problem { errors, ..Problem::invalid(detail) }
     }
 
     /// Returns an error for one or more fields that are too large.
     pub fn too_large_fields(errors: Vec<FieldError>) -> Problem {
-        let detail = format!("{}; nothing was done, and a key that is held stays held", sentences(&errors));
+        let detail = format!("{}; nothing was done, and a key that is held stays held", format_field_errors(&errors));
         Problem { errors, ..Problem::new(Code::TooLarge, detail) }
     }
 
@@ -179,12 +179,12 @@ impl Problem {
         Problem { status, ..self }
     }
 
-    pub fn in_part(self, part: RequestPart) -> Problem {
+    pub fn with_request_part(self, part: RequestPart) -> Problem {
         Problem { part: Some(part), ..self }
     }
 
     /// Returns the JSON members that every error body has. A response can add others.
-    pub fn members(&self) -> ProblemMembers<'_> {
+    pub fn common_members(&self) -> ProblemMembers<'_> {
         ProblemMembers {
             kind: "about:blank",
             title: self.status.canonical_reason().unwrap_or("Error"),
@@ -208,7 +208,7 @@ impl Problem {
     }
 
     /// Builds a response with this problem's status and headers, and the given body.
-    pub fn respond_with(&self, body: &impl Serialize) -> Response {
+    pub fn response_with_body(&self, body: &impl Serialize) -> Response {
         let mut response = json_response(self.status, PROBLEM_JSON, body);
         self.write_retry_after(response.headers_mut());
         if self.status == StatusCode::UNAUTHORIZED {
@@ -229,7 +229,7 @@ pub fn json_response(status: StatusCode, content_type: HeaderValue, body: &impl 
     response
 }
 
-fn sentences(errors: &[FieldError]) -> String {
+fn format_field_errors(errors: &[FieldError]) -> String {
     let sentences: Vec<String> = errors.iter().map(|error| format!("{} {}", error.field, error.message)).collect();
     sentences.join("; ")
 }
@@ -271,7 +271,7 @@ pub struct InvalidField<'a> {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let mut response = self.respond_with(&self.members());
+        let mut response = self.response_with_body(&self.common_members());
         response.extensions_mut().insert(self);
         response
     }

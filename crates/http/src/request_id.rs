@@ -19,11 +19,11 @@ pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// Returns the caller's request id if it is visible ASCII and not too long, or else a new one.
 pub fn from_headers(headers: &HeaderMap) -> HeaderValue {
-    with_serial(headers, next_serial())
+    from_headers_or_serial(headers, next_serial())
 }
 
 /// Like [`from_headers`], but generates the id from `serial`, so that repeated calls return the same id.
-pub(crate) fn with_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
+pub(crate) fn from_headers_or_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
     match headers.get(REQUEST_ID) {
         Some(id)
             if (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic) =>

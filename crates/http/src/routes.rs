@@ -20,8 +20,8 @@ use utoipa::{Modify, openapi::OpenApi};
 
 use crate::{
     audit::{self, AuditMode},
-    auth::{self, Access, Caller},
-    call::{Deadline, RequestContext, context},
+    auth::{self, AccessRequirement, Caller},
+    call::{Deadline, RequestContext, request_context},
     frontend::OperationSummary,
     problem::{Code, Problem},
     snake_case, svix,
@@ -51,7 +51,7 @@ macro_rules! routes {
 pub struct Operation {
     pub method: &'static str,
     pub path: &'static str,
-    pub access: Access,
+    pub access: AccessRequirement,
     pub audited: AuditMode,
     /// The maximum body size. `http.max_body_bytes` may be lower. If this is 0, any body is ignored.
     pub body_bytes_max: usize,
@@ -68,9 +68,9 @@ pub(crate) struct Route {
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// A handle for calling an operation's handler directly, for the requests inside a batch.
-pub struct InternalHandler(ErasedHandler);
+pub struct BatchItemHandler(ErasedHandler);
 
-impl InternalHandler {
+impl BatchItemHandler {
     /// Calls the handler with a JSON body, and with the caller and the deadline of `context`. No permission is checked.
     pub fn call(&self, context: Arc<RequestContext>, body: Bytes) -> BoxFuture<'static, Response> {
         let mut request = Request::new(body.into());
@@ -95,7 +95,7 @@ impl Routes {
     pub fn add<H, T, S>(
         &mut self,
         description: &'static OpenApi,
-        access: Access,
+        access: AccessRequirement,
         audited: AuditMode,
         body_bytes_max: usize,
         handler: H,
@@ -104,7 +104,7 @@ impl Routes {
         H: Handler<T, S, Future = BoxFuture<'static, Response>>,
         S: Clone + Send + Sync + 'static,
     {
-        let (method, path, _) = summary_of(description);
+        let (method, path, _) = operation_summary(description);
         let handler = Arc::new(move |request| handler.clone().call(request, state.clone()));
         let operation = Operation { method, path, access, audited, body_bytes_max };
         self.routes.push(Route { operation, description, handler });
@@ -121,13 +121,13 @@ impl Routes {
     }
 
     /// Moves the handlers to other paths. A modifier must add the new paths to the OpenAPI document.
-    pub fn with_paths(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
+    pub fn map_paths(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
         self.routes.iter_mut().for_each(|route| route.operation.path = to(route.operation.path));
         self
     }
 
     /// Accepts snake_case spellings of camelCase fields, on the paths for which `chosen` returns true.
-    pub fn with_snake_case(mut self, chosen: fn(&str) -> bool) -> Routes {
+    pub fn with_snake_case_aliases(mut self, chosen: fn(&str) -> bool) -> Routes {
         for route in self.routes.iter_mut().filter(|it| it.operation.body_bytes_max > 0 && chosen(it.operation.path)) {
             route.handler = snake_case::wrap_handler(route.handler.clone(), route.description);
         }
@@ -135,22 +135,22 @@ impl Routes {
     }
 
     /// Adds a modifier that edits the OpenAPI document after all operations are in it.
-    pub fn with_modifier(mut self, modifier: &'static (dyn Modify + Sync)) -> Routes {
+    pub fn with_openapi_modifier(mut self, modifier: &'static (dyn Modify + Sync)) -> Routes {
         self.modifiers.push(modifier);
         self
     }
 
     /// Lets requests for the first operation bypass the router. Its path must have no parameters, and it must not be
     /// audited.
-    pub fn with_shortcut(self) -> Routes {
+    pub fn with_fast_path(self) -> Routes {
         let shortcut = self.routes.first().cloned();
         assert!(shortcut.iter().all(|route| route.operation.audited == AuditMode::Unaudited), "the router audits");
         Routes { shortcut, ..self }
     }
 
-    pub fn internal_handler(&self, path: &str) -> InternalHandler {
+    pub fn batch_item_handler(&self, path: &str) -> BatchItemHandler {
         let route = self.routes.iter().find(|route| route.operation.path == path).expect("the path has a route");
-        InternalHandler(route.handler.clone())
+        BatchItemHandler(route.handler.clone())
     }
 
     pub fn operations(&self) -> impl Iterator<Item = Operation> {
@@ -159,7 +159,9 @@ impl Routes {
 
     pub(crate) fn audited_summaries(&self) -> Vec<OperationSummary> {
         let audited = self.routes.iter().filter(|route| route.operation.audited != AuditMode::Unaudited);
-        audited.map(|route| (route.operation.method, route.operation.path, summary_of(route.description).2)).collect()
+        audited
+            .map(|route| (route.operation.method, route.operation.path, operation_summary(route.description).2))
+            .collect()
     }
 
     pub(crate) fn into_router(self) -> Router {
@@ -181,7 +183,7 @@ impl Routes {
     }
 }
 
-fn summary_of(description: &'static OpenApi) -> OperationSummary {
+fn operation_summary(description: &'static OpenApi) -> OperationSummary {
     let (path, item) = description.paths.paths.first_key_value().expect("a handler has a path");
     let methods = [
         ("GET", &item.get),
@@ -203,11 +205,11 @@ impl Route {
     /// Authenticates the request and calls the handler. For most requests, this returns the handler's own future, so
     /// nothing more is allocated.
     pub(crate) fn respond(&self, request: Request) -> BoxFuture<'_, Response> {
-        let context = context(request.extensions());
+        let context = request_context(request.extensions());
         context.operation.set(self.operation).expect("a request is routed once");
         let access = self.operation.access;
         // A proxy that queries a gate forwards its client's `Authorization` header, which may contain anything.
-        let may_be_customer = !matches!(access, Access::Open | Access::Proxy(_));
+        let may_be_customer = !matches!(access, AccessRequirement::Open | AccessRequirement::Proxy(_));
         let is_customers = |token: &&str| may_be_customer && !context.frontend.authenticator.has_token(token);
         let caller = match auth::portal_token(request.headers()).filter(is_customers).map(str::to_owned) {
             Some(token) => {
@@ -217,7 +219,7 @@ impl Route {
                     self.audit_and_call(context, caller, request).await
                 });
             }
-            None if access == Access::Open => return (self.handler)(request),
+            None if access == AccessRequirement::Open => return (self.handler)(request),
             None if may_be_customer => context.frontend.authenticator.identify(request.headers(), context.client),
             None => {
                 context.frontend.authenticator.identify(&auth::proxy_auth_headers(request.headers()), context.client)
@@ -262,11 +264,11 @@ async fn authenticate_customer(
     deadline: Result<Deadline, Problem>,
 ) -> Result<Caller, Problem> {
     let (id, view) = auth::customer::authenticate(&context.frontend, token, context.client, deadline?.0).await?;
-    Ok(Caller::customer(id, view))
+    Ok(Caller::from_portal_token(id, view))
 }
 
 async fn unknown_path(uri: Uri) -> Problem {
-    if let Some(problem) = svix::unsupported(uri.path()) {
+    if let Some(problem) = svix::unsupported_path_problem(uri.path()) {
         return problem;
     }
     let shown: String = uri.path().chars().take(128).collect();
@@ -275,7 +277,7 @@ async fn unknown_path(uri: Uri) -> Problem {
 
 /// Responds with 405. The router adds the `Allow` header.
 async fn unknown_method(method: Method, uri: Uri) -> Problem {
-    if let Some(problem) = svix::unsupported(uri.path()) {
+    if let Some(problem) = svix::unsupported_path_problem(uri.path()) {
         return problem;
     }
     let (method, path): (String, String) =

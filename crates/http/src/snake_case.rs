@@ -50,7 +50,7 @@ struct OriginalRequest {
 }
 
 pub(crate) fn wrap_handler(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
-    let names = LazyLock::new(|| Arc::new(names_in(description)));
+    let names = LazyLock::new(|| Arc::new(collect_camel_case_names(description)));
     Arc::new(move |request| Box::pin(call_with_renaming(handler.clone(), Arc::clone(&names), request)))
 }
 
@@ -90,7 +90,7 @@ async fn call_with_renaming(handler: ErasedHandler, names: Arc<CamelCaseNames>, 
     }
 }
 
-fn names_in(description: &OpenApi) -> CamelCaseNames {
+fn collect_camel_case_names(description: &OpenApi) -> CamelCaseNames {
     let components = json!(description.components);
     let schemas = components["schemas"].as_object().into_iter().flatten();
     let fields = schemas.filter_map(|(_, schema)| schema["properties"].as_object()).flat_map(|fields| fields.keys());
@@ -106,13 +106,13 @@ impl FieldRenamer {
         let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
         let mut found = Vec::new();
         if self.may_apply_to(text) {
-            let members = self.find("", text, &mut found);
+            let members = self.find_fields_to_rename("", text, &mut found);
             let messages = members.get("messages").and_then(|it| serde_json::from_str::<Vec<&RawValue>>(it.get()).ok());
             for (at, message) in messages.iter().flatten().enumerate().take(COMPLETION_MESSAGES_MAX) {
-                self.find(&format!("messages[{at}]."), message.get(), &mut found);
+                self.find_fields_to_rename(&format!("messages[{at}]."), message.get(), &mut found);
             }
             if let Some(application) = members.get("application") {
-                self.find("application.", application.get(), &mut found);
+                self.find_fields_to_rename("application.", application.get(), &mut found);
             }
         }
         if found.is_empty() {
@@ -150,7 +150,7 @@ impl FieldRenamer {
     }
 
     /// Adds the names to rename to `found`, as slices of the object's text, and returns the object's members.
-    fn find<'t>(
+    fn find_fields_to_rename<'t>(
         &self,
         within: &str,
         object: &'t str,

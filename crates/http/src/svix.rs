@@ -20,7 +20,7 @@ pub fn is_webhooks_path(path: &str) -> bool {
 }
 
 /// Removes a trailing slash from a path of the webhooks API. Older Svix SDKs send one after the names of collections.
-pub fn trim_slash(uri: &mut Uri) {
+pub fn trim_trailing_slash(uri: &mut Uri) {
     let Some(path) = uri.path().strip_suffix('/').filter(|path| is_webhooks_path(path)) else { return };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     // This can't fail: a URI without its trailing slash is still valid.
@@ -51,7 +51,7 @@ const UNSUPPORTED: [(&str, &str); 17] = [
 ];
 
 /// Returns the error for an unsupported Svix path. The status is 404, because the SDKs would retry a 501.
-pub(crate) fn unsupported(path: &str) -> Option<Problem> {
+pub(crate) fn unsupported_path_problem(path: &str) -> Option<Problem> {
     let begins_with = |pattern: &str| {
         let mut segments = path.split('/');
         pattern.split('/').all(|wanted| segments.next().is_some_and(|segment| wanted == "*" || wanted == segment))
@@ -90,9 +90,9 @@ pub struct InvalidPlace<'a> {
 }
 
 /// Rewrites a response that was built from a [`Problem`] in Svix's format. Other responses are left unchanged.
-pub fn rewrite(mut response: Response) -> Response {
+pub fn rewrite_error_response(mut response: Response) -> Response {
     let Some(problem) = response.extensions_mut().remove::<Problem>() else { return response };
-    let (status, body) = write(&problem);
+    let (status, body) = serialize_error(&problem);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, JSON);
     headers.remove(header::CONTENT_LENGTH);
@@ -101,7 +101,7 @@ pub fn rewrite(mut response: Response) -> Response {
     response
 }
 
-fn write(problem: &Problem) -> (StatusCode, Vec<u8>) {
+fn serialize_error(problem: &Problem) -> (StatusCode, Vec<u8>) {
     let code = problem.code.as_str();
     let written = match problem.part.filter(|_| is_unprocessable(problem)) {
         Some(part) => {

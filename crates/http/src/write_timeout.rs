@@ -17,7 +17,7 @@ use tokio::{
 /// Vectored writes up to this size are copied into one buffer, because `send` costs the kernel less than `writev`.
 const COALESCE_BYTES_MAX: usize = 1 << 10;
 
-pub struct WriteTimeout<S> {
+pub struct WriteTimeoutStream<S> {
     stream: S,
     wait_max: Duration,
     /// The timer that runs while a write is blocked. A write that completes at once needs none.
@@ -30,14 +30,14 @@ struct BlockedWrite {
     _in_use: Option<Arc<()>>,
 }
 
-impl<S> WriteTimeout<S> {
+impl<S> WriteTimeoutStream<S> {
     /// Wraps `stream`. Writes fail once it has accepted nothing for `wait_max`. A blocked write holds a clone of
     /// `in_use`.
-    pub fn new(stream: S, wait_max: Duration, in_use: &Arc<()>) -> WriteTimeout<S> {
-        WriteTimeout { stream, wait_max, stalled: None, in_use: Arc::downgrade(in_use) }
+    pub fn new(stream: S, wait_max: Duration, in_use: &Arc<()>) -> WriteTimeoutStream<S> {
+        WriteTimeoutStream { stream, wait_max, stalled: None, in_use: Arc::downgrade(in_use) }
     }
 
-    fn watch<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn poll_with_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stalled = None;
             return written;
@@ -52,16 +52,16 @@ impl<S> WriteTimeout<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeoutStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeoutStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.watch(cx, written)
+        self.poll_with_timeout(cx, written)
     }
 
     fn poll_write_vectored(
@@ -76,7 +76,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
             return self.poll_write(cx, &joined[..length]);
         }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.watch(cx, written)
+        self.poll_with_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -85,11 +85,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.watch(cx, flushed)
+        self.poll_with_timeout(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.watch(cx, shut)
+        self.poll_with_timeout(cx, shut)
     }
 }

@@ -2,7 +2,7 @@
 //! file. Clients, gates and deliveries share the rest, and their limits are lowered until they fit.
 
 use onceward_dispatch::bounds::{CREATE_LOOKUPS_MAX, IDLE_MAX, LOOKUPS_MAX};
-use onceward_http::listener::overflow_connections;
+use onceward_http::listener::max_overflow_connections;
 use onceward_settings::Settings;
 use onceward_storage::limits::OPEN_FILES_MAX;
 use onceward_transport::{TrafficClass, limits::UNAUTHENTICATED_MAX};
@@ -91,7 +91,7 @@ impl DescriptorBudget {
     fn descriptors(&self, settings: &Settings) -> u64 {
         let has_gates = u64::from(settings.gates.listen.is_some());
         let listeners = 1 + has_gates + u64::from(settings.envoy.listen.is_some());
-        let clients = listeners * u64::from(self.connections + overflow_connections(self.connections));
+        let clients = listeners * u64::from(self.connections + max_overflow_connections(self.connections));
         // Each client of a gate may have a connection to the upstream, and as many connections may be idle. Up to
         // `gate_calls` calls with idempotency keys outlive their clients, and so do as many with leases.
         let upstreams = has_gates * u64::from(2 * (self.connections + self.gate_calls));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use onceward_api::{App, webhooks::UrlGuard};
 use onceward_gateway::Gateway;
-use onceward_http::{FrontendState, HttpEdge, Routes};
+use onceward_http::{FrontendState, HttpService, Routes};
 use onceward_settings::Settings;
 use onceward_shard::Service;
 use onceward_web::Console;
@@ -38,7 +38,7 @@ impl Frontends {
     }
 
     /// Builds the request handler for the node's HTTP port.
-    pub fn edge(&self) -> HttpEdge {
-        HttpEdge::new(self.frontend.clone(), self.routes())
+    pub fn edge(&self) -> HttpService {
+        HttpService::new(self.frontend.clone(), self.routes())
     }
 }

@@ -7,7 +7,7 @@ use axum::{
     routing::get,
 };
 use maud::{DOCTYPE, html};
-use onceward_http::{Pages, Routes, audit::AuditMode::Unaudited};
+use onceward_http::{PageRouter, Routes, audit::AuditMode::Unaudited};
 
 use crate::page::{self, REFERENCE, REFERENCE_STYLE, VIEWER, VIEWER_STYLE};
 
@@ -15,7 +15,7 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
                       form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
 pub fn routes() -> Routes {
-    Pages::default()
+    PageRouter::default()
         .route("/docs", get(reference), Unaudited)
         .route("/docs/", get(reference), Unaudited)
         .route("/docs/assets/{file}", get(page::asset), Unaudited)

@@ -18,7 +18,7 @@ use http_body_util::BodyExt;
 use onceward_api::webhooks::UrlGuard;
 use onceward_core::cluster::NodeId;
 use onceward_dispatch::{DispatchConfig, DispatchService};
-use onceward_http::HttpEdge;
+use onceward_http::HttpService;
 use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
@@ -87,7 +87,7 @@ struct Process {
 /// A started node that responds to calls, even if only with refusals.
 pub struct RunningNode {
     pub node: Node,
-    edge: HttpEdge,
+    edge: HttpService,
     /// Set once the node is a member.
     pub ports: OnceLock<Vec<DispatchHandle>>,
 }

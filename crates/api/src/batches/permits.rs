@@ -10,7 +10,7 @@ use std::{
 };
 
 use onceward_core::fair::FairBudget;
-use onceward_http::{auth::Caller, client::network, problem::Problem};
+use onceward_http::{auth::Caller, client::client_network, problem::Problem};
 use parking_lot::Mutex;
 
 use crate::App;
@@ -48,7 +48,8 @@ impl BatchLimiter {
     /// Takes `count` permits if the caller's fair share allows it. A caller is identified by the account that its API
     /// token is bound to, or else by its address.
     fn try_acquire(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<BatchPermit> {
-        let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
+        let caller =
+            self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(client_network(client)));
         let mut shares = self.shares.lock();
         (shares.has_capacity(count) && shares.may_take(caller, count)).then(|| {
             shares.take(caller, count);

@@ -6,7 +6,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object},
-    openapi::NotApplied,
+    openapi::NotAppliedResponse,
     problem::Problem,
 };
 use serde::Serialize;
@@ -68,7 +68,7 @@ pub struct AbandonedBody {
             description = "fenced: the fencing token is stale, or there is no such key; already_completed; \
                 conflict: `retire` needs format 8"
         ),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: if the key was freed, a retry returns fenced"),
     )
 )]

@@ -16,9 +16,9 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_http::{
-    InternalHandler, Routes,
+    BatchItemHandler, Routes,
     auth::Caller,
-    call::{CountedBody, Deadline, RequestContext},
+    call::{BudgetedBody, Deadline, RequestContext},
     json::{BoundedList, Field, Object, RawObject, Validator, object, read_object},
     problem::{Code, Problem},
 };
@@ -38,11 +38,11 @@ const COMPLETE: &str = "/v1/idempotency/complete";
 const LINE_BYTES: usize = 160;
 
 #[derive(Clone)]
-pub struct BatchHandlers(Arc<(App, InternalHandler, InternalHandler)>);
+pub struct BatchHandlers(Arc<(App, BatchItemHandler, BatchItemHandler)>);
 
 impl BatchHandlers {
     pub fn new(app: &App, routes: &Routes) -> BatchHandlers {
-        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.internal_handler(path));
+        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.batch_item_handler(path));
         BatchHandlers(Arc::new((app.clone(), begin, complete)))
     }
 }
@@ -144,7 +144,7 @@ pub async fn batch(
     Extension(context): Extension<Arc<RequestContext>>,
     // All requests get this deadline from the context.
     _: Deadline,
-    CountedBody { bytes, budget_permit }: CountedBody,
+    BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Response, Problem> {
     let (app, items) = (&handlers.0.0, parse(&bytes)?);
     let permit = app.key_permits.acquire(app, &caller, context.client, items.len())?;

@@ -17,8 +17,8 @@ use onceward_http::{
     REPLAYED,
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{Field, Validator, excerpt, object, read_object},
-    openapi::NotApplied,
+    json::{Field, Validator, object, read_object, truncate_for_error},
+    openapi::NotAppliedResponse,
     problem::{Code, Problem, ProblemMembers},
 };
 use onceward_shard::{BeginOutcome, BeginRequest};
@@ -114,7 +114,7 @@ fn parse_on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnL
         None | Some("takeover") => OnLeaseExpiry::Takeover,
         Some("hold") => OnLeaseExpiry::Hold,
         Some(other) => {
-            validator.reject("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
+            validator.reject("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", truncate_for_error(other)));
             OnLeaseExpiry::Takeover
         }
     }
@@ -165,7 +165,7 @@ pub struct CompletedBody {
         ),
         (status = 413, description = "too_large: the body or the key is too long; nothing was started"),
         (status = 422, description = "fingerprint_mismatch: the key was begun with another fingerprint"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry with the same attempt_id"),
     )
 )]

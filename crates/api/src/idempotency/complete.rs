@@ -9,9 +9,9 @@ use onceward_core::{
 };
 use onceward_http::{
     auth::Caller,
-    call::{CountedBody, Deadline, JsonAndRaw},
+    call::{BudgetedBody, Deadline, JsonWithRawBody},
     json::{Field, Object, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use serde::Serialize;
@@ -106,7 +106,7 @@ pub struct CompleteAnswerBody {
                 conflict: a message's eventId was used with other content, and the key stays held"
         ),
         (status = 413, description = "too_large: nothing was stored, and the key stays held"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -114,7 +114,7 @@ pub async fn complete(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    JsonAndRaw { json: CountedBody { bytes, budget_permit }, raw }: JsonAndRaw,
+    JsonWithRawBody { json: BudgetedBody { bytes, budget_permit }, raw }: JsonWithRawBody,
 ) -> Result<Json<CompleteAnswerBody>, Problem> {
     let (command, application) = parse(&bytes, raw, &caller, app.webhooks.retention_us())?;
     drop(bytes);

@@ -5,7 +5,7 @@ use onceward_core::idempotency::{DeleteRecordCommand, DeleteRecordReply};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    openapi::NotApplied,
+    openapi::NotAppliedResponse,
     problem::Problem,
 };
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ use crate::App;
         (status = 204, description = "deleted"),
         (status = 404, description = "not_found: no such key"),
         (status = 413, description = "too_large: the key is too long"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: if the key was deleted, a retry returns not_found"),
     )
 )]

@@ -6,7 +6,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use utoipa::ToSchema;
@@ -61,7 +61,7 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
             status = 409,
             description = "fenced: the fencing token is stale, or there is no such key; already_completed"
         ),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

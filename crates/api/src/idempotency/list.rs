@@ -13,8 +13,8 @@ use onceward_core::idempotency::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{DUPLICATE, Field, Validator, excerpt},
-    openapi::NoQuorum,
+    json::{DUPLICATE, Field, Validator, truncate_for_error},
+    openapi::NoQuorumResponse,
     problem::Problem,
 };
 use serde::Serialize;
@@ -40,7 +40,7 @@ fn parse_list_params(validator: &mut Validator, parameters: Vec<(String, String)
     let mut seen: Vec<&str> = Vec::new();
     for (name, value) in &parameters {
         if seen.contains(&name.as_str()) {
-            validator.reject(excerpt(name), DUPLICATE);
+            validator.reject(truncate_for_error(name), DUPLICATE);
             continue;
         }
         match name.as_str() {
@@ -48,7 +48,7 @@ fn parse_list_params(validator: &mut Validator, parameters: Vec<(String, String)
             "limit" => page.limit = parse_limit(validator, value),
             "iterator" => page.after = decode_cursor(validator, value),
             unknown => {
-                validator.reject(excerpt(unknown), "is unknown; expected one of: state, limit, iterator");
+                validator.reject(truncate_for_error(unknown), "is unknown; expected one of: state, limit, iterator");
                 continue;
             }
         }
@@ -65,7 +65,7 @@ fn parse_state(validator: &mut Validator, value: &str) -> Option<RecordState> {
         _ => {}
     }
     let allowed = "\"in_progress\", \"completed\" or \"indeterminate\"";
-    validator.reject("state", format!("must be {allowed}, not {:?}", excerpt(value)));
+    validator.reject("state", format!("must be {allowed}, not {:?}", truncate_for_error(value)));
     None
 }
 
@@ -75,7 +75,7 @@ fn parse_limit(validator: &mut Validator, value: &str) -> Option<u32> {
     let digits = value.bytes().all(|byte| byte.is_ascii_digit());
     let limit = value.parse().ok().filter(|limit| digits && (1..=PAGE_MAX).contains(limit));
     if limit.is_none() {
-        validator.reject("limit", format!("must be a whole number from 1 to 250, not {:?}", excerpt(value)));
+        validator.reject("limit", format!("must be a whole number from 1 to 250, not {:?}", truncate_for_error(value)));
     }
     limit
 }
@@ -164,7 +164,7 @@ fn summary_body(record: RecordSummary) -> RecordSummaryBody {
     responses(
         (status = 200, description = "a page of the list", body = RecordsBody),
         (status = 400, description = "invalid_request"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_keys(
@@ -217,7 +217,7 @@ pub struct IndeterminateKeyBody {
     responses(
         (status = 200, description = "the keys, by account", body = IndeterminateBody),
         (status = 400, description = "invalid_request"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_indeterminate_keys(

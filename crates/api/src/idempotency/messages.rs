@@ -78,7 +78,7 @@ fn parse_messages(
     let allowed = "a list of at most 16 messages";
     let list = validator.optional(field, || "messages".to_owned(), allowed).unwrap_or_default();
     let count = list.count;
-    let Some(list) = list.all() else {
+    let Some(list) = list.into_vec_if_within_limit() else {
         validator.reject("messages", format!("must be {allowed}, not of {count}"));
         return Vec::new();
     };
@@ -89,7 +89,7 @@ fn parse_messages(
             continue;
         };
         let at = format!("{path}.");
-        let mut message = validator.tolerant_object(message, &at);
+        let mut message = validator.object_ignoring_unknown(message, &at);
         if application.is_none() {
             *application = message.take_application().map(|field| InlineApplication { field, at: at.clone() });
         }

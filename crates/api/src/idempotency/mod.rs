@@ -33,7 +33,7 @@ use crate::instant::Instant;
 /// Validates the `account` field. If the API token is bound to another account, this fails at once, regardless of other
 /// errors.
 fn parse_account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
-    let Some(name) = validator.required(field.or_integer(), || "account".to_owned(), "a string of 1 to 255 bytes")
+    let Some(name) = validator.required(field.accept_integer(), || "account".to_owned(), "a string of 1 to 255 bytes")
     else {
         return Ok(None);
     };
@@ -42,7 +42,7 @@ fn parse_account(validator: &mut Validator, caller: &Caller, field: Field<String
 }
 
 fn parse_key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
-    let name = validator.required(field.or_integer(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
+    let name = validator.required(field.accept_integer(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
     match Key::parse(&name) {
         Ok(key) => return Some(key),
         Err(error @ NameError::Length(1..)) => validator.reject_too_large("key", error.to_string()),

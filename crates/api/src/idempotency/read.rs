@@ -5,7 +5,7 @@ use onceward_core::idempotency::{Account, Key, RecordView};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    openapi::NoQuorum,
+    openapi::NoQuorumResponse,
     problem::Problem,
 };
 use serde::Serialize;
@@ -67,7 +67,7 @@ fn record_body(account: &Account, key: &Key, record: RecordView) -> RecordBody {
         (status = 200, description = "the key", body = RecordBody),
         (status = 404, description = "not_found: no such key"),
         (status = 413, description = "too_large: the key is too long"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn read_key(

@@ -10,7 +10,7 @@ use onceward_core::{
     },
     limits::bounds::QUOTED_CHARS_MAX,
 };
-use onceward_http::json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object};
+use onceward_http::json::{BoundedList, Field, FromJson, Object, Validator, object, truncate_for_error};
 use serde::{
     Serialize, Serializer,
     de::{IgnoredAny, MapAccess, SeqAccess},
@@ -133,10 +133,12 @@ fn parse_headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<V
     }
     let (mut headers, mut complete) = (Vec::with_capacity(given.count), true);
     for (name, value) in given.kept {
-        let at = || format!("{path}[{:?}]", excerpt(&name));
+        let at = || format!("{path}[{:?}]", truncate_for_error(&name));
         let value = match validator.required(value, at, HeaderValueIn::WHAT) {
             Some(HeaderValueIn::One(value)) => Some(HeaderValues::One(value)),
-            Some(HeaderValueIn::Many(values)) => parse_header_values(validator, values.all().unwrap_or_default(), at),
+            Some(HeaderValueIn::Many(values)) => {
+                parse_header_values(validator, values.into_vec_if_within_limit().unwrap_or_default(), at)
+            }
             None => None,
         };
         match value {
@@ -185,7 +187,7 @@ fn parse_inline_body(validator: &mut Validator, body: Field<String>, encoding: F
             let path = "response.body_encoding";
             let encoding = validator.required(given, || path.to_owned(), ENCODING)?;
             if encoding != "base64" {
-                validator.reject(path, format!("must be {ENCODING}, not {:?}", excerpt(&encoding)));
+                validator.reject(path, format!("must be {ENCODING}, not {:?}", truncate_for_error(&encoding)));
                 return None;
             }
             decode_base64_body(validator, &text?)

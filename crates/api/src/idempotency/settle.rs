@@ -6,9 +6,9 @@ use onceward_core::webhooks::WebhookRefusal;
 use onceward_http::{
     audit,
     auth::Caller,
-    call::{CountedBody, Deadline},
+    call::{BudgetedBody, Deadline},
     json::{Field, Object, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, ProblemMembers},
 };
 use serde::Serialize;
@@ -89,7 +89,7 @@ pub struct SettledBody {
             headers(("Retry-After" = u64, description = "with in_progress: seconds, rounded up, at least 1"))
         ),
         (status = 413, description = "too_large: nothing was stored"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -97,7 +97,7 @@ pub async fn settle(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    CountedBody { bytes, budget_permit }: CountedBody,
+    BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Json<SettledBody>, Problem> {
     let parsed = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
@@ -115,8 +115,8 @@ pub async fn record_outcome(
     deadline: tokio::time::Instant,
 ) -> Result<SettledBody, Problem> {
     let (account, key) = (command.account.clone(), command.key.clone());
-    audit::detail("account", account.as_str());
-    audit::detail("key", &key);
+    audit::add_event_detail("account", account.as_str());
+    audit::add_event_detail("key", &key);
     check_schemas(app, &command.publishing)?;
     let second_try = application.map(|application| (application, command.clone()));
     let mut reply = app.service.settle_record(command, deadline).await?;

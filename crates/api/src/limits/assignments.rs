@@ -18,8 +18,8 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object, read_object},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{BoundedList, Field, FromJson, Object, Validator, object, read_object, truncate_for_error},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use onceward_shard::{ServiceError, time_zones};
@@ -98,7 +98,7 @@ pub(super) fn check_plan_exists(policy: &Policy, plan: &str) -> Result<(), Strin
         return Ok(());
     }
     let has = if plans.is_empty() { "none".to_owned() } else { plans.join(", ") };
-    Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), excerpt(plan)))
+    Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), truncate_for_error(plan)))
 }
 
 fn parse_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
@@ -107,7 +107,7 @@ fn parse_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
     time_zones::anchor(text.trim(), &calendar.time_zone)
-        .ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(text)))
+        .ok_or_else(|| format!("must be {allowed}, not {:?}", truncate_for_error(text)))
 }
 
 /// Parses one assignment. `at` is its JSON path: empty, or ending in a dot.
@@ -153,7 +153,7 @@ fn parse_assignment(
         (status = 200, description = "stored", body = StoredBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -177,7 +177,7 @@ pub async fn assign_key(
     let mut validator = Validator::default();
     let mut body: AssignBody = read_object(body, &mut validator)?;
     let named = std::mem::replace(&mut body.key, Field::Given(key.clone()));
-    if validator.optional(named.or_integer(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
+    if validator.optional(named.accept_integer(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
         validator.reject("key", "must be the key in the path, or left out");
     }
     let policy = policies::stored_policy(app, policy, deadline).await?;
@@ -195,7 +195,7 @@ pub async fn assign_key(
         (status = 200, description = "stored", body = StoredBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -216,7 +216,7 @@ pub async fn import_assignments(
         validator.reject("assignments", format!("must be {ALLOWED}, not of {count}"));
     }
     let mut changes = BTreeMap::new();
-    for (at, body) in given.and_then(BoundedList::all).into_iter().flatten().enumerate() {
+    for (at, body) in given.and_then(BoundedList::into_vec_if_within_limit).into_iter().flatten().enumerate() {
         let at = format!("assignments[{at}]");
         let Some(body) = validator.required(body, || at.clone(), Object::<AssignBody>::WHAT) else { continue };
         let body = validator.object(body, format_args!("{at}."));
@@ -227,7 +227,7 @@ pub async fn import_assignments(
     }
     let dry_run = validator.optional(body.dry_run, || "dry_run".to_owned(), "true or false");
     if dry_run == Some(true) {
-        onceward_http::audit::detail("dry_run", true);
+        onceward_http::audit::add_event_detail("dry_run", true);
     }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
     if dry_run == Some(true) {
@@ -241,8 +241,12 @@ impl StoredBody {
     fn new(app: &App, policy: &Policy, changes: &[AssignmentChange]) -> StoredBody {
         let (name, spec) = (policy.name.as_str(), &policy.spec);
         let warning = |AssignmentChange { key, plan, anchor }: &AssignmentChange| {
-            let takes_precedence =
-                |what| Some(format!("{:?} has {what} in {name:?}, which takes precedence over its plan", excerpt(key)));
+            let takes_precedence = |what| {
+                Some(format!(
+                    "{:?} has {what} in {name:?}, which takes precedence over its plan",
+                    truncate_for_error(key)
+                ))
+            };
             match (plan, anchor) {
                 (AssignmentUpdate::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
                 (AssignmentUpdate::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
@@ -330,7 +334,7 @@ pub(super) async fn assignment_of_key(
         (status = 200, description = "a page", body = PageBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_assignments(

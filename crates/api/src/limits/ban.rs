@@ -12,7 +12,7 @@ use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use onceward_shard::ServiceError;
@@ -58,7 +58,7 @@ pub struct BanAnswerBody {
             status = 409,
             description = "conflict: the key is exempt, the policy is a shadow, or the cluster has not finished its upgrade"
         ),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -86,7 +86,7 @@ pub async fn ban(
     deadline: Instant,
 ) -> Result<BanAnswerBody, Problem> {
     require_cluster_format(app, "a ban", Capability::Bans.format())?;
-    audit::detail("ban_ms", ban_ms);
+    audit::add_event_detail("ban_ms", ban_ms);
     let warnings = Vec::from_iter(
         app.service.cached_policy(&policy).and_then(|it| key_warnings::unlikely_key_warning(app, &it, &key)),
     );

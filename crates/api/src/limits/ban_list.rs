@@ -14,7 +14,7 @@ use onceward_core::{
     limits::{BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
     query,
 };
-use onceward_http::{call::Deadline, json::Validator, openapi::NoQuorum, problem::Problem};
+use onceward_http::{call::Deadline, json::Validator, openapi::NoQuorumResponse, problem::Problem};
 use onceward_shard::ServiceError;
 use onceward_traffic::RefusalSearch;
 use serde::Serialize;
@@ -69,7 +69,7 @@ impl From<ListedBan> for BannedBody {
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the cluster has not finished its upgrade"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_bans(

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use onceward_core::faults::{self, Fault};
 use onceward_http::{
     auth::Caller,
-    call::{CountedBody, Deadline, RequestContext},
+    call::{BudgetedBody, Deadline, RequestContext},
     json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::{Problem, ProblemMembers},
 };
@@ -143,7 +143,7 @@ pub async fn batch(
     caller: Caller,
     Extension(context): Extension<Arc<RequestContext>>,
     Deadline(deadline): Deadline,
-    CountedBody { bytes, budget_permit }: CountedBody,
+    BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Response, Problem> {
     let CheckBatch { requests, with_headers } = parse(&bytes)?;
     let permit = app.check_permits.acquire(&app, &caller, context.client, requests.len())?;
@@ -219,7 +219,7 @@ impl ResultWriter {
             let line = LineBody {
                 index,
                 status: problem.is_none().then_some(StatusCode::OK.as_u16()),
-                problem: problem.map(Problem::members),
+                problem: problem.map(Problem::common_members),
                 allowed: verdict.map(DecidedCheck::is_allowed),
                 results: verdict.map(DecidedCheck::results),
                 headers: self.with_headers.then_some(headers),

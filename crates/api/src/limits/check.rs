@@ -12,7 +12,7 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, Validator, object, read_object, truncate_for_error},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
 use onceward_settings::ResetFormat;
@@ -155,7 +155,7 @@ fn parse_mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
         Some("peek") => CheckMode::Peek,
         Some("shadow") => CheckMode::Shadow,
         Some(other) => {
-            validator.reject("mode", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
+            validator.reject("mode", format!("must be {ALLOWED}, not {:?}", truncate_for_error(other)));
             CheckMode::Enforce
         }
     }
@@ -277,7 +277,9 @@ pub async fn check(
             let json = HeaderValue::from_static("application/json");
             json_response(StatusCode::OK, json, &CheckAnswerBody { allowed, results })
         }
-        Some(problem) => problem.respond_with(&CheckRefusedBody { problem: problem.members(), allowed, results }),
+        Some(problem) => {
+            problem.response_with_body(&CheckRefusedBody { problem: problem.common_members(), allowed, results })
+        }
     };
     verdict.write_headers(response.headers_mut());
     Ok(response)

@@ -11,8 +11,8 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{Field, Validator, excerpt, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    json::{Field, Validator, object, read_object, truncate_for_error},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::{ServiceError, time_zones};
@@ -64,7 +64,7 @@ fn parse_command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
         let read = time_zones::anchor(text.trim(), zone);
         if read.is_none() {
-            validator.reject("expires_at", format!("must be {EXPIRY}, not {:?}", excerpt(&text)));
+            validator.reject("expires_at", format!("must be {EXPIRY}, not {:?}", truncate_for_error(&text)));
         }
         Some(read?.wall_ms)
     });
@@ -112,7 +112,7 @@ pub(super) fn credits_problem(refusal: CreditsRefusal) -> Problem {
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the policy isn't a calendar"),
         (status = 422, description = "fingerprint_mismatch: this id has added other credits"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -127,8 +127,8 @@ pub async fn add_credits(
     let warnings = Vec::from_iter(key_warnings::unlikely_key_warning(&app, &policy, &key));
     let command = parse_command(&policy, key, &body)?;
     require_cluster_format(&app, "credits", Capability::Billing.format())?;
-    audit::detail("id", &command.id);
-    audit::detail("amount", command.units.to_string());
+    audit::add_event_detail("id", &command.id);
+    audit::add_event_detail("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
         CreditsReply::Added { credits, is_new } => Ok((
             if is_new { StatusCode::CREATED } else { StatusCode::OK },

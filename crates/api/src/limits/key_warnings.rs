@@ -9,7 +9,7 @@ use onceward_core::{
     gates::{EnteredKey, unmatched_key_warning},
     limits::{AddressKeys, CheckItem, Policy},
 };
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use tracing::warn;
 
 use crate::{App, now_ms};
@@ -22,7 +22,7 @@ pub fn unlikely_key_warning(app: &App, policy: &Policy, key: &str) -> Option<Str
     let gates = app.service.local_gates();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let at_gate = unmatched_key_warning(&gates, policy.name.as_str(), EnteredKey::Key(key));
-    at_gate.map(|why| format!("{:?} {why}", excerpt(key))).or_else(|| AddressKeys::spelling_hint(key))
+    at_gate.map(|why| format!("{:?} {why}", truncate_for_error(key))).or_else(|| AddressKeys::spelling_hint(key))
 }
 
 /// Returns a warning if a denied key like `login:10.0.0.1` contains an address that the policy exempts.

@@ -11,7 +11,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{BoundedList, Field, FromJson, Object, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::ServiceError;
@@ -109,7 +109,7 @@ fn parse_lease_items(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy, or no lease under this request_id"),
         (status = 409, description = "conflict: a lease has expired, or was settled"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -140,7 +140,7 @@ pub async fn extend_leases(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy, or no lease under this request_id"),
         (status = 422, description = "fingerprint_mismatch: a lease was settled at another cost"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

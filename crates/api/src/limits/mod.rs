@@ -114,12 +114,17 @@ fn parse_policy_or_rate(
 
 fn parse_key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     const _: () = assert!(KEY_BYTES_MAX == 512);
-    validator.text(field.or_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
+    validator.text(field.accept_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
 fn parse_request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
-    validator.text(field.or_integer(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
+    validator.text(
+        field.accept_integer(),
+        || "request_id".to_owned(),
+        REQUEST_ID_BYTES_MAX,
+        "a string of 1 to 64 bytes",
+    )
 }
 
 /// Validates a cost in tokens, which must be at least `min`. `allowed` describes the valid range for the error message.

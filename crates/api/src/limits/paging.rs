@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::limits::bounds::{ASSIGNMENTS_MAX, BANS_MAX, PERIODS_MAX};
-use onceward_http::json::{Validator, excerpt};
+use onceward_http::json::{Validator, truncate_for_error};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ impl<T> PaginationParams<T> {
                     Some(format!("is unknown or repeated; expected one of: {own}limit, iterator"))
                 }
             };
-            fault.into_iter().for_each(|fault| validator.reject(excerpt(&name), fault));
+            fault.into_iter().for_each(|fault| validator.reject(truncate_for_error(&name), fault));
         }
         PaginationParams { limit: limit.unwrap_or(PAGE_DEFAULT), after }
     }

@@ -20,8 +20,8 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{Validator, excerpt},
-    openapi::NoQuorum,
+    json::{Validator, truncate_for_error},
+    openapi::NoQuorumResponse,
     problem::{Code, Problem},
 };
 use onceward_shard::ServiceError;
@@ -207,7 +207,7 @@ async fn query_periods(
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the policy keeps no periods"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_periods_of_key(
@@ -273,7 +273,7 @@ fn parse_month_or_day(text: &str) -> Option<CalendarSpan> {
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the policy keeps no periods, or id needs an upgrade that is not finished"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_periods(
@@ -292,7 +292,7 @@ pub async fn list_periods(
     });
     let span = given.as_deref().and_then(parse_month_or_day);
     if span.is_none() {
-        let not = given.map(|text| format!(", not {:?}", excerpt(&text))).unwrap_or_default();
+        let not = given.map(|text| format!(", not {:?}", truncate_for_error(&text))).unwrap_or_default();
         validator.reject("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
     // The list walks the shards in order. An iterator holds a shard and a position in it.

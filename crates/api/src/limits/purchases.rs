@@ -17,7 +17,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
     json::Validator,
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use onceward_shard::ServiceError;
@@ -90,7 +90,7 @@ impl From<ListedPurchase> for PurchaseBody {
         (status = 400, description = "invalid_request, or limit_reached: the key has more than 100000 purchases"),
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the policy isn't a calendar"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_purchases(
@@ -137,7 +137,7 @@ pub async fn list_purchases(
         (status = 400, description = "invalid_request, or limit_reached: the key has more than 100000 purchases"),
         (status = 404, description = "not_found: no such policy or purchase"),
         (status = 409, description = "conflict: the policy isn't a calendar"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -151,7 +151,7 @@ pub async fn revoke_credits(
     require_cluster_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
-            audit::detail("amount", revoked.to_string());
+            audit::add_event_detail("amount", revoked.to_string());
             Ok(Json(RevocationBody { revoked, credits, guessed: is_guessed }))
         }
         CreditsReply::NotAdded(refusal) => Err(credits_problem(refusal)),

@@ -10,7 +10,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object},
-    openapi::{NotApplied, SafeToRepeat},
+    openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use serde::Serialize;
@@ -81,7 +81,7 @@ pub struct RefundAnswerBody {
             description = "fingerprint_mismatch: the cost is more than was admitted, or not the same as in the first \
                 refund"
         ),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -15,7 +15,7 @@ use onceward_core::{
     limits::{DenialReason, bounds::KEY_BYTES_MAX},
 };
 use onceward_http::{
-    json::{Validator, excerpt},
+    json::{Validator, truncate_for_error},
     problem::Problem,
 };
 use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalFilter, RefusalList, RefusalSearch, RefusedKey};
@@ -109,7 +109,7 @@ pub async fn list_refusals(
             "q" if text.is_none() => text = Some(value),
             "policy" if policy.is_none() => policy = Some(value),
             "order" if order.is_none() => order = Some(value),
-            _ => validator.reject(excerpt(&name), "is unknown or repeated; expected: q, policy, order"),
+            _ => validator.reject(truncate_for_error(&name), "is unknown or repeated; expected: q, policy, order"),
         }
     }
     validator.finish(Some(()))?;
@@ -167,7 +167,7 @@ pub async fn collect_refusals(app: &App, search: &RefusalSearch) -> Result<Refus
     }
     let is_unknown = |name: &&String| !name.contains('/') && app.service.cached_policy(name).is_none();
     if let Some(name) = search.selection.policy.as_ref().filter(is_unknown).filter(|_| sum.rows.is_empty()) {
-        return Err(Problem::not_found(format!("there is no policy {:?}", excerpt(name))));
+        return Err(Problem::not_found(format!("there is no policy {:?}", truncate_for_error(name))));
     }
     let missed =
         |row: &RefusedKey| key_warnings::missed_exemption_warning(&*app.service.cached_policy(&row.policy)?, &row.key);

@@ -6,7 +6,7 @@ use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
-    openapi::NotApplied,
+    openapi::NotAppliedResponse,
     problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use onceward_settings::Permission;
@@ -65,7 +65,7 @@ pub fn build_reset_command(policy: String, key: String) -> Result<ResetCommand, 
         (status = 204, description = "the bucket is full"),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: the change may or may not have been applied"),
     )
 )]
@@ -133,7 +133,7 @@ object!(ResetBody { policy, rate, key });
         (status = 400, description = "invalid_request, also for a quota or slots"),
         (status = 404, description = "not_found: no such policy"),
         (status = 409, description = "conflict: the cluster has not finished its upgrade"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: the change may or may not have been applied"),
     )
 )]

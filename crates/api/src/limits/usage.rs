@@ -8,8 +8,8 @@ use onceward_core::limits::{BanOrShadowStatus, CheckItem, CheckMode, PlanChoice,
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{Field, Validator, excerpt},
-    openapi::NoQuorum,
+    json::{Field, Validator, truncate_for_error},
+    openapi::NoQuorumResponse,
     problem::{Code, Problem},
 };
 use onceward_shard::{CheckError, CheckRequest};
@@ -81,7 +81,7 @@ pub struct UsageBody {
         (status = 200, description = "the usage", body = UsageBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy or plan"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_usage(
@@ -98,7 +98,7 @@ pub async fn get_usage(
             "plan" if plan.is_none() => {
                 plan = super::parse_plan_name(&mut validator, Field::Given(value), || name.clone())
             }
-            _ => validator.reject(excerpt(&name), "is unknown or repeated; expected: plan"),
+            _ => validator.reject(truncate_for_error(&name), "is unknown or repeated; expected: plan"),
         }
     }
     validator.finish(Some(()))?;

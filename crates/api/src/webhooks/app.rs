@@ -16,8 +16,8 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{Field, Object, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
 use serde::Serialize;
@@ -83,7 +83,7 @@ pub(crate) fn parse_inline_app(
         field => validator.required(field, || format!("{at}application"), "an object")?,
     };
     let at = format!("{at}application.");
-    let object = validator.tolerant_object(object, &at);
+    let object = validator.object_ignoring_unknown(object, &at);
     let (uid, spec) = parse_complete_app(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
@@ -102,7 +102,7 @@ pub(super) fn parse_complete_app(
 /// Parses and validates the body of `POST` and `PUT`.
 pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     let mut validator = Validator::default();
-    let body: AppBody = read_tolerantly(body, &mut validator)?;
+    let body: AppBody = read_ignoring_unknown(body, &mut validator)?;
     let app = parse_complete_app(&mut validator, body, "");
     validator.finish(app)
 }
@@ -110,7 +110,7 @@ pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<AppPatch, Problem> {
     let mut validator = Validator::default();
-    let body: AppBody = read_tolerantly(body, &mut validator)?;
+    let body: AppBody = read_ignoring_unknown(body, &mut validator)?;
     let patch = parse_app_fields(&mut validator, body, BodyKind::Change, "");
     validator.finish(Some(patch))
 }
@@ -217,7 +217,7 @@ pub async fn list_apps(
         (status = 201, description = "created", body = AppOut),
         (status = 409, description = "conflict: the uid is taken, or needs an upgrade that is not finished"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -232,7 +232,7 @@ pub async fn create_app(
     // Check the permission first: an API token that is bound to an account may create only that account's application.
     let named = parsed.as_ref().ok().and_then(|(uid, _)| uid.as_ref().map(Name::as_str)).unwrap_or_default();
     if !named.is_empty() {
-        audit::detail("uid", named);
+        audit::add_event_detail("uid", named);
     }
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
@@ -241,7 +241,7 @@ pub async fn create_app(
     let request = call.request_key(uid.as_ref().map_or("", Name::as_str));
     let action = WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists });
     let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
-    audit::detail("application", created.0.id);
+    audit::add_event_detail("application", created.0.id);
     Ok(upsert_response(created))
 }
 
@@ -252,7 +252,7 @@ pub async fn create_app(
     responses(
         (status = 200, description = "the application", body = AppOut),
         AppNotFoundResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_app(
@@ -272,7 +272,7 @@ pub async fn get_app(
         (status = 201, description = "created", body = AppOut),
         (status = 404, description = "not_found: no application with this id"),
         (status = 422, description = "invalid_request, also if the body has another uid"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -302,7 +302,7 @@ pub async fn put_app(
         (status = 200, description = "changed", body = AppOut),
         AppNotFoundResponse,
         (status = 422, description = "invalid_request, also if the body has another uid"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -327,7 +327,7 @@ pub async fn patch_app(
     responses(
         (status = 204, description = "deleted"),
         AppNotFoundResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

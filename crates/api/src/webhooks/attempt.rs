@@ -10,7 +10,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     call::Deadline,
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use serde::Serialize;
@@ -194,7 +194,7 @@ async fn fetch_messages(
         (status = 200, description = "a page of the list", body = ListBody<AttemptOut>),
         (status = 404, description = "not_found: no such application, message or endpoint"),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_attempts_of_message(
@@ -235,7 +235,7 @@ pub async fn list_attempts_of_message(
         (status = 200, description = "a page of the list", body = ListBody<AttemptOut>),
         EndpointNotFoundResponse,
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_attempts_of_endpoint(
@@ -266,7 +266,7 @@ pub async fn list_attempts_of_endpoint(
     responses(
         (status = 200, description = "the attempt", body = AttemptOut),
         (status = 404, description = "not_found: no such application, message or attempt"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_attempt(
@@ -301,7 +301,7 @@ pub async fn get_attempt(
         (status = 400, description = "missing_payload: the payload is no longer kept"),
         (status = 404, description = "not_found: no such application, message or endpoint"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -331,7 +331,7 @@ pub async fn resend(
             description = "not_found: no such application or endpoint, or the endpoint doesn't get this message"
         ),
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -364,7 +364,7 @@ pub struct EmptyOut {}
     responses(
         (status = 204, description = "removed; the attempt shows EXPUNGED instead"),
         (status = 404, description = "not_found: no such application, message or attempt"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

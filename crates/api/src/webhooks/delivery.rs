@@ -2,7 +2,7 @@
 
 use axum::{Json, extract::State};
 use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, ListPage, MessageRef, WebhookQuery};
-use onceward_http::{call::Deadline, openapi::NoQuorum, problem::Problem};
+use onceward_http::{call::Deadline, openapi::NoQuorumResponse, problem::Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -86,7 +86,7 @@ fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
         (status = 200, description = "a page of the list", body = ListBody<DeliveryOut>),
         (status = 404, description = "not_found: no such application or message"),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_deliveries(

@@ -23,8 +23,8 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{BoundedList, Field, Object, RawObject, Validator, excerpt, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{BoundedList, Field, Object, RawObject, Validator, object, read_ignoring_unknown, truncate_for_error},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
@@ -229,7 +229,7 @@ fn parse_ordering(validator: &mut Validator, field: Field<String>) -> Option<Del
     let text = validator.required(field, || "ordering".to_owned(), ALLOWED)?;
     let found = ORDERINGS.into_iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.reject("ordering", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject("ordering", format!("must be {ALLOWED}, not {:?}", truncate_for_error(&text)));
     }
     found.map(|(_, ordering)| ordering)
 }
@@ -271,7 +271,7 @@ pub fn parse(body: &[u8]) -> Result<ParsedEndpoint, Problem> {
 fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<ParsedEndpoint, Problem> {
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
-    let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
+    let mut body: EndpointBody = read_ignoring_unknown(body, &mut validator)?;
     let polled = BodyKind::Whole.parse_optional(std::mem::take(&mut body.polling), |field| {
         validator.required(field, || "polling".to_owned(), "true or false")
     });
@@ -309,14 +309,14 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
-    let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
+    let mut body: EndpointBody = read_ignoring_unknown(body, &mut validator)?;
     let url = parse_url(&mut validator, std::mem::take(&mut body.url), "url", BodyKind::Change);
     let patch = parse_endpoint_fields(&mut validator, &mut body, BodyKind::Change);
     if let Field::Given(headers) = body.headers {
         check_credentials_conflict(
             &mut validator,
             url.as_deref(),
-            headers.all().iter().flatten().map(|(name, _)| name),
+            headers.into_vec_if_within_limit().iter().flatten().map(|(name, _)| name),
         );
     }
     validator.finish(Some(EndpointPatch { url, ..patch }))
@@ -363,7 +363,7 @@ async fn check_event_types_exist(
         return Ok(());
     }
     let unknown: Vec<&str> = unknown.iter().map(Name::as_str).collect();
-    let message = format!("has event types that don't exist: {}", excerpt(&unknown.join(", ")));
+    let message = format!("has event types that don't exist: {}", truncate_for_error(&unknown.join(", ")));
     Err(invalid_field_problem(RequestPart::Body, "eventTypes", message))
 }
 
@@ -436,18 +436,21 @@ pub(super) fn to_common_out(endpoint: EndpointView) -> EndpointCommonOut {
 }
 
 fn has_second_signature_field(body: &[u8]) -> Result<bool, Problem> {
-    Ok(!matches!(read_tolerantly::<EndpointBody>(body, &mut Validator::default())?.second_signature, Field::Absent))
+    Ok(!matches!(
+        read_ignoring_unknown::<EndpointBody>(body, &mut Validator::default())?.second_signature,
+        Field::Absent
+    ))
 }
 
 fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
-    if caller.portal_token().is_some() && has_second_signature_field(body)? {
+    if caller.portal_token_id().is_some() && has_second_signature_field(body)? {
         return Err(Problem::new(Code::Forbidden, "a portal's token can't change secondSignature"));
     }
     Ok(())
 }
 
 fn to_endpoint_out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
-    endpoint.spec.options.second_signature.take_if(|_| caller.portal_token().is_some());
+    endpoint.spec.options.second_signature.take_if(|_| caller.portal_token_id().is_some());
     EndpointOut {
         id: endpoint.id.to_string(),
         metadata: std::mem::take(&mut endpoint.spec.metadata),
@@ -475,7 +478,7 @@ fn upsert_response(caller: &Caller, (endpoint, created): (EndpointView, bool), w
         (status = 200, description = "a page of the list", body = ListBody<EndpointOut>),
         AppNotFoundResponse,
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_endpoints(
@@ -513,7 +516,7 @@ pub async fn list_endpoints(
             status = 422,
             description = "invalid_request, also for a URL that webhooks may not reach; fingerprint_mismatch"
         ),
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -548,7 +551,7 @@ pub async fn create(
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
     let result: (EndpointView, bool) =
         submit_action(app, WebhookAction::CreateEndpoint(create), request, deadline).await?;
-    audit::detail("endpoint", result.0.id);
+    audit::add_event_detail("endpoint", result.0.id);
     Ok(result)
 }
 
@@ -587,7 +590,7 @@ pub async fn check_and_encrypt(
     responses(
         (status = 200, description = "the endpoint", body = EndpointOut),
         EndpointNotFoundResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_endpoint(
@@ -619,7 +622,7 @@ pub async fn get_endpoint(
         (status = 404, description = "not_found: no such application, or no endpoint with this id"),
         (status = 409, description = "conflict: the uid is taken"),
         (status = 422, description = "invalid_request, also for a URL that webhooks may not reach"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -675,7 +678,7 @@ pub async fn put_endpoint(
         EndpointNotFoundResponse,
         (status = 409, description = "conflict: the uid is taken"),
         (status = 422, description = "invalid_request, also for a URL that webhooks may not reach"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -729,7 +732,7 @@ pub async fn patch(
     responses(
         (status = 204, description = "deleted"),
         EndpointNotFoundResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -11,8 +11,8 @@ use onceward_core::webhooks::{
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied},
+    json::{Field, RawObject, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse},
     problem::{Problem, RequestPart},
 };
 use onceward_settings::Permission;
@@ -91,7 +91,7 @@ fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> En
         (status = 200, description = "a page of the list", body = ListBody<EndpointMessageOut>),
         EndpointNotFoundResponse,
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_endpoint_messages(
@@ -232,7 +232,7 @@ object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", pa
         (status = 200, description = "the message, which will be delivered", body = MessageOut),
         (status = 404, description = "not_found: no such application, endpoint or event type"),
         (status = 422, description = "invalid_request, also if the event type has no example; fingerprint_mismatch"),
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -245,7 +245,7 @@ pub async fn send_example(
     call: WriteRequest,
 ) -> Result<Json<MessageOut>, Problem> {
     let mut validator = Validator::default();
-    let body: ExampleBody = read_tolerantly(&call.body, &mut validator)?;
+    let body: ExampleBody = read_ignoring_unknown(&call.body, &mut validator)?;
     let event_type = fields::parse_name(&mut validator, body.event_type, "eventType");
     let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
     let payload =

@@ -15,8 +15,8 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, excerpt, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{Field, RawObject, Validator, object, read_ignoring_unknown, truncate_for_error},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::WebhookWrite;
@@ -139,7 +139,8 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
     for (version, error) in checked.map(schemas::compile_errors).unwrap_or_default() {
-        validator.reject(format!("schemas[{:?}]", excerpt(&version)), format!("is not a JSON schema: {error}"));
+        validator
+            .reject(format!("schemas[{:?}]", truncate_for_error(&version)), format!("is not a JSON schema: {error}"));
     }
     validator.finish(Some(()))
 }
@@ -160,7 +161,7 @@ fn parse_complete_event_type(validator: &mut Validator, body: EventTypeBody, val
 /// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
-    let mut body: EventTypeBody = read_tolerantly(body, &mut validator)?;
+    let mut body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
     let name = fields::parse_name(&mut validator, std::mem::take(&mut body.name), "name");
     let spec = parse_complete_event_type(&mut validator, body, false);
     validator.finish(name.zip(spec))
@@ -174,7 +175,7 @@ pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
 /// Parses a complete event type. `validates` is the default if the body omits `validatePayloads`.
 fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
-    let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
+    let body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
     let spec = parse_complete_event_type(&mut validator, body, validates);
     validator.finish(spec)
 }
@@ -182,7 +183,7 @@ fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Pro
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EventTypePatch, Problem> {
     let mut validator = Validator::default();
-    let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
+    let body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
     let patch = parse_event_type_fields(&mut validator, body, BodyKind::Change);
     validator.finish(Some(patch))
 }
@@ -246,7 +247,7 @@ fn upsert_response((event_type, created): (EventTypeView, bool)) -> Response {
     responses(
         (status = 200, description = "a page of the list", body = ListBody<EventTypeOut>),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_event_types(
@@ -263,7 +264,7 @@ pub async fn list_event_types(
     let limit = parameters.parse_limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
     let mut found: ListPage<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
-    found.items.retain(|event_type| caller.may_see(&event_type.spec));
+    found.items.retain(|event_type| caller.may_see_event_type(&event_type.spec));
     let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| to_event_type_out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
@@ -322,7 +323,7 @@ fn escape_cursor(name: &str) -> String {
         (status = 409, description = "event_type_exists"),
         (status = 413, description = "too_large: the schemas or the body"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -332,7 +333,7 @@ pub async fn create_event_type(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (name, spec) = parse(&call.body)?;
-    audit::detail("name", name.as_str());
+    audit::add_event_detail("name", name.as_str());
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request_key(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
@@ -355,7 +356,7 @@ pub async fn create_event_type(
     responses(
         (status = 200, description = "the event type", body = EventTypeOut),
         (status = 404, description = "not_found: no such event type"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_event_type(
@@ -365,7 +366,7 @@ pub async fn get_event_type(
     Deadline(deadline): Deadline,
 ) -> Result<Json<EventTypeOut>, Problem> {
     let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
-    match caller.may_see(&found.spec) {
+    match caller.may_see_event_type(&found.spec) {
         true => Ok(Json(to_event_type_out(found, true))),
         false => Err(not_found_problem(MissingObject::EventType)),
     }
@@ -383,7 +384,7 @@ pub async fn get_event_type(
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 413, description = "too_large: the schemas or the body"),
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -411,7 +412,7 @@ pub async fn put_event_type(
         (status = 404, description = "not_found: no such event type"),
         (status = 413, description = "too_large: the schemas or the body"),
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -448,7 +449,7 @@ pub async fn patch_event_type(
         (status = 204, description = "archived or removed"),
         (status = 404, description = "not_found: no such event type"),
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

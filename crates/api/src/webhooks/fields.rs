@@ -10,7 +10,7 @@ use onceward_core::webhooks::{
     LabelError, Name,
     bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
-use onceward_http::json::{BoundedList, BoundedMap, Field, FromJson, Validator, excerpt};
+use onceward_http::json::{BoundedList, BoundedMap, Field, FromJson, Validator, truncate_for_error};
 
 use super::page::{INSTANT_ALLOWED, parse_wall_ms};
 
@@ -137,7 +137,7 @@ pub fn parse_retry_delays(
     let allowed = "a list of at most 32 whole numbers from 1 to 604800";
     let list = validator.required(field, || path.to_owned(), allowed)?;
     let count = list.count;
-    let Some(list) = list.all() else {
+    let Some(list) = list.into_vec_if_within_limit() else {
         validator.reject(path, format!("must be {allowed}, not of {count}"));
         return None;
     };
@@ -214,7 +214,7 @@ pub fn parse_timestamp(validator: &mut Validator, field: Field<String>, path: &s
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
     let wall_ms = parse_wall_ms(&text);
     if wall_ms.is_none() {
-        validator.reject(path, format!("must be {INSTANT_ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject(path, format!("must be {INSTANT_ALLOWED}, not {:?}", truncate_for_error(&text)));
     }
     wall_ms
 }
@@ -299,7 +299,7 @@ fn parse_header_members<T>(
     let mut seen = BTreeSet::new();
     let mut good = true;
     for name in headers.keys() {
-        let at = format!("{path}[{:?}]", excerpt(name));
+        let at = format!("{path}[{:?}]", truncate_for_error(name));
         if let Err(error) = check_header_name(name) {
             validator.reject(at, error);
             good = false;
@@ -321,12 +321,12 @@ fn parse_members<T, const MAX: usize>(
     read: impl Fn(&mut Validator, Field<String>, &str, &str) -> Option<T>,
 ) -> Option<BTreeMap<String, T>> {
     let (count, mut entries) = (given.count, BTreeMap::new());
-    let Some(given) = given.all() else {
+    let Some(given) = given.into_vec_if_within_limit() else {
         validator.reject(path, format!("must be {allowed}, not {count}"));
         return None;
     };
     for (name, value) in given {
-        let at = format!("{path}[{:?}]", excerpt(&name));
+        let at = format!("{path}[{:?}]", truncate_for_error(&name));
         if let Some(value) = read(validator, value, &at, what)
             && entries.insert(name, value).is_some()
         {

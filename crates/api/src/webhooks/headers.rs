@@ -8,8 +8,8 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{BoundedList, Field, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{BoundedList, Field, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use serde::Serialize;
@@ -53,7 +53,7 @@ object!(HeadersBody { headers, delete_headers: "deleteHeaders" });
 /// Parses and validates the body of `PUT`.
 pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
-    let body: HeadersBody = read_tolerantly(body, &mut validator)?;
+    let body: HeadersBody = read_ignoring_unknown(body, &mut validator)?;
     let headers = fields::parse_headers(&mut validator, body.headers, "headers");
     validator.finish(headers.map(|headers| headers.into_iter().map(|(name, value)| (name, Some(value))).collect()))
 }
@@ -61,12 +61,12 @@ pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
-    let body: HeadersBody = read_tolerantly(body, &mut validator)?;
+    let body: HeadersBody = read_ignoring_unknown(body, &mut validator)?;
     let headers = fields::parse_headers_patch(&mut validator, body.headers, "headers");
     let path = "deleteHeaders";
     let removed = validator.optional(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
     let count = removed.count;
-    let removed = removed.all().unwrap_or_else(|| {
+    let removed = removed.into_vec_if_within_limit().unwrap_or_else(|| {
         validator.reject(path, format!("must be at most {HEADERS_MAX} names, not {count}"));
         Vec::new()
     });
@@ -130,7 +130,7 @@ pub async fn store_headers(
     responses(
         (status = 200, description = "the headers", body = HeadersOut),
         EndpointNotFoundResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_headers(
@@ -151,7 +151,7 @@ pub async fn get_headers(
         (status = 204, description = "replaced"),
         EndpointNotFoundResponse,
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -174,7 +174,7 @@ pub async fn put_headers(
         (status = 204, description = "changed"),
         EndpointNotFoundResponse,
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

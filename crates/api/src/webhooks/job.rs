@@ -10,8 +10,8 @@ use onceward_core::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_rejecting},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{Field, Validator, object, read_rejecting_unknown_if},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
 use serde::Serialize;
@@ -101,7 +101,7 @@ object!(BulkBody {
 /// Parses and validates the body of `recover` and `replay-missing`.
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
-    let body: SinceBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
+    let body: SinceBody = read_rejecting_unknown_if(body, &mut validator, is_meant_as_filter)?;
     let filter = parse_time_range(&mut validator, body.since, body.until);
     if filter.after_wall_ms.is_some_and(|since| since < days_ago_ms(DAYS_MAX)) {
         validator.reject("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
@@ -112,7 +112,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 /// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
-    let body: BulkBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
+    let body: BulkBody = read_rejecting_unknown_if(body, &mut validator, is_meant_as_filter)?;
     let times = parse_time_range(&mut validator, body.since, body.until);
     let complete = BodyKind::Whole;
     let event_types =
@@ -250,7 +250,7 @@ async fn start_job(
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -278,7 +278,7 @@ pub async fn recover(
         EndpointNotFoundResponse,
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -313,7 +313,7 @@ pub async fn wake(
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -346,7 +346,7 @@ pub async fn replay_missing(
         EndpointNotFoundResponse,
         (status = 409, description = "conflict: statusCodeClass needs an upgrade that is not finished"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]
@@ -384,7 +384,7 @@ impl FromPathParam for JobId {
     responses(
         (status = 200, description = "a page of the list", body = ListBody<JobOut>),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_jobs(
@@ -411,7 +411,7 @@ pub async fn list_jobs(
     responses(
         (status = 200, description = "the job", body = JobOut),
         (status = 404, description = "not_found: no such task"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_job(
@@ -429,7 +429,7 @@ pub async fn get_job(
     responses(
         (status = 200, description = "the job; one that has ended is unchanged", body = JobOut),
         (status = 404, description = "not_found: no such task"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -450,7 +450,7 @@ pub async fn cancel_job(
         (status = 200, description = "the job; one that has finished is unchanged", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         (status = 404, description = "not_found: no such task or endpoint"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -17,8 +17,8 @@ use onceward_core::webhooks::{
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, RawObject, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{Field, Object, RawObject, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
 use onceward_settings::Permission;
@@ -224,7 +224,7 @@ pub struct PublishRequest {
 /// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8], retention_us: u64) -> Result<PublishRequest, Problem> {
     let mut validator = Validator::default();
-    let mut body: MessageBody = read_tolerantly(body, &mut validator)?;
+    let mut body: MessageBody = read_ignoring_unknown(body, &mut validator)?;
     let application = app::parse_inline_app(&mut validator, std::mem::take(&mut body.application), "");
     let message = parse_message(&mut validator, body, "", retention_us);
     validator.finish(message.map(|message| PublishRequest { message, application }))
@@ -298,7 +298,7 @@ pub(super) fn to_message_out(message: MessageView, with_content: bool) -> Messag
         (status = 409, description = "conflict: the eventId was used with other content"),
         (status = 413, description = "too_large: the payload or the body"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry with the same eventId or idempotency-key"),
     )
 )]
@@ -392,7 +392,7 @@ pub(crate) async fn create_application(
         (status = 200, description = "a page of the list", body = ListBody<MessageOut>),
         AppNotFoundResponse,
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_messages(
@@ -424,7 +424,7 @@ pub async fn list_messages(
         (status = 200, description = "the message", body = MessageOut),
         (status = 404, description = "not_found: no such application or message"),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_message(
@@ -450,7 +450,7 @@ pub async fn get_message(
     responses(
         (status = 204, description = "removed"),
         (status = 404, description = "not_found: no such application or message"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -108,12 +108,13 @@ fn refusal_problem(refusal: WebhookRefusal) -> Problem {
             let message = "was used for another request; repeat that one, or choose a new key";
             let errors = vec![FieldError { field: request::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
             let detail = format!("this idempotency-key {message}");
-            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_part(RequestPart::Header)
+            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.with_request_part(RequestPart::Header)
         }
     }
 }
 
 /// Returns a validation error for a single field.
 fn invalid_field_problem(part: RequestPart, field: &str, message: impl Into<String>) -> Problem {
-    Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_part(part)
+    Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }])
+        .with_request_part(part)
 }

@@ -8,7 +8,7 @@ use onceward_core::webhooks::{
     has_credentials,
 };
 use onceward_http::{
-    json::{BoundedList, Field, Object, RawObject, Validator, excerpt, object},
+    json::{BoundedList, Field, Object, RawObject, Validator, object, truncate_for_error},
     problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
@@ -118,7 +118,7 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
     }
     let mut text = |field: Field<String>, name: &str| {
         validator.text(
-            field.or_integer(),
+            field.accept_integer(),
             || format!("oauth.{name}"),
             OAUTH_TEXT_BYTES_MAX,
             "a text of 1 to 2048 bytes",
@@ -149,7 +149,7 @@ fn parse_scopes(validator: &mut Validator, field: Field<BoundedList<String, SCOP
         Field::<String>::Given(it) if !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic()) => Some(it),
         _ => None,
     };
-    let all = validator.required(field, || "oauth.scopes".to_owned(), ALLOWED)?.all();
+    let all = validator.required(field, || "oauth.scopes".to_owned(), ALLOWED)?.into_vec_if_within_limit();
     let all = all.and_then(|all| all.into_iter().map(scope).collect::<Option<Vec<_>>>());
     let all = all.filter(|all| all.concat().len() <= OAUTH_TEXT_BYTES_MAX);
     if all.is_none() {
@@ -168,7 +168,7 @@ fn parse_choice<T: Copy>(
     let text = validator.required(field, || path.to_owned(), &allowed)?;
     let found = choices.iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.reject(path, format!("must be {allowed}, not {:?}", excerpt(&text)));
+        validator.reject(path, format!("must be {allowed}, not {:?}", truncate_for_error(&text)));
     }
     found.map(|(_, choice)| *choice)
 }

@@ -19,7 +19,7 @@ use onceward_core::webhooks::{
     check_channel, check_tag,
 };
 use onceward_http::{
-    json::{DUPLICATE, Validator, excerpt},
+    json::{DUPLICATE, Validator, truncate_for_error},
     problem::{Problem, RequestPart},
 };
 use serde::Serialize;
@@ -55,7 +55,7 @@ impl FromRequestParts<App> for QueryParameters {
                 Entry::Vacant(vacant) => {
                     vacant.insert(value);
                 }
-                Entry::Occupied(first) => validator.reject(excerpt(first.key()), DUPLICATE),
+                Entry::Occupied(first) => validator.reject(truncate_for_error(first.key()), DUPLICATE),
             }
         }
         Ok(QueryParameters { single, event_types, known: Vec::new(), validator })
@@ -79,7 +79,7 @@ impl QueryParameters {
         let value = self.take(name)?;
         let parsed = parse(&value);
         if parsed.is_none() {
-            self.validator.reject(name, format!("must be {allowed}, not {:?}", excerpt(&value)));
+            self.validator.reject(name, format!("must be {allowed}, not {:?}", truncate_for_error(&value)));
         }
         parsed
     }
@@ -191,7 +191,8 @@ impl QueryParameters {
         for name in
             unknown.filter(|name| is_meant_as_filter(name)).chain(self.event_types.first().map(|_| "event_types"))
         {
-            self.validator.reject(excerpt(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
+            self.validator
+                .reject(truncate_for_error(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
         }
         self.finish_ignoring_unknown(read)
     }

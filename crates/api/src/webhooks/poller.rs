@@ -17,8 +17,8 @@ use onceward_core::{
 use onceward_dispatch::{SigningKey, sign};
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    json::{Field, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
 use serde::Serialize;
@@ -151,7 +151,7 @@ async fn poll_messages(
         (status = 200, description = "the messages", body = PolledOut),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn poll(
@@ -197,7 +197,7 @@ pub async fn poll(
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         InvalidRequestResponse,
-        NoQuorum,
+        NoQuorumResponse,
         (
             status = 504,
             description = "outcome_unknown: the commit may or may not have been applied; retrying is safe"
@@ -271,7 +271,7 @@ object!(CommitBody { offset });
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         InvalidRequestResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -284,7 +284,7 @@ pub async fn commit(
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     let mut validator = Validator::default();
-    let body: CommitBody = read_tolerantly(&call.body, &mut validator)?;
+    let body: CommitBody = read_ignoring_unknown(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
     set_consumer_offset(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
@@ -306,7 +306,7 @@ object!(SeekBody { after, offset });
 
 fn parse_seek(body: &[u8]) -> Result<ConsumerPosition, Problem> {
     let mut validator = Validator::default();
-    let body: SeekBody = read_tolerantly(body, &mut validator)?;
+    let body: SeekBody = read_ignoring_unknown(body, &mut validator)?;
     let has_time = !matches!(body.after, Field::Absent | Field::Null);
     let has_number = !matches!(body.offset, Field::Absent | Field::Null);
     let to = match (has_time, has_number) {
@@ -348,7 +348,7 @@ pub struct SeekOut {
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]

@@ -11,7 +11,7 @@ use onceward_core::webhooks::{CreateApp, Name, WebhookAction, WebhookAnswer, Web
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, Validator, object, read_tolerantly},
+    json::{Field, Object, Validator, object, read_ignoring_unknown},
     problem::Problem,
 };
 use serde::Serialize;
@@ -74,7 +74,7 @@ pub struct PortalLinkRequest {
 pub fn parse(body: &[u8]) -> Result<PortalLinkRequest, Problem> {
     const _: () = assert!(FILTER_MAX == 100 && WEEK_S == 604_800);
     let mut validator = Validator::default();
-    let body: PortalAccessBody = read_tolerantly(body, &mut validator)?;
+    let body: PortalAccessBody = read_ignoring_unknown(body, &mut validator)?;
     for (name, restricts_link) in [
         ("capabilities", !matches!(body.capabilities, Field::Absent | Field::Null)),
         ("readOnly", !matches!(body.read_only, Field::Absent | Field::Null | Field::Given(false))),
@@ -195,7 +195,7 @@ pub async fn logout(
     caller: Caller,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    let Some(token) = caller.portal_token() else {
+    let Some(token) = caller.portal_token_id() else {
         return Err(Problem::invalid("only tokens of the portal can be withdrawn; others are in the configuration"));
     };
     submit_action::<()>(&app, WebhookAction::DeletePortalToken { token }, None, deadline).await?;

@@ -9,7 +9,7 @@ use onceward_core::{
 };
 use onceward_http::{
     audit,
-    auth::customer::{hash, link_name},
+    auth::customer::{audit_name, hash_secret},
     problem::Problem,
 };
 use onceward_shard::OsEntropy;
@@ -33,8 +33,8 @@ pub async fn create(
 ) -> Result<String, Problem> {
     let secret = generate_secret();
     let ttl_us = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
-    let create = CreatePortalToken { app: owner, hash: hash(&secret), ttl_us, feature_flags };
+    let create = CreatePortalToken { app: owner, hash: hash_secret(&secret), ttl_us, feature_flags };
     let id: PortalTokenId = submit_action(app, WebhookAction::CreatePortalToken(create), None, deadline).await?;
-    audit::detail("link", link_name(id));
+    audit::add_event_detail("link", audit_name(id));
     Ok(format!("{id}.{secret}"))
 }

@@ -18,7 +18,7 @@ use onceward_core::{
 };
 use onceward_http::{
     auth::Caller,
-    call::{CountedBody, Deadline},
+    call::{BudgetedBody, Deadline},
     problem::{Code, Problem, RequestPart},
 };
 use onceward_shard::WebhookWrite;
@@ -150,7 +150,8 @@ impl<T: FromPathParam> FromRequestParts<App> for PathParam<T> {
 
 async fn path_param(parts: &mut Parts, app: &App, name: &str) -> Result<Option<String>, Problem> {
     let segments = RawPathParams::from_request_parts(parts, app).await;
-    let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_part(RequestPart::Path))?;
+    let segments =
+        segments.map_err(|_| Problem::invalid("the path cannot be read").with_request_part(RequestPart::Path))?;
     Ok(segments.iter().find(|(found, _)| *found == name).map(|(_, text)| text.to_owned()))
 }
 
@@ -201,7 +202,8 @@ impl FromRequest<App> for WriteRequest {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let is_from_svix_sdk =
             request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"svix-libs/"));
-        let CountedBody { bytes: body, budget_permit: _body_permit } = CountedBody::from_request(request, app).await?;
+        let BudgetedBody { bytes: body, budget_permit: _body_permit } =
+            BudgetedBody::from_request(request, app).await?;
         // Use a keyed digest, because the body may contain a secret that a plain hash would expose to brute force.
         let fingerprint =
             if key.is_some() { app.vault.keyed_digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };

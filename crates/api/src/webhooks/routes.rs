@@ -6,7 +6,7 @@ use onceward_http::{
         AuditMode::{Change, Secret, Unaudited},
         AuditSection,
     },
-    auth::Access::{self, AnyToken, Customer, Open, Unbound},
+    auth::AccessRequirement::{self, AnyToken, Customer, Open, Unbound},
     routes,
 };
 use onceward_settings::Permission::{Cluster, Publish, Webhooks};
@@ -90,13 +90,13 @@ pub(crate) fn routes(state: &App) -> Routes {
     };
     let of_apps = endpoint_routes(state, Customer(Webhooks), AuditSection::Services);
     let of_cluster = endpoint_routes(state, Unbound(Cluster), AuditSection::Cluster)
-        .with_paths(|path| operational_path(path).expect("all paths are listed"));
-    others.merge(of_apps).merge(of_cluster.with_modifier(&OperationalEndpointDocs))
+        .map_paths(|path| operational_path(path).expect("all paths are listed"));
+    others.merge(of_apps).merge(of_cluster.with_openapi_modifier(&OperationalEndpointDocs))
 }
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
 /// endpoints.
-fn endpoint_routes(state: &App, access: Access, section: AuditSection) -> Routes {
+fn endpoint_routes(state: &App, access: AccessRequirement, section: AuditSection) -> Routes {
     routes! { state;
         endpoint::list_endpoints => access, Unaudited;
         endpoint::create_endpoint => access, Change(section), BODY;

@@ -13,7 +13,7 @@ use std::{
 use arc_swap::ArcSwap;
 use jsonschema::{PatternOptions, ValidationError, ValidationOptions, Validator};
 use onceward_core::webhooks::{Name, NewMessage};
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use onceward_shard::Service;
 use serde_json::Value;
 
@@ -125,7 +125,7 @@ fn linear_time_options() -> ValidationOptions<'static> {
 fn error_message(error: &ValidationError<'_>) -> String {
     let path = error.instance_path().to_string();
     let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();
-    if path.is_empty() { what } else { format!("{what}, at {}", excerpt(&path)) }
+    if path.is_empty() { what } else { format!("{what}, at {}", truncate_for_error(&path)) }
 }
 
 #[cfg(test)]

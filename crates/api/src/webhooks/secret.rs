@@ -17,8 +17,8 @@ use onceward_core::{
 use onceward_dispatch::{SigningKey, is_ed25519_pair};
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_tolerantly},
-    openapi::{NoQuorum, NotApplied},
+    json::{Field, Validator, object, read_ignoring_unknown},
+    openapi::{NoQuorumResponse, NotAppliedResponse},
     problem::{Code, Problem},
 };
 use onceward_shard::OsEntropy;
@@ -100,7 +100,7 @@ object!(RotateBody { key, grace_period_seconds: "gracePeriodSeconds" });
 pub fn parse_rotate_request(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
     const _: () = assert!(GRACE_SECONDS_MAX == 604_800);
     let mut validator = Validator::default();
-    let body: RotateBody = read_tolerantly(body, &mut validator)?;
+    let body: RotateBody = read_ignoring_unknown(body, &mut validator)?;
     let key = BodyKind::Whole.parse_optional(body.key, |field| parse_secret(&mut validator, field, "key"));
     let grace = BodyKind::Whole.parse_optional(body.grace_period_seconds, |field| {
         let path = || "gracePeriodSeconds".to_owned();
@@ -124,7 +124,7 @@ pub struct SecretOut {
     responses(
         (status = 200, description = "the newest secret", body = SecretOut),
         EndpointNotFoundResponse,
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_secret(
@@ -173,7 +173,7 @@ pub async fn newest_secret(
         (status = 400, description = "limit_reached: too many previous secrets are still valid"),
         EndpointNotFoundResponse,
         InvalidOrKeyMismatchResponse,
-        NotApplied,
+        NotAppliedResponse,
         OutcomeUnknownResponse,
     )
 )]

@@ -12,7 +12,7 @@ use onceward_api::App;
 use onceward_core::{format::Capability, gates::bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     call::{Deadline, PathSegments, TextBody},
-    openapi::NotApplied,
+    openapi::NotAppliedResponse,
     problem::{Code, Problem},
 };
 use onceward_shard::{GateTable, PutDomainOutcome};
@@ -83,7 +83,7 @@ pub fn parse_domain_config(app: &App, domain: &str, text: &str) -> Result<Domain
         (status = 400, description = "invalid_request, with the line; the old limits stay"),
         (status = 409, description = "conflict: only a cluster that has finished its upgrade can read this text"),
         (status = 413, description = "too_large: the body is too large, or there are too many domains"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retrying is safe"),
     )
 )]
@@ -147,7 +147,7 @@ pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, P
         (status = 204, description = "deleted"),
         (status = 202, description = "deleted; the nodes in pending_nodes learn of it later", body = DomainChangeBody),
         (status = 404, description = "not_found: no such domain"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry"),
     )
 )]

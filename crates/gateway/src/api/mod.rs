@@ -13,7 +13,7 @@ use onceward_http::{
         AuditMode::{Change, Unaudited},
         AuditSection,
     },
-    auth::Access::{Either, Proxy, Unbound},
+    auth::AccessRequirement::{Either, Proxy, Unbound},
     routes,
 };
 use onceward_settings::Permission;

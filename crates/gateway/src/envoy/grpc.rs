@@ -151,7 +151,7 @@ impl RequestHandler for EnvoyService {
         })
     }
 
-    fn respond_overflow(
+    fn respond_over_limit(
         &self,
         refusal: Problem,
         _peer: IpAddr,

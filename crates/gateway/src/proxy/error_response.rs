@@ -62,7 +62,7 @@ pub fn respond(problem: Problem) -> Response {
         _ => "invalid_request_error",
     };
     let error = SdkError { message: &problem.detail, kind, code: problem.code.as_str() };
-    let mut response = problem.respond_with(&GateErrorBody { problem: problem.members(), error });
+    let mut response = problem.response_with_body(&GateErrorBody { problem: problem.common_members(), error });
     let should_retry = match problem.code {
         // By default, these SDKs retry every 409.
         Code::Indeterminate | Code::AnswerNotKept => Some(false),

@@ -101,12 +101,12 @@ use onceward_core::{
     system::Gate,
 };
 use onceward_http::{
-    Listener, REPLAYED, REQUEST_ID, RequestBody, RequestHandler, apply_target_host,
-    call::{PeekedBody, peek, read_whole, require_uncompressed},
+    Listener, REPLAYED, REQUEST_ID, RequestBody, RequestHandler,
+    call::{PeekedBody, peek_body, read_body_bytes, require_uncompressed},
     check_host,
     metrics::Metrics,
     problem::{Code, Problem},
-    request_id_of,
+    request_id_of, set_host_from_absolute_uri,
 };
 use onceward_shard::OsEntropy;
 use onceward_tasks::abort_on_panic;
@@ -231,7 +231,7 @@ impl RequestHandler for Proxy {
         Box::pin(self.handle_request(peer, request.map(Body::new)))
     }
 
-    fn respond_overflow(
+    fn respond_over_limit(
         &self,
         problem: Problem,
         _peer: IpAddr,
@@ -276,7 +276,7 @@ impl ProxyState {
         }
         check_host(&request)?;
         let (mut head, body) = request.into_parts();
-        apply_target_host(&mut head);
+        set_host_from_absolute_uri(&mut head);
         let gates = self.gateway.api.service.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
@@ -370,11 +370,11 @@ impl ProxyState {
             with_parser_guess_hint(!matched.without_guesses().reads_body(), problem)
         };
         if matched.reads_body() {
-            let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
+            let whole = read_body_bytes(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields {
             let PeekedBody { body: rest, start, is_complete: is_whole } =
-                Box::pin(peek(body, bytes_max, frontend)).await?;
+                Box::pin(peek_body(body, bytes_max, frontend)).await?;
             if !is_whole {
                 return StreamedFieldChecker::wrap_body(context, matched, &start, rest)
                     .map(|(body, late)| (body, None, Some(late)));
@@ -391,7 +391,7 @@ impl ProxyState {
         if matched.shadows_read_body() && require_uncompressed(headers).is_ok() {
             if read.is_none() {
                 let PeekedBody { body: rest, start, is_complete: is_whole } =
-                    Box::pin(peek(body, bytes_max, frontend)).await?;
+                    Box::pin(peek_body(body, bytes_max, frontend)).await?;
                 (body, read) = (rest, is_whole.then_some(start));
             }
             matched.has_body_for_shadows = read.is_some();
@@ -442,7 +442,7 @@ impl ProxyState {
             idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
                 Some(read) if read.len() <= body_bytes_max => read,
-                _ => read_whole(body, body_bytes_max, frontend).await.map_err(blame)?,
+                _ => read_body_bytes(body, body_bytes_max, frontend).await.map_err(blame)?,
             };
             let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let format = self.gateway.api.service.format();
@@ -462,7 +462,7 @@ impl ProxyState {
         }
         if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
-                true => asked.edit_buffered(read_whole(body, body_bytes_max, frontend).await?).into(),
+                true => asked.edit_buffered(read_body_bytes(body, body_bytes_max, frontend).await?).into(),
                 false => {
                     headers.remove(header::CONTENT_LENGTH);
                     asked.edit_streaming(body)

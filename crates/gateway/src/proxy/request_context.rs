@@ -13,7 +13,7 @@ use onceward_core::{
 };
 use onceward_http::{
     bounds::DEADLINE_MS_MAX,
-    client::network,
+    client::client_network,
     problem::{Code, Problem},
 };
 use onceward_shard::{CheckError, CheckRequest, CheckResult, GateTable};
@@ -138,7 +138,7 @@ impl<'v> RequestContext<'v> {
     /// Lists this request among those that a shadow limit would have denied. Its key couldn't be read, so the key
     /// template and the client's address are shown instead.
     pub fn record_unreadable_shadow_key(&self, shadow: &LimitSpec) {
-        let key = format!("{} from {}", shadow.key, network(self.sender.client));
+        let key = format!("{} from {}", shadow.key, client_network(self.sender.client));
         self.gateway.api.record_shadow_error_as_denial(
             &CheckItem::new(shadow.policy.as_str(), key, shadow.cost),
             DenialReason::Unreadable,
@@ -243,7 +243,7 @@ impl<'v> RequestContext<'v> {
     /// address.
     pub fn plan_preflight(&self) -> RequestPlan<'v> {
         let policy = Policy::implicit_name_for_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
-        let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
+        let key = format!("preflight:{}:{}", self.gate.name, client_network(self.sender.client));
         RequestPlan { checks: vec![CheckItem::new(policy, key, 1)], ..RequestPlan::default() }
     }
 

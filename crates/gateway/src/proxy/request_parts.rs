@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::{HeaderName, header, request::Parts as Head};
 use onceward_core::gates::{DuplicatePart, Identity, KeyPart, RequestPartLookup, cookie_value, form_value, json_value};
-use onceward_http::client::{client_address, is_trusted, network};
+use onceward_http::client::{client_address, client_network, is_trusted_proxy};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ impl RequestAddresses {
         RequestAddresses {
             peer: peer.to_canonical(),
             client: client_address(trusted, peer, &head.headers),
-            is_trusted_proxy: is_trusted(trusted, peer),
+            is_trusted_proxy: is_trusted_proxy(trusted, peer),
         }
     }
 }
@@ -49,7 +49,7 @@ impl<'r> RequestParts<'r> {
             head,
             body,
             claims,
-            client: network(sender.client).to_string(),
+            client: client_network(sender.client).to_string(),
             is_from_trusted_proxy: sender.is_trusted_proxy,
             identity: None,
         }

@@ -26,7 +26,7 @@ use recorder::StoreTask;
 use crate::{
     auth::Caller,
     bounds::{AUDIT_NAME_BYTES_MAX, AUDIT_PATH_BYTES_MAX, AUDIT_WAIT_DIVISOR},
-    call::{RequestContext, context, requested_timeout},
+    call::{RequestContext, request_context, requested_timeout},
     problem::Problem,
     request_id, svix,
 };
@@ -64,8 +64,8 @@ struct PendingEvent {
 
 impl AuditedCall {
     fn new(audited: AuditMode, request: &Request) -> AuditedCall {
-        let context = context(request.extensions());
-        let request_id = request_id::with_serial(request.headers(), context.serial);
+        let context = request_context(request.extensions());
+        let request_id = request_id::from_headers_or_serial(request.headers(), context.serial);
         let event = AuditEvent {
             wall_ms: 0,
             node: NodeId(context.frontend.node),
@@ -110,7 +110,7 @@ where
     let mut response = CURRENT_CALL.scope(call.clone(), answer(request)).await;
     if is_webhooks {
         // Rewrite first, because that may change the status.
-        response = svix::rewrite(response);
+        response = svix::rewrite_error_response(response);
     }
     // Prefer the problem's status, because a page may show an error in a 200 response.
     let status = response.extensions().get::<Problem>().map_or(response.status(), |problem| problem.status);
@@ -135,7 +135,7 @@ pub async fn set_caller(caller: &Caller, has_permission: bool) {
     };
     {
         let mut draft = call.draft();
-        (draft.section, draft.event.actor) = (Some(section), caller.actor());
+        (draft.section, draft.event.actor) = (Some(section), caller.audit_actor());
     }
     if has_permission && matches!(call.audited, AuditMode::Change(_)) {
         call.record(None).await;
@@ -144,7 +144,7 @@ pub async fn set_caller(caller: &Caller, has_permission: bool) {
 
 /// Adds a named value to the current call's audit event, for information that is not in the request's path. Never pass
 /// a secret.
-pub fn detail(name: &'static str, value: impl Display) {
+pub fn add_event_detail(name: &'static str, value: impl Display) {
     // Do nothing if the call is not audited.
     let _ = CURRENT_CALL.try_with(|call| {
         let about = &mut call.draft().event.about;

@@ -68,12 +68,13 @@ impl AuditRecorder {
         wait: Duration,
     ) -> Option<StoreTask> {
         if !self.service.format().supports(Capability::AuditLog) {
-            log(section, &event, "not replicated: this node is no member of a cluster with format 3").await;
+            write_to_local_log(section, &event, "not replicated: this node is no member of a cluster with format 3")
+                .await;
             return None;
         }
         let queue = &self.queues[section as usize];
         let Ok(permit) = queue.backlog.clone().try_acquire_owned() else {
-            log(section, &event, "not replicated: too many events are waiting").await;
+            write_to_local_log(section, &event, "not replicated: too many events are waiting").await;
             return None;
         };
         let wait = if queue.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
@@ -88,13 +89,13 @@ impl AuditRecorder {
             }
             let number = timeout_at(until, task_queue.store(service.as_ref(), &mut command, notify)).await.ok();
             if number.is_none() {
-                log(section, &command.event, "not replicated: the system shard did not take it").await;
+                write_to_local_log(section, &command.event, "not replicated: the system shard did not take it").await;
             }
             number
         });
         if !matches!(timeout(wait, stored).await, Ok(Ok(()))) {
             queue.is_late.store(true, Ordering::Relaxed);
-            log(section, &event, "not replicated yet").await;
+            write_to_local_log(section, &event, "not replicated yet").await;
         }
         Some(storing)
     }
@@ -123,7 +124,7 @@ impl SectionQueue {
 
 /// Writes the event to this node's log, and waits until the line is flushed, unless standard error stalls. The logger
 /// quotes and escapes each field, so none can forge a line.
-async fn log(section: AuditSection, event: &AuditEvent, why: &str) {
+async fn write_to_local_log(section: AuditSection, event: &AuditEvent, why: &str) {
     warn!(
         why,
         section = section.as_str(),

@@ -10,12 +10,12 @@ use onceward_core::{
 };
 use onceward_settings::{Permission, SecretHash, TokenExpiry, TokenSettings};
 
-use super::customer::link_name;
+use super::customer::audit_name;
 use crate::problem::{Code, Problem};
 
 /// What an operation requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum AccessRequirement {
     /// No token is required.
     Open,
     /// Any valid token.
@@ -23,22 +23,22 @@ pub enum Access {
     /// A token with this permission. It may be bound to an account, so the handler must check whose data the request is
     /// about.
     Permission(Permission),
-    /// Like [`Access::Permission`], but customers with a portal token may also call it, for their own endpoints.
+    /// Like [`AccessRequirement::Permission`], but customers with a portal token may also call it, for their own endpoints.
     Customer(Permission),
-    /// Like [`Access::Permission`], for a proxy that asks whether its client's request may pass. See
+    /// Like [`AccessRequirement::Permission`], for a proxy that asks whether its client's request may pass. See
     /// [`super::PROXY_TOKEN_HEADER`].
     Proxy(Permission),
     /// A token with this permission that is not bound to an account, because the operation concerns all accounts.
     Unbound(Permission),
-    /// Like [`Access::Unbound`], with either of these permissions.
+    /// Like [`AccessRequirement::Unbound`], with either of these permissions.
     Either(Permission, Permission),
-    /// A token with this permission or with `support`. Unlike with [`Access::Either`], it may be bound to an account.
+    /// A token with this permission or with `support`. Unlike with [`AccessRequirement::Either`], it may be bound to an account.
     OrSupport(Permission),
 }
 
-impl From<Permission> for Access {
-    fn from(permission: Permission) -> Access {
-        Access::Permission(permission)
+impl From<Permission> for AccessRequirement {
+    fn from(permission: Permission) -> AccessRequirement {
+        AccessRequirement::Permission(permission)
     }
 }
 
@@ -81,14 +81,14 @@ impl From<&TokenSettings> for Token {
 pub struct Caller(Option<Arc<Token>>);
 
 impl Caller {
-    pub(super) fn with(token: Arc<Token>) -> Caller {
+    pub(super) fn from_token(token: Arc<Token>) -> Caller {
         Caller(Some(token))
     }
 
     /// Returns the caller for an authenticated portal token.
-    pub fn customer(id: PortalTokenId, token: PortalTokenView) -> Caller {
+    pub fn from_portal_token(id: PortalTokenId, token: PortalTokenView) -> Caller {
         let account = token.app.account();
-        Caller::with(Arc::new(Token {
+        Caller::from_token(Arc::new(Token {
             name: "portal".to_owned(),
             hash: SecretHash(token.hash),
             permissions: vec![Permission::Webhooks, Permission::Publish],
@@ -103,41 +103,49 @@ impl Caller {
     }
 
     /// Returns the id of the portal token that the request was made with, if any.
-    pub fn portal_token(&self) -> Option<PortalTokenId> {
+    pub fn portal_token_id(&self) -> Option<PortalTokenId> {
         Some(self.portal()?.id)
     }
 
     /// Returns the caller as the audit log names it.
-    pub(crate) fn actor(&self) -> Actor {
+    pub(crate) fn audit_actor(&self) -> Actor {
         let Some(token) = &self.0 else { return Actor::Anybody };
         let account = token.account.as_ref().map(|account| account.as_str().to_owned());
         match &token.portal {
-            Some(portal) => Actor::Customer { link: link_name(portal.id), account: account.unwrap_or_default() },
+            Some(portal) => Actor::Customer { link: audit_name(portal.id), account: account.unwrap_or_default() },
             None => Actor::Token { name: token.name.clone(), account },
         }
     }
 
     /// Returns whether the caller may see an event type. Customers don't see types with a feature flag that their token
     /// lacks.
-    pub fn may_see(&self, event_type: &EventTypeSpec) -> bool {
+    pub fn may_see_event_type(&self, event_type: &EventTypeSpec) -> bool {
         let (Some(portal), Some(flag)) = (self.portal(), &event_type.feature_flag) else { return true };
         portal.feature_flags.contains(flag)
     }
 
-    pub fn check_access(&self, access: Access) -> Result<(), Problem> {
+    pub fn check_access(&self, access: AccessRequirement) -> Result<(), Problem> {
         match access {
-            Access::Open | Access::AnyToken => Ok(()),
-            Access::Customer(permission) => self.check_permission(permission),
+            AccessRequirement::Open | AccessRequirement::AnyToken => Ok(()),
+            AccessRequirement::Customer(permission) => self.check_permission(permission),
             _ if self.portal().is_some() => {
                 Err(Problem::new(Code::Forbidden, "this token is for the endpoints of one application"))
             }
-            Access::Permission(permission) | Access::Proxy(permission) => self.check_permission(permission),
-            Access::Unbound(permission) => self.check_permission(permission).and_then(|()| self.check_unbound()),
-            Access::OrSupport(permission) => {
+            AccessRequirement::Permission(permission) | AccessRequirement::Proxy(permission) => {
+                self.check_permission(permission)
+            }
+            AccessRequirement::Unbound(permission) => {
+                self.check_permission(permission).and_then(|()| self.require_no_bound_account())
+            }
+            AccessRequirement::OrSupport(permission) => {
                 self.check_permission(Permission::Support).or_else(|_| self.check_permission(permission))
             }
-            Access::Either(one, other) => {
-                self.check_access(Access::Unbound(if self.check_permission(other).is_ok() { other } else { one }))
+            AccessRequirement::Either(one, other) => {
+                self.check_access(AccessRequirement::Unbound(if self.check_permission(other).is_ok() {
+                    other
+                } else {
+                    one
+                }))
             }
         }
     }
@@ -156,7 +164,7 @@ impl Caller {
         }
     }
 
-    fn check_unbound(&self) -> Result<(), Problem> {
+    fn require_no_bound_account(&self) -> Result<(), Problem> {
         match self.bound_to() {
             Some(_) => Err(Problem::new(
                 Code::Forbidden,
@@ -219,7 +227,7 @@ mod tests {
             account: Some(account.to_owned()),
             ..TokenSettings::default()
         };
-        Caller::with(Arc::new(Token::from(&settings)))
+        Caller::from_token(Arc::new(Token::from(&settings)))
     }
 
     #[test]

@@ -16,13 +16,13 @@ use crate::{
     problem::{Code, Problem},
 };
 
-pub fn hash(secret: &str) -> TokenHash {
+pub fn hash_secret(secret: &str) -> TokenHash {
     SecretHash::of(secret.as_bytes()).0
 }
 
 /// Returns a portal token's name for the audit log. The prefix is omitted, so that the name isn't mistaken for a leaked
 /// token.
-pub fn link_name(id: PortalTokenId) -> String {
+pub fn audit_name(id: PortalTokenId) -> String {
     id.to_string().trim_start_matches(PortalTokenId::PREFIX).to_owned()
 }
 
@@ -33,11 +33,11 @@ pub async fn authenticate(
     client: IpAddr,
     deadline: Instant,
 ) -> Result<(PortalTokenId, PortalTokenView), Problem> {
-    let wrong = || frontend.authenticator.wrong_token(client);
+    let wrong = || frontend.authenticator.reject_invalid_token(client);
     let (id, secret) = text.split_once('.').ok_or_else(wrong)?;
     let id = PortalTokenId::parse(id).ok_or_else(wrong)?;
     let found = match frontend.service.webhook_query(WebhookQuery::PortalToken { token: id }, deadline).await? {
-        WebhookAnswer::PortalToken(found) if bool::from(found.hash.ct_eq(&hash(secret))) => found,
+        WebhookAnswer::PortalToken(found) if bool::from(found.hash.ct_eq(&hash_secret(secret))) => found,
         _ => return Err(wrong()),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::problem::{Code, Problem};
 const HINT: &str = "this node has no [[auth.tokens]], so it serves programs on its own machine only";
 
 /// Refuses a request that a web page may have sent.
-pub fn check(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn reject_browser_request(headers: &HeaderMap) -> Result<(), Problem> {
     let refuse = |what: String| Err(Problem::new(Code::Forbidden, format!("{HINT}: {what}")));
     let host = headers.get(header::HOST).map(|host| host.to_str().unwrap_or_default());
     // Only HTTP/1.0 may omit the Host header, and no browser uses that version.
@@ -62,7 +62,7 @@ mod tests {
     fn passes(headers: &[(&'static str, &'static str)]) -> bool {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-        check(&headers.collect()).is_ok()
+        reject_browser_request(&headers.collect()).is_ok()
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{net::IpAddr, sync::Arc, time::Instant};
 use arc_swap::ArcSwapOption;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use caller::Token;
-pub use caller::{Access, Caller};
+pub use caller::{AccessRequirement, Caller};
 pub use local::cross_site_header;
 use onceward_core::webhooks::PortalTokenId;
 use onceward_settings::{AuthSettings, SecretHash, TokenExpiry};
@@ -54,26 +54,33 @@ impl Authenticator {
 
     /// Returns whether this is one of the configured API tokens.
     pub fn has_token(&self, token: &str) -> bool {
-        self.tokens.load().as_deref().is_some_and(|tokens| find(tokens, &SecretHash::of(token.as_bytes())).is_some())
+        self.tokens
+            .load()
+            .as_deref()
+            .is_some_and(|tokens| find_token_by_hash(tokens, &SecretHash::of(token.as_bytes())).is_some())
     }
 
     /// Identifies the caller of a request. Later log lines about the request include the token's name.
     pub fn identify(&self, headers: &HeaderMap, client: IpAddr) -> Result<Caller, Problem> {
         let tokens = self.tokens.load();
-        let Some(tokens) = tokens.as_deref() else { return local::check(headers).map(|()| Caller::default()) };
-        let Some(presented) = bearer(headers) else {
+        let Some(tokens) = tokens.as_deref() else {
+            return local::reject_browser_request(headers).map(|()| Caller::default());
+        };
+        let Some(presented) = bearer_token(headers) else {
             return Err(Problem::new(Code::Unauthorized, "this needs a token: Authorization: Bearer TOKEN"));
         };
-        let Some(token) = find(tokens, &SecretHash::of(presented)) else { return Err(self.wrong_token(client)) };
+        let Some(token) = find_token_by_hash(tokens, &SecretHash::of(presented)) else {
+            return Err(self.reject_invalid_token(client));
+        };
         Span::current().record("token", &token.name);
         if token.expires_at.is_some_and(TokenExpiry::has_passed) {
             return Err(Problem::new(Code::Unauthorized, "the token has expired"));
         }
-        Ok(Caller::with(token.clone()))
+        Ok(Caller::from_token(token.clone()))
     }
 
     /// Counts an invalid token and returns the error for it. An address that keeps sending them gets a 429.
-    pub fn wrong_token(&self, client: IpAddr) -> Problem {
+    pub fn reject_invalid_token(&self, client: IpAddr) -> Problem {
         let Err(throttled) = self.wrong_tokens.record_failure(client, Instant::now()) else {
             return Problem::new(Code::Unauthorized, "the token is wrong");
         };
@@ -97,18 +104,18 @@ pub(crate) fn proxy_auth_headers(headers: &HeaderMap) -> HeaderMap {
 
 /// Returns the bearer token if it has the prefix of a customer's portal token.
 pub fn portal_token(headers: &HeaderMap) -> Option<&str> {
-    str::from_utf8(bearer(headers)?).ok().filter(|token| token.starts_with(PortalTokenId::PREFIX))
+    str::from_utf8(bearer_token(headers)?).ok().filter(|token| token.starts_with(PortalTokenId::PREFIX))
 }
 
 /// Finds the token with this hash. It compares all tokens, even after a match, so that the timing reveals nothing.
-fn find<'a>(tokens: &'a [Arc<Token>], presented: &SecretHash) -> Option<&'a Arc<Token>> {
+fn find_token_by_hash<'a>(tokens: &'a [Arc<Token>], presented: &SecretHash) -> Option<&'a Arc<Token>> {
     tokens
         .iter()
         .fold(None, |found, token| if bool::from(token.hash.0.ct_eq(&presented.0)) { Some(token) } else { found })
 }
 
 /// Returns the token in `Authorization: Bearer TOKEN`. If the header occurs twice, both are ignored.
-fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
+fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let value = values.next()?.as_bytes();
     if values.next().is_some() {
@@ -190,7 +197,7 @@ mod tests {
     fn everything_is_allowed_until_a_reload_adds_tokens() {
         let authenticator = Authenticator::new(&AuthSettings::default());
         let anybody = authenticator.identify(&HeaderMap::new(), CLIENT).expect("no token is asked for");
-        assert!(Permission::ALL.iter().all(|right| anybody.check_access(Access::Unbound(*right)).is_ok()));
+        assert!(Permission::ALL.iter().all(|right| anybody.check_access(AccessRequirement::Unbound(*right)).is_ok()));
         assert!(authenticator.reload(&AuthSettings { tokens: vec![token("admin", Role::Admin)] }));
         assert_eq!(code(authenticator.identify(&HeaderMap::new(), CLIENT)), Some(Code::Unauthorized));
         // A reload without tokens changes nothing.

@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     bounds::{AUTH_FAILURE_REFILL_INTERVAL, AUTH_FAILURES_BURST},
-    client::network,
+    client::client_network,
 };
 
 /// The size of the table into which addresses are hashed. After a collision, the worst case is that a client with an
@@ -54,7 +54,7 @@ impl AuthFailureLimiter {
         let now_us = micros(now.saturating_duration_since(self.start));
         let (each_us, most_us) =
             (micros(AUTH_FAILURE_REFILL_INTERVAL), micros(AUTH_FAILURE_REFILL_INTERVAL * AUTH_FAILURES_BURST));
-        let slot = &self.refilled_at_us[self.hasher.hash_one(network(client)) as usize % SLOTS];
+        let slot = &self.refilled_at_us[self.hasher.hash_one(client_network(client)) as usize % SLOTS];
         let counted = slot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |refilled_at_us| {
             let next_us = refilled_at_us.max(now_us) + each_us;
             (next_us <= now_us + most_us).then_some(next_us)

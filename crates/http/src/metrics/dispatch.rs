@@ -16,7 +16,7 @@ use prometheus_client::{
 };
 
 /// Builds a registry of the `onceward_webhook_*` metrics from these statistics.
-pub fn registry(stats: &DispatchStats) -> Registry {
+pub fn build_registry(stats: &DispatchStats) -> Registry {
     let mut registry = Registry::with_prefix("onceward_webhook");
     let attempts = Family::<[(&str, &str); 1], Counter>::default();
     let outcomes = [
@@ -61,7 +61,7 @@ pub fn registry(stats: &DispatchStats) -> Registry {
 }
 
 /// Builds a registry of the `onceward_inbox_*` metrics from these backlogs.
-pub fn inbox_registry(backlogs: &[InboxBacklog]) -> Registry {
+pub fn build_inbox_registry(backlogs: &[InboxBacklog]) -> Registry {
     let gauges = |value: fn(&InboxBacklog) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
         for backlog in backlogs {
@@ -115,7 +115,7 @@ mod tests {
         stats.lag_counts[0] = 2;
         stats.lag_counts[LAG_BOUNDS_MS.len()] = 1;
         let mut text = String::new();
-        encode_registry(&mut text, &registry(&stats)).unwrap();
+        encode_registry(&mut text, &build_registry(&stats)).unwrap();
         for line in [
             "onceward_webhook_attempts_total{outcome=\"2xx\"} 3",
             "onceward_webhook_lag_seconds_sum 1.5",

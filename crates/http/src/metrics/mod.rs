@@ -298,12 +298,12 @@ impl Metrics {
     }
 
     /// Counts a gate's lookup of a caller's credentials.
-    pub fn record_identification(&self, outcome: &'static str) {
+    pub fn record_credential_lookup(&self, outcome: &'static str) {
         self.identifications.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a request to a route that receives webhooks.
-    pub fn received(&self, inbox: &str, outcome: &'static str) {
+    pub fn record_inbox_request(&self, inbox: &str, outcome: &'static str) {
         self.received.get_or_create(&InboxLabels { inbox: inbox.to_owned(), outcome }).inc();
     }
 
@@ -332,9 +332,9 @@ impl Metrics {
     pub fn render(&self, node: &NodeStats, dispatch: &DispatchStats) -> String {
         let mut text = String::with_capacity(16 * 1024);
         let written = encode_registry(&mut text, &self.registry)
-            .and_then(|()| encode_registry(&mut text, &node::registry(node)))
-            .and_then(|()| encode_registry(&mut text, &dispatch::registry(dispatch)))
-            .and_then(|()| encode_registry(&mut text, &dispatch::inbox_registry(&dispatch.backlogs)))
+            .and_then(|()| encode_registry(&mut text, &node::build_registry(node)))
+            .and_then(|()| encode_registry(&mut text, &dispatch::build_registry(dispatch)))
+            .and_then(|()| encode_registry(&mut text, &dispatch::build_inbox_registry(&dispatch.backlogs)))
             .and_then(|()| encode_eof(&mut text));
         written.expect("a string takes all that is written");
         text

@@ -12,7 +12,7 @@ use prometheus_client::{
 };
 
 /// Builds a registry of the `onceward_*` metrics from these statistics.
-pub fn registry(stats: &NodeStats) -> Registry {
+pub fn build_registry(stats: &NodeStats) -> Registry {
     let mut registry = Registry::with_prefix("onceward");
     let (writer, store) = (&stats.log_writer, &stats.store);
     let counters = [

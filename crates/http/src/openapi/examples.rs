@@ -3,9 +3,9 @@
 
 use serde_json::{Value, json};
 
-use super::{children, operations};
+use super::{json_children, operations};
 
-pub(super) fn add(document: &mut Value) {
+pub(super) fn add_examples(document: &mut Value) {
     for operation in operations(document) {
         if let Some(body) = operation["operationId"].as_str().and_then(example_body) {
             if body.get("token").is_some() {
@@ -14,7 +14,8 @@ pub(super) fn add(document: &mut Value) {
             operation["requestBody"]["content"]["application/json"]["example"] = body;
         }
         let key = if operation["tags"][0] == "idempotency" { "order-1" } else { "alice" };
-        for parameter in operation.get_mut("parameters").into_iter().flat_map(children).filter(|it| it["in"] == "path")
+        for parameter in
+            operation.get_mut("parameters").into_iter().flat_map(json_children).filter(|it| it["in"] == "path")
         {
             parameter["example"] = json!(match parameter["name"].as_str().unwrap_or_default() {
                 "policy" => "api",

@@ -4,30 +4,30 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::{SCHEMAS, children, operations};
+use super::{SCHEMAS, json_children, operations};
 
-pub(super) fn adapt(document: &mut Value) {
-    open_objects(document);
+pub(super) fn adapt_for_client_generators(document: &mut Value) {
+    allow_additional_properties(document);
     merge_begin_responses(document);
     let mut schemas = document["components"]["schemas"].take();
     let (mut sent, mut received) = (BTreeSet::new(), BTreeSet::new());
     for operation in operations(document).map(|operation| &*operation) {
-        collect_names(&operation["requestBody"], &schemas, &mut sent);
-        collect_names(&operation["responses"], &schemas, &mut received);
+        collect_referenced_schemas(&operation["requestBody"], &schemas, &mut sent);
+        collect_referenced_schemas(&operation["responses"], &schemas, &mut received);
     }
     sent.difference(&received).for_each(|name| allow_null(&mut schemas[name]));
     document["components"]["schemas"] = schemas;
 }
 
 /// Allows additional properties in objects that declare none, which would otherwise be generated as empty types.
-fn open_objects(value: &mut Value) {
+fn allow_additional_properties(value: &mut Value) {
     let kind = value.get("type").unwrap_or(&Value::Null);
     if (*kind == "object" || kind[0] == "object")
         && value.get("properties").or(value.get("additionalProperties")).is_none()
     {
         value["additionalProperties"] = true.into();
     }
-    children(value).into_iter().for_each(open_objects);
+    json_children(value).into_iter().for_each(allow_additional_properties);
 }
 
 /// Makes optional lists and objects nullable. Otherwise Java clients send an empty list for an unset one, which can
@@ -64,12 +64,14 @@ fn merge_begin_responses(document: &mut Value) {
 }
 
 /// Collects the names of the schemas that a value refers to, directly or indirectly.
-fn collect_names(value: &Value, schemas: &Value, found: &mut BTreeSet<String>) {
+fn collect_referenced_schemas(value: &Value, schemas: &Value, found: &mut BTreeSet<String>) {
     if let Some(name) = value["$ref"].as_str().and_then(|target| target.strip_prefix(SCHEMAS))
         && found.insert(name.to_owned())
     {
-        collect_names(&schemas[name], schemas, found);
+        collect_referenced_schemas(&schemas[name], schemas, found);
     }
     let members = value.as_object().into_iter().flat_map(Map::values);
-    members.chain(value.as_array().into_iter().flatten()).for_each(|inner| collect_names(inner, schemas, found));
+    members
+        .chain(value.as_array().into_iter().flatten())
+        .for_each(|inner| collect_referenced_schemas(inner, schemas, found));
 }

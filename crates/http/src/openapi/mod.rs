@@ -29,7 +29,7 @@ use utoipa::{
 use crate::{
     Routes,
     audit::AuditMode,
-    auth::Access,
+    auth::AccessRequirement,
     problem::ProblemMembers,
     routes,
     svix::{HttpErrorBody, ValidationErrorBody, is_webhooks_path},
@@ -38,11 +38,11 @@ use crate::{
 /// The error responses that many operations have. The document gives each the body that fits the operation's path.
 #[derive(IntoResponses)]
 #[response(status = 503, description = "unavailable: the change was not applied")]
-pub struct NotApplied;
+pub struct NotAppliedResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 503, description = "unavailable: no quorum to read from")]
-pub struct NoQuorum;
+pub struct NoQuorumResponse;
 
 #[derive(IntoResponses)]
 #[response(
@@ -67,7 +67,7 @@ pub struct SafeToRepeat;
         (name = "node", description = "The health and the metrics of one node."),
     ),
     components(schemas(ProblemMembers, HttpErrorBody, ValidationErrorBody)),
-    modifiers(&BearerToken)
+    modifiers(&BearerAuthModifier)
 )]
 struct Document;
 
@@ -75,20 +75,20 @@ struct Document;
 type CachedDocument = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>>>;
 
 /// Adds `/openapi.json`, which describes the routes and itself.
-pub(crate) fn with_document(routes: Routes) -> Routes {
+pub(crate) fn with_openapi_route(routes: Routes) -> Routes {
     let cached = CachedDocument::default();
-    let routes = routes.merge(routes! { cached; openapi => Access::AnyToken, AuditMode::Unaudited; });
+    let routes = routes.merge(routes! { cached; openapi => AccessRequirement::AnyToken, AuditMode::Unaudited; });
     let descriptions: Vec<_> = routes.routes.iter().map(|route| route.description).collect();
     let (operations, modifiers): (Vec<_>, _) = (routes.operations().collect(), routes.modifiers.clone());
     let make = move || {
         let mut document = Document::openapi();
         descriptions.into_iter().for_each(|description| document.merge(description.clone()));
-        PatchSchemas.modify(&mut document);
+        PatchSchemaModifier.modify(&mut document);
         modifiers.into_iter().for_each(|modifier| modifier.modify(&mut document));
-        CommonResponses(&operations).modify(&mut document);
+        CommonResponsesModifier(&operations).modify(&mut document);
         let mut document = json!(document);
-        generators::adapt(&mut document);
-        examples::add(&mut document);
+        generators::adapt_for_client_generators(&mut document);
+        examples::add_examples(&mut document);
         document.to_string().into()
     };
     cached.get_or_init(|| LazyLock::new(Box::new(make)));
@@ -96,7 +96,7 @@ pub(crate) fn with_document(routes: Routes) -> Routes {
 }
 
 /// Returns the values of an object, or the elements of a list.
-fn children(value: &mut Value) -> Vec<&mut Value> {
+fn json_children(value: &mut Value) -> Vec<&mut Value> {
     match value {
         Value::Object(members) => members.values_mut().collect(),
         Value::Array(elements) => elements.iter_mut().collect(),
@@ -105,7 +105,7 @@ fn children(value: &mut Value) -> Vec<&mut Value> {
 }
 
 fn operations(document: &mut Value) -> impl Iterator<Item = &mut Value> {
-    children(&mut document["paths"]).into_iter().flat_map(children)
+    json_children(&mut document["paths"]).into_iter().flat_map(json_children)
 }
 
 /// Returns this OpenAPI document.
@@ -119,9 +119,9 @@ async fn openapi(State(cached): State<CachedDocument>) -> impl IntoResponse {
 }
 
 /// Declares the bearer token as the way to authenticate.
-struct BearerToken;
+struct BearerAuthModifier;
 
-impl Modify for BearerToken {
+impl Modify for BearerAuthModifier {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let components = document.components.get_or_insert_default();
         components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
@@ -129,9 +129,9 @@ impl Modify for BearerToken {
 }
 
 /// Gives each PATCH operation a copy of the PUT body's schema in which no field is required.
-struct PatchSchemas;
+struct PatchSchemaModifier;
 
-impl Modify for PatchSchemas {
+impl Modify for PatchSchemaModifier {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let components = document.components.get_or_insert_default();
         let patches = document.paths.paths.values_mut().filter_map(|item| item.patch.as_mut());
@@ -154,9 +154,9 @@ impl Modify for PatchSchemas {
 const SCHEMAS: &str = "#/components/schemas/";
 
 /// Adds to each operation its security requirements, and the error responses that all operations share.
-struct CommonResponses<'a>(&'a [crate::Operation]);
+struct CommonResponsesModifier<'a>(&'a [crate::Operation]);
 
-impl Modify for CommonResponses<'_> {
+impl Modify for CommonResponsesModifier<'_> {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         for crate::Operation { method, path, access, .. } in self.0 {
             let errors = if is_webhooks_path(path) { ErrorFormat::SVIX } else { ErrorFormat::PROBLEMS };
@@ -191,22 +191,24 @@ const CROSS_SITE_REASON: &str = "the node has no API tokens, and the caller may 
 
 /// Documents which tokens may call an operation. The permission goes where OpenAPI lists roles, and into the
 /// description of the 403.
-fn add_security(operation: &mut Operation, access: Access) {
+fn add_security(operation: &mut Operation, access: AccessRequirement) {
     let (permission, lacks) = match access {
-        Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
-        Access::AnyToken => (None, String::new()),
-        Access::Permission(permission) | Access::Proxy(permission) | Access::Customer(permission) => {
+        AccessRequirement::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
+        AccessRequirement::AnyToken => (None, String::new()),
+        AccessRequirement::Permission(permission)
+        | AccessRequirement::Proxy(permission)
+        | AccessRequirement::Customer(permission) => {
             (Some(permission), format!("the API token lacks the permission `{}`, or ", permission.as_str()))
         }
-        Access::Unbound(permission) => (
+        AccessRequirement::Unbound(permission) => (
             Some(permission),
             format!("the API token lacks the permission `{}` or is bound to an account, or ", permission.as_str()),
         ),
-        Access::OrSupport(permission) => (
+        AccessRequirement::OrSupport(permission) => (
             Some(permission),
             format!("the API token lacks both permissions `{}` and `support`, or ", permission.as_str()),
         ),
-        Access::Either(one, other) => {
+        AccessRequirement::Either(one, other) => {
             let permissions = format!("`{}` and `{}`", one.as_str(), other.as_str());
             (Some(one), format!("the API token lacks both permissions {permissions} or is bound to an account, or "))
         }
@@ -214,8 +216,8 @@ fn add_security(operation: &mut Operation, access: Access) {
     let security =
         operation.security.insert(vec![SecurityRequirement::new("token", permission.map(Permission::as_str))]);
     let other = match access {
-        Access::Either(_, other) => Some(other),
-        Access::OrSupport(_) => Some(Permission::Support),
+        AccessRequirement::Either(_, other) => Some(other),
+        AccessRequirement::OrSupport(_) => Some(Permission::Support),
         _ => None,
     };
     security.extend(other.map(|other| SecurityRequirement::new("token", [other.as_str()])));
@@ -239,9 +241,9 @@ impl ErrorFormat {
         ErrorFormat { media: "application/json", schema: HttpErrorBody::name, invalid: ValidationErrorBody::name };
 }
 
-fn add_common_parts(operation: &mut Operation, access: Access, errors: ErrorFormat) {
+fn add_common_parts(operation: &mut Operation, access: AccessRequirement, errors: ErrorFormat) {
     add_security(operation, access);
-    let with_token = if access == Access::Open { &[] } else { &TOKEN_ERRORS[..] };
+    let with_token = if access == AccessRequirement::Open { &[] } else { &TOKEN_ERRORS[..] };
     let with_body = if operation.request_body.is_some() { &BODY_ERRORS[..] } else { &[] };
     let responses = &mut operation.responses.responses;
     for (status, description) in with_token.iter().chain(with_body) {

@@ -10,7 +10,7 @@ use onceward_core::{
     cluster::ShardId,
     limits::{ItemResult, LimitRefusal, RefundReply, ResetReply},
 };
-use onceward_http::{Operation, audit::AuditMode, auth::Access};
+use onceward_http::{Operation, audit::AuditMode, auth::AccessRequirement};
 use onceward_settings::{ResetFormat, Settings};
 use onceward_shard::{CheckError, Degraded, ServiceError};
 use serde_json::{Value, json};
@@ -463,7 +463,7 @@ async fn openapi_describes_every_operation_and_no_other() {
     let served = api.call("GET", "/openapi.json", "").await;
     let document = served.json();
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
-    let (access, audited) = (Access::AnyToken, AuditMode::Unaudited);
+    let (access, audited) = (AccessRequirement::AnyToken, AuditMode::Unaudited);
     let itself = Operation { method: "GET", path: "/openapi.json", access, audited, body_bytes_max: 0 };
     let operations: Vec<_> = api.frontends.routes().operations().chain([itself]).collect();
     for operation in &operations {
@@ -472,16 +472,21 @@ async fn openapi_describes_every_operation_and_no_other() {
         let responses = described["responses"].as_object().expect(&what);
         let needed = match operation.access {
             // An empty security requirement means that no token is needed.
-            Access::Open => json!([{}]),
-            Access::Either(one, other) => json!([{ "token": [one.as_str()] }, { "token": [other.as_str()] }]),
-            Access::OrSupport(right) => json!([{ "token": [right.as_str()] }, { "token": ["support"] }]),
-            Access::AnyToken => json!([{ "token": [] }]),
-            Access::Permission(right) | Access::Proxy(right) | Access::Customer(right) | Access::Unbound(right) => {
+            AccessRequirement::Open => json!([{}]),
+            AccessRequirement::Either(one, other) => {
+                json!([{ "token": [one.as_str()] }, { "token": [other.as_str()] }])
+            }
+            AccessRequirement::OrSupport(right) => json!([{ "token": [right.as_str()] }, { "token": ["support"] }]),
+            AccessRequirement::AnyToken => json!([{ "token": [] }]),
+            AccessRequirement::Permission(right)
+            | AccessRequirement::Proxy(right)
+            | AccessRequirement::Customer(right)
+            | AccessRequirement::Unbound(right) => {
                 json!([{ "token": [right.as_str()] }])
             }
         };
         assert_eq!(described["security"], needed, "{what}");
-        let open = operation.access == Access::Open;
+        let open = operation.access == AccessRequirement::Open;
         assert_eq!(responses.contains_key("401") && responses.contains_key("403"), !open, "{what}");
         assert_eq!(described["requestBody"].is_object(), responses.contains_key("415"), "{what}");
         for (status, response) in responses {

@@ -16,7 +16,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     audit,
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::Deadline,
     problem::{Code, Problem},
 };
@@ -132,7 +132,7 @@ pub async fn open(
 ) -> Result<Response, ErrorPage> {
     session.check(Unbound(Permission::Webhooks))?;
     let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
-    audit::detail("application", form.one("app").trim());
+    audit::add_event_detail("application", form.one("app").trim());
     let flags = Vec::new();
     let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
     Ok(portal::enter(&console.api, &token)?)

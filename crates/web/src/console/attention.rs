@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use onceward_api::now_ms;
 use onceward_core::webhooks::QualifiedInboxName;
 use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
-use onceward_http::auth::Access::Unbound;
+use onceward_http::auth::AccessRequirement::Unbound;
 use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
 use tokio::time::Instant;

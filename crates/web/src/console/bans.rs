@@ -18,7 +18,7 @@ use onceward_api::{
 use onceward_core::limits::{BansQuery, ResetCommand, bounds::BANS_MAX};
 use onceward_http::{
     audit,
-    auth::Access::{Either, Unbound},
+    auth::AccessRequirement::{Either, Unbound},
     call::Deadline,
     problem::Problem,
 };
@@ -81,8 +81,8 @@ pub async fn ban(
 ) -> Result<Redirect, ErrorPage> {
     session.check(Unbound(Permission::Policies))?;
     let key = if form.has("key") { form.one("key") } else { form.one("typed_key").trim() };
-    audit::detail("policy", form.one("policy"));
-    audit::detail("key", key);
+    audit::add_event_detail("policy", form.one("policy"));
+    audit::add_event_detail("key", key);
     let ResetCommand { policy, key, .. } = reset::build_reset_command(form.one("policy").to_owned(), key.to_owned())?;
     let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
     let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;

@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use onceward_gateway::api::gates::account::account_of;
 use onceward_http::{
-    auth::Access::{Either, OrSupport},
+    auth::AccessRequirement::{Either, OrSupport},
     call::Deadline,
     problem::Problem,
 };

@@ -21,7 +21,7 @@ use onceward_core::{
 };
 use onceward_http::{
     audit,
-    auth::Access::{OrSupport, Unbound},
+    auth::AccessRequirement::{OrSupport, Unbound},
     call::Deadline,
     problem::Problem,
 };
@@ -117,7 +117,7 @@ pub async fn assign(
     let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.one(name));
     for (name, value) in [("key", key), ("plan", plan), ("anchor", anchor), ("policy", only)] {
         if !value.is_empty() {
-            audit::detail(name, value);
+            audit::add_event_detail(name, value);
         }
     }
     let policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;

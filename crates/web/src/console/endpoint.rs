@@ -12,7 +12,7 @@ use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookAction, WebhookQuery,
 };
-use onceward_http::{audit, auth::Access::Either, call::Deadline, problem::Problem};
+use onceward_http::{audit, auth::AccessRequirement::Either, call::Deadline, problem::Problem};
 use onceward_settings::Permission;
 
 use super::{
@@ -63,7 +63,7 @@ pub async fn resend(
     session.check(Either(Permission::Webhooks, Permission::Support))?;
     let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.one(name));
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
-        audit::detail(name, value);
+        audit::add_event_detail(name, value);
     }
     let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
     let (app, endpoint) = parse_endpoint_ids(owner, endpoint)?;

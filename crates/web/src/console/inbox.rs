@@ -18,7 +18,7 @@ use onceward_core::{
 use onceward_gateway::api::gates::inboxes;
 use onceward_http::{
     audit,
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::{Deadline, PathSegments},
     problem::Problem,
 };
@@ -126,7 +126,7 @@ pub async fn resend_or_skip(
         "skip" => (WebhookAction::Skip(SkipDelivery { app, message, endpoint }), "skipped"),
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
-    audit::detail("action", form.one("action"));
+    audit::add_event_detail("action", form.one("action"));
     submit_action::<()>(&console.api, action, None, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

@@ -10,7 +10,7 @@ use maud::Markup;
 use onceward_api::idempotency;
 use onceward_http::{
     audit,
-    auth::Access::{OrSupport, Unbound},
+    auth::AccessRequirement::{OrSupport, Unbound},
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
@@ -64,8 +64,8 @@ pub async fn settle(
 ) -> Result<Redirect, ErrorPage> {
     let caller = session.check(Unbound(Permission::Policies))?;
     let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
-    audit::detail("account", &account);
-    audit::detail("key", &key);
+    audit::add_event_detail("account", &account);
+    audit::add_event_detail("key", &key);
     match action.as_str() {
         "done" => {
             let status =

@@ -35,9 +35,9 @@ use onceward_api::App;
 use onceward_core::audit::AuditSection;
 use onceward_gateway::{Gateway, api::gates::explain};
 use onceward_http::{
-    Pages,
+    PageRouter,
     audit::AuditMode::{Change, Unaudited},
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::Deadline,
     problem::Problem,
 };
@@ -74,8 +74,8 @@ impl Console {
     }
 }
 
-pub fn pages() -> Pages<Arc<Console>> {
-    Pages::default()
+pub fn pages() -> PageRouter<Arc<Console>> {
+    PageRouter::default()
         .route("/console", get(overview_page), Unaudited)
         .route("/console/overview", get(overview_part), Unaudited)
         .route("/console/limits", get(limits_page), Unaudited)
@@ -112,7 +112,7 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/audit", get(audit::list), Unaudited)
         .route("/console/session", post(session::open), Change(AuditSection::Cluster))
         .route("/console/sign-out", post(session::close), Change(AuditSection::Cluster))
-        .guarded_by(page::security_middleware)
+        .with_guard(page::security_middleware)
         .route("/console/assets/{file}", get(page::asset), Unaudited)
         .route("/", get(root), Unaudited)
 }

@@ -16,7 +16,7 @@ use onceward_core::{
 };
 use onceward_http::{
     audit,
-    auth::Access::Unbound,
+    auth::AccessRequirement::Unbound,
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
@@ -71,7 +71,7 @@ pub async fn create(
     session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let name = form.one("name").trim();
-    audit::detail("policy", name);
+    audit::add_event_detail("policy", name);
     Ok(match store_new(&console, name, &form, deadline).await {
         Ok(()) => Redirect::to(&pages::policy_path(name, &[("done", "created")])).into_response(),
         Err(problem) => {
@@ -177,7 +177,7 @@ pub async fn change(
     let (policy, merged, form_feedback, refused) = loop {
         let before = policies::stored_policy(&console.api, &name, deadline).await?;
         if let Some((merged, changes)) = form_merge::merge(&form, &policy_form::from_policy(&as_json(&before))) {
-            audit::detail("saved", "no");
+            audit::add_event_detail("saved", "no");
             break (before, Some(merged), pages::policy::stale_warning(&changes), None);
         }
         let wanted = match wanted(&before.name, &as_json(&before), &form) {
@@ -187,7 +187,7 @@ pub async fn change(
             Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
         };
         if let Some(form_feedback) = preview_or_confirmation(&console, &before, &wanted, &form, deadline).await? {
-            audit::detail("saved", "no");
+            audit::add_event_detail("saved", "no");
             break (before, None, form_feedback, None);
         }
         let unchanged = condition(&console, WriteCondition::Revisions(vec![before.revision]));

@@ -19,7 +19,7 @@ use onceward_api::{
 use onceward_core::limits::{PlanChoice, Policy};
 use onceward_http::{
     audit,
-    auth::Access::{Either, Unbound},
+    auth::AccessRequirement::{Either, Unbound},
     call::{Deadline, PathSegments},
     problem::Problem,
 };
@@ -140,7 +140,7 @@ pub async fn reset(
 ) -> Result<Redirect, ErrorPage> {
     let caller = session.check(Either(Permission::Policies, Permission::Support))?;
     let key = form.one("key");
-    audit::detail("key", key);
+    audit::add_event_detail("key", key);
     reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
     Ok(pages::key_actions::redirect_back(&form, key, "filled"))
 }

@@ -16,8 +16,8 @@ use maud::Markup;
 use onceward_core::limits::Policy;
 use onceward_http::{
     audit,
-    auth::{Access, Caller},
-    call::context,
+    auth::{AccessRequirement, Caller},
+    call::request_context,
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
@@ -36,13 +36,13 @@ pub struct ConsoleSession {
 
 impl ConsoleSession {
     /// Checks that the session has the access that the equivalent API operation requires.
-    pub fn check(&self, access: impl Into<Access>) -> Result<Caller, Problem> {
+    pub fn check(&self, access: impl Into<AccessRequirement>) -> Result<Caller, Problem> {
         self.caller.check_access(access.into())?;
         Ok(self.caller.clone())
     }
 
     pub fn may(&self, right: Permission) -> bool {
-        self.caller.check_access(Access::Unbound(right)).is_ok()
+        self.caller.check_access(AccessRequirement::Unbound(right)).is_ok()
     }
 
     pub fn may_reset(&self, policy: &Policy) -> bool {
@@ -87,7 +87,7 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
     /// Authenticates the request, and responds with the sign-in page if it has no valid token. If no tokens are
     /// configured, local clients may do everything, and that includes a local browser.
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<ConsoleSession, Response> {
-        let client = context(&parts.extensions).client;
+        let client = request_context(&parts.extensions).client;
         let mut headers = parts.headers.clone();
         let token = page::cookie(&parts.headers, COOKIE_NAME).and_then(bearer);
         let has_token = token.is_some();
@@ -96,7 +96,7 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
         }
         let caller = match console.api.frontend.authenticator.identify(&headers, client) {
             Ok(caller) => {
-                let access = caller.check_access(Access::Either(Permission::Cluster, Permission::Support));
+                let access = caller.check_access(AccessRequirement::Either(Permission::Cluster, Permission::Support));
                 audit::set_caller(&caller, access.is_ok()).await;
                 access.map(|()| caller)
             }

@@ -2,7 +2,7 @@
 
 use jiff::{Span, SpanRelativeTo};
 use onceward_core::limits::bounds::{BAN_MS_MAX, BAN_MS_MIN};
-use onceward_http::{json::excerpt, problem::Problem};
+use onceward_http::{json::truncate_for_error, problem::Problem};
 
 /// Parses a duration into milliseconds. It must have a unit, because a bare number would be ambiguous.
 fn read(text: &str) -> Option<u64> {
@@ -13,7 +13,10 @@ fn read(text: &str) -> Option<u64> {
 pub fn read_ban(text: &str) -> Result<u64, Problem> {
     const _: () = assert!(BAN_MS_MIN == 1_000 && BAN_MS_MAX == 31_536_000_000);
     read(text).filter(|ms| (BAN_MS_MIN..=BAN_MS_MAX).contains(ms)).ok_or_else(|| {
-        Problem::invalid(format!("a ban lasts from 1s to 365d: enter it like 15min, 2h or 7d, not {:?}", excerpt(text)))
+        Problem::invalid(format!(
+            "a ban lasts from 1s to 365d: enter it like 15min, 2h or 7d, not {:?}",
+            truncate_for_error(text)
+        ))
     })
 }
 

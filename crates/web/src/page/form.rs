@@ -2,7 +2,7 @@
 
 use axum::extract::{FromRequest, Request};
 use onceward_http::{
-    call::{context, read_whole},
+    call::{read_body_bytes, request_context},
     problem::Problem,
 };
 use url::form_urlencoded;
@@ -32,8 +32,8 @@ impl<S: Send + Sync> FromRequest<S> for Form {
 
 impl Form {
     pub async fn read(request: Request, bytes_max: usize) -> Result<Form, Problem> {
-        let context = context(request.extensions());
-        let body = read_whole(request.into_body(), bytes_max, &context.frontend).await?;
+        let context = request_context(request.extensions());
+        let body = read_body_bytes(request.into_body(), bytes_max, &context.frontend).await?;
         let fields = |text: &[u8]| form_urlencoded::parse(text).into_owned().collect::<Vec<_>>();
         let decoded = |(name, value): (String, String)| match name == ENCODED_FIELD {
             true => fields(value.as_bytes()),

@@ -33,7 +33,7 @@ use onceward_core::webhooks::{
     WebhookQuery, bounds::GRACE_SECONDS_DEFAULT,
 };
 use onceward_http::{
-    Pages,
+    PageRouter,
     audit::{
         self,
         AuditMode::{Change, Secret, Unaudited},
@@ -56,8 +56,8 @@ use tokio::time::Instant;
 
 use crate::{page, page::Form};
 
-pub fn pages() -> Pages<App> {
-    Pages::default()
+pub fn pages() -> PageRouter<App> {
+    PageRouter::default()
         .route("/portal", get(endpoints), Unaudited)
         .route("/portal/session", post(session::open), Change(AuditSection::Cluster))
         .route("/portal/sign-out", post(session::close), Change(AuditSection::Cluster))
@@ -77,7 +77,7 @@ pub fn pages() -> Pages<App> {
         .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(AuditSection::Cluster))
-        .guarded_by(page::security_middleware)
+        .with_guard(page::security_middleware)
         .route("/portal/assets/{file}", get(page::asset), Unaudited)
 }
 
@@ -355,7 +355,7 @@ async fn endpoint_action(
         }
         "set-header" | "remove-header" => {
             let (name, value) = (form.one("name").trim(), (action == "set-header").then(|| form.one("value").trim()));
-            audit::detail("header", name);
+            audit::add_event_detail("header", name);
             let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
             headers::store_headers(&app, (owner, endpoint), true, patch, deadline).await?;
             "?done=headers".to_owned()

@@ -13,7 +13,7 @@ use onceward_core::webhooks::{AppRef, AppView, EventTypeSpec, PortalTokenId, Web
 use onceward_http::{
     audit,
     auth::{Caller, customer},
-    call::{Deadline, context},
+    call::{Deadline, request_context},
     problem::{Code, Problem},
 };
 use url::form_urlencoded;
@@ -57,7 +57,7 @@ impl PortalSession {
     }
 
     pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
-        self.caller.may_see(event_type)
+        self.caller.may_see_event_type(event_type)
     }
 }
 
@@ -69,7 +69,7 @@ impl FromRequestParts<App> for PortalSession {
         let Some(text) = page::cookie(&parts.headers, COOKIE_NAME).map(str::to_owned) else {
             return Err(sign_in(None));
         };
-        let context = context(&parts.extensions);
+        let context = request_context(&parts.extensions);
         let recognised = match Deadline::from_headers(&context, &parts.headers) {
             Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, &text, context.client, deadline).await,
             Err(problem) => Err(problem),
@@ -78,8 +78,12 @@ impl FromRequestParts<App> for PortalSession {
             Ok((token, view)) => {
                 // The fragments that htmx loads have no navigation, so skip this lookup for them.
                 let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
-                let session =
-                    PortalSession { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
+                let session = PortalSession {
+                    app: view.app.clone(),
+                    shows_usage,
+                    token,
+                    caller: Caller::from_portal_token(token, view),
+                };
                 audit::set_caller(&session.caller, true).await;
                 session.check_address(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
@@ -133,6 +137,6 @@ impl FromRequestParts<App> for ClientIp {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &App) -> Result<ClientIp, Problem> {
-        Ok(ClientIp(context(&parts.extensions).client))
+        Ok(ClientIp(request_context(&parts.extensions).client))
     }
 }

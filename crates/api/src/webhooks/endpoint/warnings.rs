@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use onceward_core::webhooks::{AppRef, EndpointSpec, EventTypeView, ListPage, Name, OPERATIONAL_TYPES, WebhookQuery};
 use onceward_http::{
-    json::{Field, Validator, excerpt, read_object},
+    json::{Field, Validator, read_object, truncate_for_error},
     problem::Problem,
 };
 use serde_json::{Map, Value};
@@ -108,7 +108,7 @@ pub fn filter_warnings(filter: &str, is_operational: bool) -> Vec<String> {
     let (filter, mut members) = (serde_json::from_str(filter).unwrap_or_default(), BTreeSet::new());
     collect_filter_members(&filter, true, &mut members);
     let warn = |(name, is_at_top): (&str, bool)| {
-        let name = excerpt(name);
+        let name = truncate_for_error(name);
         if name.contains('.') {
             let nested = name.rsplit('.').fold("…".to_owned(), |inner, part| format!("{{{part:?}: {inner}}}"));
             return Some(format!("the filter takes {name:?} as one name; for a nested member, write {nested}"));
@@ -134,7 +134,7 @@ fn collect_filter_members<'f>(condition: &'f Value, is_at_top: bool, members: &m
 
 fn operational_template_warnings(template: &str) -> Vec<String> {
     let names = template.split("{payload.").skip(1).filter_map(|rest| rest.split(['.', '}']).next()).map(str::trim);
-    let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(excerpt));
+    let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(truncate_for_error));
     let warn = |name| {
         format!("the template names {{payload.{name}}}, but {OPERATIONAL_MEMBERS_HINT}; write {{payload.data.{name}}}")
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use onceward_core::webhooks::bounds::SCHEMAS_BYTES_MAX;
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use serde::Serialize;
 use serde_json::{Value, json, value::RawValue};
 
@@ -86,7 +86,7 @@ pub fn take_schemas_and_examples(
             );
         }
         Some((newest, _)) if newest != VERSION => {
-            let newest = excerpt(newest);
+            let newest = truncate_for_error(newest);
             warnings.push(format!("is version {VERSION} of its event type, whose version {newest} stays the newest"));
         }
         Some(_) => {}

@@ -9,7 +9,7 @@ use std::{
 };
 
 use indexmap::IndexMap;
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use percent_encoding::percent_decode_str;
 use serde::{
     Deserialize, Deserializer,
@@ -82,13 +82,16 @@ impl<'a> LazyDocument<'a> {
     /// webhook".
     pub fn resolve_ref(&self, base: &'a RawValue, reference: &str) -> Result<&'a RawValue, String> {
         let Some(pointer) = reference.strip_prefix('#') else {
-            return Err(format!("refers to {:?} in another file; bundle the files into one", excerpt(reference)));
+            return Err(format!(
+                "refers to {:?} in another file; bundle the files into one",
+                truncate_for_error(reference)
+            ));
         };
         let pointer = percent_decode_str(pointer).decode_utf8_lossy();
         let mut names = pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~"));
         let start = names.next().filter(String::is_empty).map(|_| base);
         let found = start.and_then(|start| names.try_fold(start, |value, name| self.get(value, &name)));
-        found.ok_or_else(|| format!("refers to {:?}, which isn't in the document", excerpt(reference)))
+        found.ok_or_else(|| format!("refers to {:?}, which isn't in the document", truncate_for_error(reference)))
     }
 
     /// Follows the value's `$ref`, if it has one, to the final target. The error text continues a sentence that begins

@@ -6,7 +6,7 @@ use onceward_core::webhooks::{
     Name,
     bounds::{DESCRIPTION_BYTES_MAX, EVENT_TYPES_MAX},
 };
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use serde_json::{Value, value::RawValue};
 
 use super::{
@@ -57,7 +57,7 @@ pub fn find_webhooks<'a>(document: &LazyDocument<'a>) -> Result<BTreeMap<Name, U
     }
     let mut items = BTreeMap::new();
     for (key, path_item) in webhooks.iter() {
-        let at = format!("webhooks.{}", excerpt(key));
+        let at = format!("webhooks.{}", truncate_for_error(key));
         let name = event_type_name(key).map_err(|error| (at.clone(), error))?;
         if let Some(other) = items.insert(name.clone(), UnparsedWebhook { at: at.clone(), path_item }) {
             return Err((at, format!("and {} both become the event type {}; rename one", other.at, name.as_str())));

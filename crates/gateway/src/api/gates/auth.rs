@@ -10,7 +10,7 @@ use axum::{
 };
 use onceward_http::{
     auth::{Caller, PROXY_TOKEN_HEADER},
-    call::{PathSegments, context},
+    call::{PathSegments, request_context},
     problem::{Code, Problem},
 };
 
@@ -86,7 +86,7 @@ pub async fn auth(
     let proxy = PROXIES.iter().find(|known| known.name == proxy).ok_or_else(|| {
         Problem::not_found("the proxy must be nginx, caddy or traefik; others pass requests through the gate")
     })?;
-    let peer = context(request.extensions()).peer;
+    let peer = request_context(request.extensions()).peer;
     let head = original_request_head(request.into_parts().0, proxy)?;
     let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;

@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use onceward_http::{
     REQUEST_ID,
-    json::{BoundedList, Field, FromJson, Object, RawObject, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object, truncate_for_error},
     problem::Problem,
 };
 use onceward_settings::origin;
@@ -285,7 +285,8 @@ pub fn parse(
     let mut parser = GateParser { validator: Validator::default(), secrets };
     let body: GateBody = read_object(body, &mut parser.validator)?;
     if let Some(other) = parser.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
-        let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other));
+        let message =
+            format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), truncate_for_error(&other));
         parser.validator.reject("name", message);
     }
     parser.optional(body.revision, "revision", "a whole number");
@@ -371,7 +372,7 @@ impl GateParser<'_> {
     ) -> Vec<(String, Field<T>)> {
         let list = list.unwrap_or_default();
         let count = list.count;
-        let Some(all) = list.all() else {
+        let Some(all) = list.into_vec_if_within_limit() else {
             self.validator.reject(at, format!("has {count} entries; at most {MAX} are allowed"));
             return Vec::new();
         };
@@ -412,8 +413,11 @@ impl GateParser<'_> {
         let allowed = Vec::from_iter(choices.iter().map(|(word, _)| format!("{word:?}"))).join(" or ");
         let Some(given) = self.optional(field, at, &allowed) else { return choices[0].1 };
         let chosen = choices.iter().find(|(word, _)| *word == given).map(|(_, choice)| *choice);
-        self.ok_or_record_error(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(&given))))
-            .unwrap_or(choices[0].1)
+        self.ok_or_record_error(
+            at,
+            chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", truncate_for_error(&given))),
+        )
+        .unwrap_or(choices[0].1)
     }
 
     /// Returns the origins of the gate's upstream servers from the fields `upstream` and `upstreams`. Both may be
@@ -543,7 +547,7 @@ impl GateParser<'_> {
             let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
             self.ok_or_record_error(
                 &path("settle"),
-                source.ok_or_else(|| format!("must be {COST_SOURCES}, not {:?}", excerpt(&word))),
+                source.ok_or_else(|| format!("must be {COST_SOURCES}, not {:?}", truncate_for_error(&word))),
             )
         });
         if matches!(&parse_limit.counts, Field::Given(list) if list.count == 0) {
@@ -599,7 +603,7 @@ impl GateParser<'_> {
             "hold" => Some(OnLeaseExpiry::Hold),
             "takeover" => Some(OnLeaseExpiry::Takeover),
             other => {
-                let message = format!("must be {ALLOWED}, not {:?}", excerpt(other));
+                let message = format!("must be {ALLOWED}, not {:?}", truncate_for_error(other));
                 self.validator.reject(path("on_lease_expiry"), message);
                 None
             }

@@ -20,7 +20,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{BoundedMap, Field, Validator, excerpt, object, read_object},
+    json::{BoundedMap, Field, Validator, object, read_object, truncate_for_error},
     problem::{Code, Problem},
 };
 use onceward_shard::GateTable;
@@ -187,8 +187,8 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     }
     let headers = validator.optional(body.headers, path("headers"), "an object of strings by name").unwrap_or_default();
     let mut map = HeaderMap::new();
-    for (name, value) in headers.all().unwrap_or_default() {
-        let at = || format!("headers[{:?}]", excerpt(&name));
+    for (name, value) in headers.into_vec_if_within_limit().unwrap_or_default() {
+        let at = || format!("headers[{:?}]", truncate_for_error(&name));
         let Some(value) = validator.required(value, at, "a string") else { continue };
         match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => drop(map.append(name, value)),

@@ -11,7 +11,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
-    openapi::NoQuorum,
+    openapi::NoQuorumResponse,
     problem::Problem,
 };
 use serde::Serialize;
@@ -59,7 +59,7 @@ pub async fn list_stored_inboxes(api: &App, gate: GateName, deadline: Instant) -
     responses(
         (status = 200, description = "the inboxes", body = InboxesBody),
         (status = 404, description = "not_found: no such gate, and no inbox of one"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_inboxes(

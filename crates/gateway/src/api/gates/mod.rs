@@ -29,7 +29,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
-    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::{GateTable, PutGateOutcome};
@@ -136,7 +136,7 @@ fn unexpanded_secret_warnings(gateway: &Gateway, spec: &GateSpec) -> Vec<String>
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: the gate uses a feature that needs `onceward upgrade finish`"),
         (status = 413, description = "too_large: the body is too large, or there are too many gates"),
-        NotApplied,
+        NotAppliedResponse,
         SafeToRepeat,
     )
 )]
@@ -187,7 +187,7 @@ pub async fn put_gate(
     responses(
         (status = 200, description = "the gate", body = GateAnswerBody),
         (status = 404, description = "not_found: no such gate"),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn get_gate(
@@ -206,7 +206,7 @@ pub async fn get_gate(
     get, path = "/v1/gates", tag = "gates",
     responses(
         (status = 200, description = "all gates", body = GatesAnswerBody),
-        NoQuorum,
+        NoQuorumResponse,
     )
 )]
 pub async fn list_gates(
@@ -230,7 +230,7 @@ pub async fn list_gates(
             body = GateDeletionBody
         ),
         (status = 404, description = "not_found: no such gate"),
-        NotApplied,
+        NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry"),
     )
 )]

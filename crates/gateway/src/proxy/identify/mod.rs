@@ -203,7 +203,7 @@ impl IdentityLookup {
                 Ok(()) => self.call().await,
                 Err(problem) => (Err(problem), "limited", false),
             };
-            self.gateway.api.frontend.metrics.record_identification(label);
+            self.gateway.api.frontend.metrics.record_credential_lookup(label);
             self.directory.record_result(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
                 tokio::spawn(guess.settle(self.gateway, is_guess));

@@ -9,7 +9,7 @@ use onceward_core::{
     limits::{CheckItem, CheckMode, ItemResult, LeaseAction, LeaseCommand, LeaseItem, Policy},
 };
 use onceward_http::{
-    client::network,
+    client::client_network,
     problem::{Code, Problem},
 };
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ pub struct UnknownKeyReservation {
 
 impl UnknownKeyReservation {
     pub fn new(context: &RequestContext<'_>, spec: &IdentifySpec) -> UnknownKeyReservation {
-        let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
+        let key = format!("identify:{}:{}", context.gate.name, client_network(context.sender.client));
         let mut item = CheckItem::new(Policy::implicit_name_for_rate(spec.unknown_rate), key, 1);
         item.options.lease_us = Some(CALL_LEASE_MS * 1_000);
         UnknownKeyReservation { item, request_id: unguessable_id() }

@@ -2,7 +2,7 @@
 //! others.
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
-use onceward_http::json::excerpt;
+use onceward_http::json::truncate_for_error;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -103,10 +103,9 @@ impl VerificationKey {
             named => {
                 // RFC 9864 names this algorithm after its curve.
                 let algorithm = named.replace("Ed25519", "EdDSA").parse().ok().filter(|alg| possible.contains(alg));
-                vec![
-                    algorithm
-                        .ok_or_else(|| format!("has the alg {:?}; it must be one of {possible:?}", excerpt(named)))?,
-                ]
+                vec![algorithm.ok_or_else(|| {
+                    format!("has the alg {:?}; it must be one of {possible:?}", truncate_for_error(named))
+                })?]
             }
         };
         Ok(VerificationKey { id: jwk["kid"].as_str().map(str::to_owned), algorithms, key })

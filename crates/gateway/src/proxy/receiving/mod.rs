@@ -36,7 +36,7 @@ use onceward_core::{
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
-    call::read_with_share,
+    call::read_with_sender_budget,
     problem::{Code, Problem},
 };
 use onceward_schemes::{
@@ -132,7 +132,7 @@ impl IncomingWebhook<'_> {
             Err(why) => Err(cannot_verify_error(&inbox, why).into()),
         };
         let scheme_has = |has: fn(&SigningScheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
-        let count = |outcome| gateway.api.frontend.metrics.received(inbox.as_str(), outcome);
+        let count = |outcome| gateway.api.frontend.metrics.record_inbox_request(inbox.as_str(), outcome);
         WebhookHandling::Responded(match taken {
             Ok(AcceptedWebhook::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
@@ -194,7 +194,7 @@ impl IncomingWebhook<'_> {
             None => scheme.claimed(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
-        let read = |bytes_max| read_with_share(body, bytes_max, &gateway.api.frontend, &local.buffered);
+        let read = |bytes_max| read_with_sender_budget(body, bytes_max, &gateway.api.frontend, &local.buffered);
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {

@@ -37,8 +37,8 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.record_publish("published");
     metrics.record_gate_request("passed", Duration::ZERO);
     metrics.record_gate_cost("missing");
-    metrics.record_identification("known");
-    metrics.received("shop/hooks", "stored");
+    metrics.record_credential_lookup("known");
+    metrics.record_inbox_request("shop/hooks", "stored");
     metrics.set_certificate_expiry("http.tls", 0);
     metrics.record_envoy_request("ok", Duration::ZERO);
     metrics.record_unknown_domain("api");

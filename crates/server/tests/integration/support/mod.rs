@@ -37,7 +37,7 @@ use onceward_core::{
     },
 };
 use onceward_dispatch::SsrfGuard;
-use onceward_http::HttpEdge;
+use onceward_http::HttpService;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
@@ -660,7 +660,7 @@ pub fn answer(results: Vec<ItemResult>) -> CheckDecision {
 /// The HTTP API on top of a fake service.
 pub struct TestApi {
     pub frontends: Frontends,
-    pub edge: HttpEdge,
+    pub edge: HttpService,
     pub fake: FakeService,
 }
 
