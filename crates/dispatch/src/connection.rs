@@ -118,12 +118,12 @@ impl Connection {
     pub(crate) async fn send(&mut self, request: OutgoingRequest) -> Result<Response<Incoming>, SendError> {
         let mut is_rewritten = false;
         let sent = match &mut self.requests {
-            RequestSender::Http1(requests) => self.driver.run(requests.try_send_request(request)).await,
+            RequestSender::Http1(requests) => self.driver.drive_until(requests.try_send_request(request)).await,
             RequestSender::Http2(requests) => {
                 is_rewritten = true;
                 let unusable = SendError { failure: AttemptFailure::Url, closed_before_response: false, unsent: None };
                 let request = to_http2_request(request).ok_or(unusable)?;
-                self.driver.run(requests.try_send_request(request)).await
+                self.driver.drive_until(requests.try_send_request(request)).await
             }
         };
         sent.map_err(|mut error: TrySendError<OutgoingRequest>| {
@@ -143,7 +143,7 @@ impl Connection {
     /// truncation.
     pub(crate) async fn read_body(&mut self, mut body: Incoming, into: &mut BytesMut) -> Result<(), AttemptFailure> {
         while into.len() <= RESPONSE_BYTES_MAX {
-            let Some(frame) = self.driver.run(body.frame()).await else { return Ok(()) };
+            let Some(frame) = self.driver.drive_until(body.frame()).await else { return Ok(()) };
             let frame = frame.map_err(|_| AttemptFailure::Closed)?;
             if let Some(data) = frame.data_ref() {
                 let remaining = RESPONSE_BYTES_MAX + 1 - into.len();

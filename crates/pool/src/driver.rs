@@ -24,7 +24,7 @@ impl ConnectionDriver {
     }
 
     /// Runs `work` to completion, while also polling the connection that it depends on.
-    pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub async fn drive_until<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
             self.poll(context);

@@ -51,7 +51,7 @@ impl UpstreamConnection {
     /// Sends a request. The error returns the request if no part of it was sent.
     pub async fn send(&mut self, request: Request<Body>) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
         self.is_private |= authenticates_connection(request.headers());
-        self.driver.run(self.requests.try_send_request(request)).await
+        self.driver.drive_until(self.requests.try_send_request(request)).await
     }
 
     /// Attaches this connection to the response's body, which returns it to the pool once it has been read.
