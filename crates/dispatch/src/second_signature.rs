@@ -20,7 +20,7 @@ pub(crate) fn add_second_signature(
 ) -> Result<(), String> {
     let secret = secret.as_ref().ok_or("it has no secret")?;
     let secret = vault.open(SecretPurpose::SecondSignature, secret).map_err(|why| why.to_string())?;
-    let added = SigningScheme::of(signed_by)?.delivery_headers(sent, &secret)?;
+    let added = SigningScheme::resolve(signed_by)?.delivery_headers(sent, &secret)?;
     headers.retain(|(name, _)| !added.contains_key(name));
     headers.extend(
         added.iter().map(|(name, it)| (cased_header_name(name, signed_by), Bytes::copy_from_slice(it.as_bytes()))),

@@ -154,7 +154,7 @@ pub enum Handshake {
 impl SigningScheme {
     /// Looks up a preset, or parses and validates a user-defined scheme. The error completes "the provider …" or "the
     /// scheme …".
-    pub fn of(signed_by: &SignedBy) -> Result<Cow<'static, SigningScheme>, String> {
+    pub fn resolve(signed_by: &SignedBy) -> Result<Cow<'static, SigningScheme>, String> {
         match signed_by {
             SignedBy::Provider(name) => {
                 let name = ALIASES.iter().find(|(alias, _)| alias == name).map_or(name.as_str(), |(_, preset)| preset);
@@ -169,7 +169,7 @@ impl SigningScheme {
             SignedBy::Scheme(json) => {
                 let scheme: SigningScheme =
                     serde_json::from_str(json).map_err(|why| format!("can't be read: {why}"))?;
-                scheme.check()?;
+                scheme.validate()?;
                 let has_other =
                     |fields: BTreeMap<String, IgnoredAny>| fields.keys().any(|it| !TOKEN_FIELDS.contains(&&**it));
                 if scheme.token.is_some() && serde_json::from_str(json).is_ok_and(has_other) {
@@ -181,7 +181,7 @@ impl SigningScheme {
     }
 
     /// Rejects a scheme that would trust something unsigned, or that could never verify a request.
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let (has_entry, has_header) = (self.timestamp_prefix.is_some(), !self.timestamp_header.is_empty());
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let prefixes = || self.timestamp_prefix.iter().chain([&self.signature_prefix]);
@@ -258,8 +258,8 @@ impl SigningScheme {
     }
 
     /// Decodes a secret into an HMAC key. The error completes "the secret …".
-    pub fn key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
-        self.token.iter().try_for_each(|token| token.check(secret))?;
+    pub fn decode_key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
+        self.token.iter().try_for_each(|token| token.validate_secret(secret))?;
         let key = match self.key {
             KeyEncoding::Text => secret.to_vec(),
             KeyEncoding::Base64 if secret.starts_with(b"whpk_") => {
@@ -284,7 +284,7 @@ impl SigningScheme {
 
 impl TimeFormat {
     /// Parses a timestamp into Unix seconds. The error names the expected format.
-    pub fn read(self, text: &str) -> Result<u64, &'static str> {
+    pub fn parse(self, text: &str) -> Result<u64, &'static str> {
         match self {
             TimeFormat::Seconds => text.parse().map_err(|_| "whole number of seconds"),
             TimeFormat::Milliseconds => {
@@ -297,7 +297,7 @@ impl TimeFormat {
         }
     }
 
-    pub fn write(self, at_s: u64) -> String {
+    pub fn format(self, at_s: u64) -> String {
         match self {
             TimeFormat::Seconds => at_s.to_string(),
             TimeFormat::Milliseconds => format!("{at_s}000"),
@@ -385,8 +385,10 @@ mod tests {
 
     #[test]
     fn presets_pass_scheme_validation() {
-        assert!(PRESETS.values().all(|scheme| scheme.check().is_ok()));
-        assert!(ALIASES.iter().all(|(alias, _)| SigningScheme::of(&SignedBy::Provider((*alias).to_owned())).is_ok()));
+        assert!(PRESETS.values().all(|scheme| scheme.validate().is_ok()));
+        assert!(
+            ALIASES.iter().all(|(alias, _)| SigningScheme::resolve(&SignedBy::Provider((*alias).to_owned())).is_ok())
+        );
     }
 
     #[test]
@@ -409,7 +411,7 @@ mod tests {
             (json!({ "colour": "red" }), "`signature_header`"),
         ] {
             scheme["signature_header"] = "X-Signature".into();
-            let refusal = SigningScheme::of(&SignedBy::Scheme(scheme.to_string())).unwrap_err();
+            let refusal = SigningScheme::resolve(&SignedBy::Scheme(scheme.to_string())).unwrap_err();
             assert!(refusal.contains(words), "{scheme}: {refusal}");
         }
     }

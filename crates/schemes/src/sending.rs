@@ -39,27 +39,29 @@ impl SigningScheme {
     /// Returns the names of the headers that [`SigningScheme::delivery_headers`] creates.
     pub fn delivery_header_names(&self) -> impl Iterator<Item = HeaderName> {
         let signing = [&self.signature_header, &self.timestamp_header].into_iter().flat_map(|names| names.first());
-        signing.cloned().chain(self.id_name()).chain(header_among(&self.event_type))
+        signing.cloned().chain(self.id_header_name()).chain(first_template_header(&self.event_type))
     }
 
     /// Returns the signature headers, and those for the message's id and type if the scheme has them. The error
     /// completes "the secret …".
     pub fn delivery_headers(&self, sent: &DeliveryToSign<'_>, secret: &[u8]) -> Result<HeaderMap, &'static str> {
-        let named = [(self.id_name(), sent.message_id), (header_among(&self.event_type), sent.event_type)];
+        let named =
+            [(self.id_header_name(), sent.message_id), (first_template_header(&self.event_type), sent.event_type)];
         let named = named.into_iter().filter_map(|(name, text)| Some((name?, HeaderValue::try_from(text).ok()?)));
         let (mut headers, content) =
             (named.collect(), SignedContent { public_url: sent.url, target: "", body: sent.body });
-        self.sign(&mut headers, content, &[self.key(secret)?], sent.now_s).map_err(|_| "can't sign this message")?;
+        self.sign(&mut headers, content, &[self.decode_key(secret)?], sent.now_s)
+            .map_err(|_| "can't sign this message")?;
         Ok(headers)
     }
 
-    fn id_name(&self) -> Option<HeaderName> {
-        self.id_header.first().cloned().or_else(|| header_among(&self.event_id))
+    fn id_header_name(&self) -> Option<HeaderName> {
+        self.id_header.first().cloned().or_else(|| first_template_header(&self.event_id))
     }
 }
 
 /// Returns the header name from the first template that consists of a single header.
-fn header_among(templates: &[KeyTemplate]) -> Option<HeaderName> {
+fn first_template_header(templates: &[KeyTemplate]) -> Option<HeaderName> {
     templates.iter().find_map(|template| template.only_header()?.parse().ok())
 }
 

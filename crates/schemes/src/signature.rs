@@ -42,7 +42,7 @@ pub struct SignedContent<'c> {
 
 impl SigningScheme {
     /// Parses the signature headers, which needs neither the body nor a secret.
-    pub fn claimed<'h>(&self, headers: &'h HeaderMap) -> Result<SignatureHeaders<'h>, VerifyError> {
+    pub fn parse_signature_headers<'h>(&self, headers: &'h HeaderMap) -> Result<SignatureHeaders<'h>, VerifyError> {
         let (name, value) = first_header(headers, &self.signature_header)?;
         let entries = || value.split(|it| Some(it) == self.separator).map(str::trim);
         let signatures =
@@ -56,7 +56,7 @@ impl SigningScheme {
             None => consistent_header(headers, &self.timestamp_header)?,
         };
         let unreadable = |what| VerifyError::Header(format!("the timestamp is missing, or is no {what}"));
-        let read = |text| Ok((text, self.timestamp_format().read(text).map_err(unreadable)?));
+        let read = |text| Ok((text, self.timestamp_format().parse(text).map_err(unreadable)?));
         let timestamp = timestamp.map(read).transpose()?;
         Ok(SignatureHeaders { signatures, timestamp, id: consistent_header(headers, &self.id_header)? })
     }
@@ -70,13 +70,13 @@ impl SigningScheme {
         keys: &[hmac::Key],
         now_s: u64,
     ) -> Result<Vec<usize>, VerifyError> {
-        let form = self.form(content)?;
+        let form = self.canonical_form(content)?;
         let (timestamp, id) = (claimed.timestamp.unwrap_or_default().0, claimed.id.unwrap_or_default());
-        let other_url = with_other_port(content.public_url);
+        let other_url = toggle_url_port(content.public_url);
         let mut matching = Vec::new();
         for public_url in [content.public_url].into_iter().chain(other_url.as_deref()) {
             for (number, key) in keys.iter().enumerate() {
-                let expected = self.tag(key, SignedContent { public_url, ..content }, (timestamp, id, &form));
+                let expected = self.compute_hmac(key, SignedContent { public_url, ..content }, (timestamp, id, &form));
                 let position =
                     claimed.signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into());
                 matching.extend(position.map(|position| (position, number)));
@@ -119,10 +119,10 @@ impl SigningScheme {
         keys: &[hmac::Key],
         now_s: u64,
     ) -> Result<(), VerifyError> {
-        let (timestamp, form) = (self.timestamp_format().write(now_s), self.form(content)?);
+        let (timestamp, form) = (self.timestamp_format().format(now_s), self.canonical_form(content)?);
         let id = consistent_header(headers, &self.id_header)?.unwrap_or_default();
         let signatures = keys.iter().take(if self.separator.is_some() { keys.len() } else { 1 }).map(|key| {
-            let signature = self.encoding.encode(self.tag(key, content, (&timestamp, id, &form)).as_ref());
+            let signature = self.encoding.encode(self.compute_hmac(key, content, (&timestamp, id, &form)).as_ref());
             format!("{}{signature}", self.signature_prefix)
         });
         let entries = self.timestamp_prefix.iter().map(|prefix| format!("{prefix}{timestamp}")).chain(signatures);
@@ -138,7 +138,12 @@ impl SigningScheme {
         Ok(())
     }
 
-    fn tag(&self, key: &hmac::Key, content: SignedContent<'_>, (timestamp, id, form): (&str, &str, &str)) -> hmac::Tag {
+    fn compute_hmac(
+        &self,
+        key: &hmac::Key,
+        content: SignedContent<'_>,
+        (timestamp, id, form): (&str, &str, &str),
+    ) -> hmac::Tag {
         let mut context = hmac::Context::with_key(key);
         for part in &self.signed {
             match part {
@@ -146,26 +151,26 @@ impl SigningScheme {
                 SignedPart::Body => context.update(content.body),
                 SignedPart::Timestamp => context.update(timestamp.as_bytes()),
                 SignedPart::Id => context.update(id.as_bytes()),
-                SignedPart::Url => context.update(self.url(content).as_bytes()),
+                SignedPart::Url => context.update(self.signed_url(content).as_bytes()),
                 SignedPart::Form => context.update(form.as_bytes()),
             }
         }
         context.sign()
     }
 
-    fn url(&self, content: SignedContent<'_>) -> String {
-        self.as_signed([content.public_url, content.target].concat())
+    fn signed_url(&self, content: SignedContent<'_>) -> String {
+        self.canonical_url([content.public_url, content.target].concat())
     }
 
     /// Returns a URL, or a part of one, in the form in which it is signed.
-    pub fn as_signed(&self, url: String) -> String {
+    pub fn canonical_url(&self, url: String) -> String {
         let decode = |url: String, char: char| url.replace(&format!("%{:02X}", u32::from(char)), &char.to_string());
         self.url_decoded.chars().fold(url, decode)
     }
 
     /// Returns the names and values of a form's fields, sorted and concatenated. For any other body, it checks the hash
     /// in the signed URL instead and returns an empty string.
-    fn form(&self, SignedContent { target, body, .. }: SignedContent<'_>) -> Result<String, VerifyError> {
+    fn canonical_form(&self, SignedContent { target, body, .. }: SignedContent<'_>) -> Result<String, VerifyError> {
         if !self.signs(&SignedPart::Form) {
             return Ok(String::new());
         }
@@ -185,7 +190,7 @@ impl SigningScheme {
 }
 
 /// Returns the URL with its port added or removed, because Twilio signs it in either form.
-fn with_other_port(public_url: &str) -> Option<String> {
+fn toggle_url_port(public_url: &str) -> Option<String> {
     let url = Url::parse(public_url).ok()?;
     let (before, path) = (&url[..Position::AfterHost], url.path().trim_end_matches('/'));
     let with_port = format!("{before}:{}{path}", url.port_or_known_default()?);

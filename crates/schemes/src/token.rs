@@ -20,7 +20,7 @@ pub enum TokenLocation {
 
 impl TokenLocation {
     /// Checks that the secret can be sent in this location. The error completes "the secret …".
-    pub fn check(&self, secret: &[u8]) -> Result<(), &'static str> {
+    pub fn validate_secret(&self, secret: &[u8]) -> Result<(), &'static str> {
         match self {
             // Such a secret has only one URL encoding, so the URL can be rebuilt exactly as the provider may have
             // signed it.
@@ -41,7 +41,7 @@ impl TokenLocation {
                 (headers.get(name).map(|it| it.as_bytes().to_vec()), format!("the header {name}"))
             }
             TokenLocation::Query(name) => {
-                let value = pairs(target).find_map(|pair| value_of(pair, name));
+                let value = query_pairs(target).find_map(|pair| query_pair_value(pair, name));
                 (value.map(|it| percent_decode_str(it).collect()), format!("{name} in the query"))
             }
             TokenLocation::Basic => {
@@ -57,7 +57,7 @@ impl TokenLocation {
     pub fn remove(&self, headers: &mut HeaderMap, target: &mut String) {
         if let TokenLocation::Query(name) = self {
             // Proxies repeat the URL in headers such as X-Original-Uri.
-            for pair in pairs(target).filter(|pair| value_of(pair, name).is_some()) {
+            for pair in query_pairs(target).filter(|pair| query_pair_value(pair, name).is_some()) {
                 let copies =
                     headers.values_mut().filter(|value| memmem::find(value.as_bytes(), pair.as_bytes()).is_some());
                 copies.for_each(|value| *value = HeaderValue::from_static(""));
@@ -75,8 +75,9 @@ impl TokenLocation {
             }
             TokenLocation::Query(name) => {
                 let own = format!("{name}={}", String::from_utf8_lossy(secret));
-                let mut all: Vec<&str> =
-                    pairs(target).map(|pair| if value_of(pair, name).is_some() { &own } else { pair }).collect();
+                let mut all: Vec<&str> = query_pairs(target)
+                    .map(|pair| if query_pair_value(pair, name).is_some() { &own } else { pair })
+                    .collect();
                 // Append the parameter if it is missing, because the route may have had another scheme when the event
                 // arrived.
                 if !all.contains(&own.as_str()) {
@@ -97,11 +98,11 @@ pub fn mask_token(response: &mut [u8], secret: &[u8]) {
     }
 }
 
-fn pairs(target: &str) -> impl Iterator<Item = &str> {
+fn query_pairs(target: &str) -> impl Iterator<Item = &str> {
     target.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'))
 }
 
-fn value_of<'p>(pair: &'p str, name: &str) -> Option<&'p str> {
+fn query_pair_value<'p>(pair: &'p str, name: &str) -> Option<&'p str> {
     pair.strip_prefix(name)?.strip_prefix('=')
 }
 

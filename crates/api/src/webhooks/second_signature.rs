@@ -66,7 +66,10 @@ pub(super) fn parse_second_signature(validator: &mut Validator, body: SecondSign
     if let Some(secret) = &secret {
         // Reject a trailing newline from a file: the receiver's copy of the secret doesn't have it.
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
-        has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.reject(SECRET, why));
+        has_control
+            .or(scheme.decode_key(secret.as_bytes()).err())
+            .into_iter()
+            .for_each(|why| validator.reject(SECRET, why));
     }
     Some(SecondSignature { signed_by, secret: secret.map(|secret| SealedSecret::Clear(Bytes::from(secret))) })
 }
@@ -76,7 +79,7 @@ fn scheme_field_path(signed_by: &SignedBy) -> String {
 }
 
 fn validated_scheme(signed_by: &SignedBy) -> Result<SigningScheme, String> {
-    let scheme = SigningScheme::of(signed_by)?.into_owned();
+    let scheme = SigningScheme::resolve(signed_by)?.into_owned();
     scheme.check_for_sending(signed_by)?;
     let names = Vec::from_iter(scheme.delivery_header_names());
     for (at, name) in names.iter().enumerate() {
@@ -104,7 +107,7 @@ pub(super) fn check_and_encrypt_signature(
     if *owner == AppRef::Operational {
         return Err(invalid_field_problem(RequestPart::Body, FIELD, "is only for the endpoints of applications"));
     }
-    let scheme = SigningScheme::of(signed_by).map_err(Problem::invalid)?;
+    let scheme = SigningScheme::resolve(signed_by).map_err(Problem::invalid)?;
     let is_standard = |name: &str| {
         let split = name.rsplit_once('-').filter(|(_, last)| ["id", "timestamp", "signature"].contains(last));
         split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))

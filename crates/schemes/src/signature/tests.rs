@@ -30,7 +30,7 @@ const VECTORS: [(&str, &str); 8] = [
 ];
 
 fn scheme(provider: &str) -> Cow<'static, SigningScheme> {
-    SigningScheme::of(&SignedBy::Provider(provider.to_owned())).unwrap()
+    SigningScheme::resolve(&SignedBy::Provider(provider.to_owned())).unwrap()
 }
 
 fn headers(lines: &str) -> HeaderMap {
@@ -46,8 +46,8 @@ fn verify(
     now_s: u64,
 ) -> Result<(), VerifyError> {
     let scheme = scheme(provider);
-    let keys: Vec<_> = secrets.iter().map(|secret| scheme.key(secret).unwrap()).collect();
-    scheme.verify(&scheme.claimed(headers)?, content, &keys, now_s).map(drop)
+    let keys: Vec<_> = secrets.iter().map(|secret| scheme.decode_key(secret).unwrap()).collect();
+    scheme.verify(&scheme.parse_signature_headers(headers)?, content, &keys, now_s).map(drop)
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn each_preset_verifies_and_reproduces_the_signature_of_its_official_sdk() {
         let (scheme, mut again) = (scheme(provider), given.clone());
         scheme.clear_signature(&mut again);
         assert!(again.iter().all(|(name, value)| value.is_empty() || name == "svix-id"));
-        scheme.sign(&mut again, content, &[scheme.key(SECRET).unwrap()], AT_S).unwrap();
+        scheme.sign(&mut again, content, &[scheme.decode_key(SECRET).unwrap()], AT_S).unwrap();
         assert_eq!(again, given);
     }
 }
@@ -86,7 +86,7 @@ fn each_preset_verifies_and_reproduces_the_signature_of_its_official_sdk() {
 fn signing_writes_one_signature_per_secret_to_each_header_the_provider_used() {
     let scheme = scheme("onceward");
     let mut signed = headers("webhook-id: a\nsvix-id: a\nwebhook-signature: x\nsvix-signature: x\nsvix-timestamp: 1");
-    scheme.sign(&mut signed, JSON, &[SECRET, OTHER].map(|it| scheme.key(it).unwrap()), AT_S).unwrap();
+    scheme.sign(&mut signed, JSON, &[SECRET, OTHER].map(|it| scheme.decode_key(it).unwrap()), AT_S).unwrap();
     assert_eq!(signed["webhook-signature"], signed["svix-signature"]);
     assert_eq!([SECRET, OTHER].map(|secret| verify("svix", &signed, JSON, &[secret], AT_S)), [Ok(()), Ok(())]);
     signed.insert("svix-id", "b".parse().unwrap());
@@ -98,7 +98,7 @@ fn twilio_signs_the_url_with_or_without_its_port_and_other_bodies_by_their_hash(
     let scheme = scheme("twilio");
     let sign = |content| {
         let mut headers = HeaderMap::new();
-        scheme.sign(&mut headers, content, &[scheme.key(SECRET).unwrap()], AT_S).unwrap();
+        scheme.sign(&mut headers, content, &[scheme.decode_key(SECRET).unwrap()], AT_S).unwrap();
         headers
     };
     for (public_url, is_same) in [("https://example.com:443", true), ("https://example.org", false)] {
@@ -121,11 +121,11 @@ fn a_scheme_is_accepted_only_if_it_verifies_its_own_signatures() {
     let stamped = |header: &str| of(&format!(r#""signed": "{{timestamp}}{{body}}", "timestamp_header": "{header}""#));
     let listed = |prefix: &str| of(&format!(r#""separator": ",", "signature_prefix": "{prefix}""#));
     for signed_by in [stamped("x-time"), listed("v1=")] {
-        let (scheme, mut headers) = (SigningScheme::of(&signed_by).unwrap(), headers("x-sig: v1=00"));
-        let keys = [scheme.key(SECRET).unwrap()];
+        let (scheme, mut headers) = (SigningScheme::resolve(&signed_by).unwrap(), headers("x-sig: v1=00"));
+        let keys = [scheme.decode_key(SECRET).unwrap()];
         scheme.sign(&mut headers, JSON, &keys, AT_S).unwrap();
-        assert_eq!(scheme.verify(&scheme.claimed(&headers).unwrap(), JSON, &keys, AT_S), Ok(vec![0]));
+        assert_eq!(scheme.verify(&scheme.parse_signature_headers(&headers).unwrap(), JSON, &keys, AT_S), Ok(vec![0]));
     }
-    assert!(SigningScheme::of(&stamped("X-Sig")).unwrap_err().contains("different headers"));
-    assert!(SigningScheme::of(&listed("v1,")).unwrap_err().contains("separator in a prefix"));
+    assert!(SigningScheme::resolve(&stamped("X-Sig")).unwrap_err().contains("different headers"));
+    assert!(SigningScheme::resolve(&listed("v1,")).unwrap_err().contains("separator in a prefix"));
 }

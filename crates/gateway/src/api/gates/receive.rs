@@ -192,7 +192,7 @@ pub(super) fn orphaned_inbox_warnings(before: &GateSpec, after: &GateSpec) -> Ve
 fn is_used_as_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
     let mut routes =
         gate.into_iter().flat_map(GateSpec::receiving_routes).filter(|(_, spec)| spec.secrets.contains(secret));
-    routes.any(|(_, spec)| SigningScheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
+    routes.any(|(_, spec)| SigningScheme::resolve(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
 impl GateParser<'_> {
@@ -219,7 +219,7 @@ impl GateParser<'_> {
                 return None;
             }
         };
-        let scheme = self.ok_or_record_error(&path(field), SigningScheme::of(&signed_by))?;
+        let scheme = self.ok_or_record_error(&path(field), SigningScheme::resolve(&signed_by))?;
         if matches!(&scheme.token, Some(TokenLocation::Header(name)) if !passes_unchanged(name)) {
             self.validator.reject(path(field), "can't have its token in a header that the gate removes or changes");
         }
@@ -309,7 +309,7 @@ impl GateParser<'_> {
             at,
             decrypt_secret(vault, &secret).map_err(|why| format!("can't be kept, because {why}")),
         )?;
-        self.ok_or_record_error(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
+        self.ok_or_record_error(at, key_of.map(|scheme| scheme.decode_key(&clear)).transpose()).map(|_| secret)
     }
 }
 

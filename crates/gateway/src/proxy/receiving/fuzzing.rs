@@ -13,7 +13,7 @@ const NOW_S: u64 = 1_800_000_000;
 /// Parses a request as a route does, signs it again, and asserts that the scheme verifies its own signature. Returns
 /// whether it could sign.
 pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], body: &[u8]) -> bool {
-    let scheme = SigningScheme::of(signed_by).expect("a gate that was accepted has a scheme");
+    let scheme = SigningScheme::resolve(signed_by).expect("a gate that was accepted has a scheme");
     let header = |(name, value): &(&str, &str)| {
         HeaderName::try_from(*name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok())
     };
@@ -25,9 +25,9 @@ pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], bod
         assert_eq!(token.read(&headers, &target).as_deref(), Ok(SECRET));
         return true;
     }
-    let keys = [scheme.key(SECRET).expect("every scheme takes it")];
+    let keys = [scheme.decode_key(SECRET).expect("every scheme takes it")];
     let content = SignedContent { public_url: "https://example.com", target, body };
-    let verify = |headers: &HeaderMap| scheme.verify(&scheme.claimed(headers)?, content, &keys, NOW_S);
+    let verify = |headers: &HeaderMap| scheme.verify(&scheme.parse_signature_headers(headers)?, content, &keys, NOW_S);
     let _ = (verify(&headers), handshake::slack_challenge(body), handshake::meta_challenge(target, b"token"));
     scheme.clear_signature(&mut headers);
     let is_signed = scheme.sign(&mut headers, content, &keys, NOW_S).is_ok();

@@ -191,7 +191,7 @@ impl IncomingWebhook<'_> {
             Some(token) => {
                 token.read(&head.headers, target).and_then(|it| signer.find_token(&it)).map(WebhookCredentials::Token)
             }
-            None => scheme.claimed(&head.headers).map(WebhookCredentials::Signature),
+            None => scheme.parse_signature_headers(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
         let read = |bytes_max| read_with_sender_budget(body, bytes_max, &gateway.api.frontend, &local.buffered);

@@ -53,9 +53,9 @@ impl<'s> RouteSigner<'s> {
         gates: &GateTable,
     ) -> Result<RouteSigner<'s>, String> {
         let scheme =
-            SigningScheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
+            SigningScheme::resolve(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = decrypt_secrets(spec, vault)?;
-        let keys = secrets.iter().map(|secret| scheme.key(secret)).collect::<Result<_, _>>();
+        let keys = secrets.iter().map(|secret| scheme.decode_key(secret)).collect::<Result<_, _>>();
         let keys = keys.map_err(|why| format!("a secret of the route {why}"))?;
         Ok(RouteSigner {
             scheme,

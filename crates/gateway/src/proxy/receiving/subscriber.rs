@@ -32,7 +32,8 @@ impl IncomingWebhook<'_> {
         let is_known = matches!(self.spec.signed_by, SignedBy::Provider(_)) && scheme.token.is_none();
         let (path, query) = request.path_and_query();
         let host = self.host().filter(|_| !is_known);
-        let query = scheme.as_signed(if is_known && !scheme.signs(&SignedPart::Url) { "" } else { query }.to_owned());
+        let query =
+            scheme.canonical_url(if is_known && !scheme.signs(&SignedPart::Url) { "" } else { query }.to_owned());
         // A signed id identifies the event by itself, and the type may come from an unsigned header.
         let event_type = event_type.as_ref().filter(|_| !is_known || scheme.id_header.is_empty());
 
