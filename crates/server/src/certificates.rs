@@ -33,12 +33,12 @@ pub struct WatchedCertificate {
 }
 
 impl WatchedCertificate {
-    pub fn key_pair(pair: Arc<KeyPair>) -> WatchedCertificate {
+    pub fn for_listener(pair: Arc<KeyPair>) -> WatchedCertificate {
         let (section, certificates, key) = (pair.section.clone(), vec![("cert", pair.cert.clone())], pair.key.clone());
         WatchedCertificate { section, certificates, key, reload: Box::new(move || pair.reload()), last_contents: None }
     }
 
-    pub fn peers(settings: &PeerSettings, tls: PeerTls) -> Option<WatchedCertificate> {
+    pub fn for_peer_tls(settings: &PeerSettings, tls: PeerTls) -> Option<WatchedCertificate> {
         let certificates = vec![("cert", settings.cert.clone()?), ("ca", settings.ca.clone()?)];
         let (key, settings) = (settings.key.clone()?, settings.clone());
         let reload = Box::new(move || node::peer_tls(&settings).map(|newer| tls.replace(&newer)));

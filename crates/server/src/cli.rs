@@ -138,7 +138,7 @@ pub fn run() -> ExitCode {
         Command::Client(command) => run_client_command(command),
         Command::Start(StartArgs { settings, parent }) => with_settings(settings, |sources, settings| {
             parent.map_or(Ok(()), stop_with_parent)?;
-            start(sources, settings)
+            run_node(sources, settings)
         }),
         Command::Init(args) => with_settings(args, init),
         Command::Backup(args) => backup::command::run(args),
@@ -157,18 +157,18 @@ pub fn run() -> ExitCode {
             Ok(ExitCode::SUCCESS)
         }
     };
-    outcome.unwrap_or_else(|failure| ExitCode::from(report(failure)))
+    outcome.unwrap_or_else(|failure| ExitCode::from(report_failure(failure)))
 }
 
 /// Prints a failure and returns its exit code.
-fn report(failure: ProcessError) -> u8 {
+fn report_failure(failure: ProcessError) -> u8 {
     // Ignore write errors, because standard error may be a file on the disk that is full.
     let _ = writeln!(io::stderr(), "onceward: {failure}");
     failure.exit_code()
 }
 
 fn run_client_command(command: onceward_cli::Command) -> Result<ExitCode, ProcessError> {
-    runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| ProcessError::Start(failure.to_string()))
+    build_runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| ProcessError::Start(failure.to_string()))
 }
 
 /// Makes this process stop, as on SIGTERM, when its parent exits or is killed.
@@ -185,27 +185,27 @@ fn with_settings(
     act: impl FnOnce(SettingsSources, Settings) -> Result<(), ProcessError>,
 ) -> Result<ExitCode, ProcessError> {
     let sources = args.sources();
-    let settings = load(&sources);
+    let settings = load_or_exit(&sources);
     act(sources, settings).map(|()| ExitCode::SUCCESS)
 }
 
 pub(crate) fn load_settings(args: SettingsArgs) -> Settings {
-    load(&args.sources())
+    load_or_exit(&args.sources())
 }
 
-pub(crate) fn load_file(config: PathBuf) -> Settings {
-    load(&SettingsSources::from_process(Some(config), Vec::new()))
+pub(crate) fn load_settings_file(config: PathBuf) -> Settings {
+    load_or_exit(&SettingsSources::from_process(Some(config), Vec::new()))
 }
 
 /// Loads the settings, and exits the process if they are invalid.
-fn load(sources: &SettingsSources) -> Settings {
+fn load_or_exit(sources: &SettingsSources) -> Settings {
     settings::load(sources).unwrap_or_else(|error| {
         eprintln!("onceward: settings:\n{error}");
         std::process::exit(i32::from(EXIT_USAGE));
     })
 }
 
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, ProcessError> {
+pub(crate) fn build_runtime() -> Result<tokio::runtime::Runtime, ProcessError> {
     // A debug build needs more stack to validate a deeply nested payload.
     let stack_bytes = if cfg!(debug_assertions) { 16 << 20 } else { 2 << 20 };
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_stack_size(stack_bytes).enable_all().build();
@@ -213,14 +213,14 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, ProcessError> {
 }
 
 /// Runs a node, and exits the process when it stops.
-fn start(sources: SettingsSources, settings: Settings) -> Result<(), ProcessError> {
+fn run_node(sources: SettingsSources, settings: Settings) -> Result<(), ProcessError> {
     logging::start(&settings.log);
-    let runtime = runtime()?;
+    let runtime = build_runtime()?;
     let outcome = runtime.block_on(process::run(sources, settings));
     // Usually, the last task to end closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
     let outcome =
-        outcome.and_then(|stopped| if stopped == process::StopReason::ToHeal { Err(restart()) } else { Ok(()) });
+        outcome.and_then(|stopped| if stopped == process::StopReason::ToHeal { Err(reexec_process()) } else { Ok(()) });
     if let Err(failure) = &outcome {
         stderr::write(format!("onceward: {failure}\n"));
     }
@@ -232,7 +232,7 @@ fn start(sources: SettingsSources, settings: Settings) -> Result<(), ProcessErro
 
 /// Re-executes the program in this process, so that a node can heal without a supervisor. It returns only if that
 /// fails.
-fn restart() -> ProcessError {
+fn reexec_process() -> ProcessError {
     stderr::flush();
     let error = match std::env::current_exe() {
         Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),

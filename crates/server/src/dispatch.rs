@@ -62,7 +62,7 @@ impl RunningDispatchers {
 
 /// Builds the transport settings for webhook deliveries, and loads their certificates. An error names the invalid
 /// setting.
-pub fn transport(
+pub fn transport_config(
     settings: &WebhookSettings,
     client: Option<Arc<KeyPair>>,
     budget: &DescriptorBudget,
@@ -82,12 +82,12 @@ pub fn transport(
 }
 
 /// Adapts a node's shards to the interface through which the dispatchers read them.
-pub fn feeds(ports: Vec<DispatchHandle>) -> Vec<Arc<dyn ShardFeed>> {
+pub fn shard_feeds(ports: Vec<DispatchHandle>) -> Vec<Arc<dyn ShardFeed>> {
     ports.into_iter().map(|port| Arc::new(LocalShardFeed(port)) as Arc<dyn ShardFeed>).collect()
 }
 
 async fn start_dispatch(ports: Vec<DispatchHandle>, config: DispatchConfig) -> Result<DispatchService, StartError> {
-    let feeds = feeds(ports);
+    let feeds = shard_feeds(ports);
     DispatchService::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 

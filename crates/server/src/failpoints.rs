@@ -43,12 +43,12 @@ static FAILPOINTS: OnceLock<Failpoints> = OnceLock::new();
 
 /// Applies the file now, and again whenever it changes. Call this once, before anything uses the clock or the store.
 pub fn install(file: PathBuf) -> Result<(), String> {
-    let faults = read(&file)?;
+    let faults = read_faults(&file)?;
     onceward_shard::create_unapplied_file(&file.with_extension("unapplied")).map_err(|error| error.to_string())?;
     let failpoints =
         FAILPOINTS.get_or_init(|| Failpoints { clock: Arc::new(FaultyClock::new(SystemClock)), disk: Arc::default() });
-    failpoints.set(&faults);
-    let watch = move || watch(failpoints, &file, faults);
+    failpoints.apply_faults(&faults);
+    let watch = move || watch_file(failpoints, &file, faults);
     thread::Builder::new().name("failpoints".to_owned()).spawn(watch).map(drop).map_err(|error| error.to_string())
 }
 
@@ -58,15 +58,15 @@ pub fn clock() -> Option<Arc<dyn Clock>> {
 }
 
 /// Wraps the store so that it has the disk faults from the failpoints file.
-pub fn store(store: Arc<dyn Store>) -> Arc<dyn Store> {
+pub fn with_disk_faults(with_disk_faults: Arc<dyn Store>) -> Arc<dyn Store> {
     match FAILPOINTS.get() {
-        Some(failpoints) => Arc::new(FailingStore::new(store, failpoints.disk.clone())),
-        None => store,
+        Some(failpoints) => Arc::new(FailingStore::new(with_disk_faults, failpoints.disk.clone())),
+        None => with_disk_faults,
     }
 }
 
 impl Failpoints {
-    fn set(&self, faults: &Faults) {
+    fn apply_faults(&self, faults: &Faults) {
         self.clock
             .set(ClockFaults { wall_offset_ms: faults.wall_offset_ms, monotonic_rate_ppm: faults.monotonic_rate_ppm });
         *self.disk.lock() = DiskFaults {
@@ -77,14 +77,14 @@ impl Failpoints {
     }
 }
 
-fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
+fn watch_file(failpoints: &Failpoints, file: &Path, mut last: Faults) {
     let mut last_error = None;
     loop {
         thread::sleep(POLL_INTERVAL);
-        match read(file) {
+        match read_faults(file) {
             Ok(faults) if faults != last => {
                 eprintln!("onceward-faults: {faults:?}");
-                failpoints.set(&faults);
+                failpoints.apply_faults(&faults);
                 last = faults;
             }
             Ok(_) => {}
@@ -98,7 +98,7 @@ fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
     }
 }
 
-fn read(file: &Path) -> Result<Faults, String> {
+fn read_faults(file: &Path) -> Result<Faults, String> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Faults::default()),
@@ -120,10 +120,10 @@ mod tests {
     fn failpoints_file_is_parsed_and_a_missing_or_empty_one_means_no_faults() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("failpoints.toml");
-        assert_eq!(read(&file), Ok(Faults::default()));
+        assert_eq!(read_faults(&file), Ok(Faults::default()));
         let of = |text: &str| {
             fs::write(&file, text).unwrap();
-            read(&file)
+            read_faults(&file)
         };
         assert_eq!(of(""), Ok(Faults::default()));
         assert_eq!(of("free_bytes = 7"), Ok(Faults { free_bytes: Some(7), ..Faults::default() }));

@@ -33,17 +33,18 @@ pub struct DescriptorBudget {
 
 impl DescriptorBudget {
     /// Raises the soft limit on open files as far as the system allows, and lowers the settings that don't fit into it.
-    pub fn apply(settings: &mut Settings) -> DescriptorBudget {
+    pub fn raise_limit_and_fit_settings(settings: &mut Settings) -> DescriptorBudget {
         let limit = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
             warn!(%error, "cannot raise the limit of open files");
         }
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let (wanted, budget) = (DescriptorBudget::wanted(settings), DescriptorBudget::within(limit, settings));
+        let (wanted, budget) =
+            (DescriptorBudget::from_settings(settings), DescriptorBudget::scaled_to_fit(limit, settings));
         if budget != wanted {
             warn!(
                 limit,
-                needed = wanted.descriptors(settings),
+                needed = wanted.max_descriptors(settings),
                 http.max_connections = budget.connections,
                 webhooks.in_flight_max = budget.attempts,
                 gates.max_open_calls = budget.gate_calls,
@@ -54,11 +55,11 @@ impl DescriptorBudget {
         settings.gates.max_open_calls = budget.gate_calls;
         settings.webhooks.in_flight_max = budget.attempts;
         // Give storage the unused descriptors too, because a scan of a shard reads from all blob files in turn.
-        let unused = limit.saturating_sub(budget.descriptors(settings)).min(SPARE_TABLE_FILES_MAX);
+        let unused = limit.saturating_sub(budget.max_descriptors(settings)).min(SPARE_TABLE_FILES_MAX);
         DescriptorBudget { table_files: budget.table_files + unused as u32, ..budget }
     }
 
-    fn wanted(settings: &Settings) -> DescriptorBudget {
+    fn from_settings(settings: &Settings) -> DescriptorBudget {
         DescriptorBudget {
             table_files: OPEN_FILES_MAX,
             connections: settings.http.max_connections,
@@ -70,9 +71,9 @@ impl DescriptorBudget {
 
     /// Lowers all limits by the same factor until they fit into `limit`. If even the minimums don't fit, it returns
     /// those.
-    fn within(limit: u64, settings: &Settings) -> DescriptorBudget {
+    fn scaled_to_fit(limit: u64, settings: &Settings) -> DescriptorBudget {
         const STEPS: u64 = 4_096;
-        let wanted = DescriptorBudget::wanted(settings);
+        let wanted = DescriptorBudget::from_settings(settings);
         let table_files = u32::try_from(limit / 8).unwrap_or(u32::MAX).clamp(TABLE_FILES_MIN, wanted.table_files);
         let scaled = |step: u64| {
             let part = |all: u32, min: u32| ((u64::from(all) * step / STEPS) as u32).max(min);
@@ -84,11 +85,15 @@ impl DescriptorBudget {
                 idle_to_receivers: part(wanted.idle_to_receivers, ATTEMPTS_MIN),
             }
         };
-        (0..=STEPS).rev().map(scaled).find(|budget| budget.descriptors(settings) <= limit).unwrap_or_else(|| scaled(0))
+        (0..=STEPS)
+            .rev()
+            .map(scaled)
+            .find(|budget| budget.max_descriptors(settings) <= limit)
+            .unwrap_or_else(|| scaled(0))
     }
 
     /// Returns the maximum number of descriptors that a node needs with this budget.
-    fn descriptors(&self, settings: &Settings) -> u64 {
+    fn max_descriptors(&self, settings: &Settings) -> u64 {
         let has_gates = u64::from(settings.gates.listen.is_some());
         let listeners = 1 + has_gates + u64::from(settings.envoy.listen.is_some());
         let clients = listeners * u64::from(self.connections + max_overflow_connections(self.connections));
@@ -110,11 +115,11 @@ mod tests {
         let mut settings = Settings::default();
         for gates in [None, Some(([127, 0, 0, 1], 8_000).into())] {
             settings.gates.listen = gates;
-            let wanted = DescriptorBudget::wanted(&settings);
-            assert_eq!(DescriptorBudget::within(u64::MAX, &settings), wanted);
-            assert_eq!(DescriptorBudget::within(wanted.descriptors(&settings), &settings), wanted);
+            let wanted = DescriptorBudget::from_settings(&settings);
+            assert_eq!(DescriptorBudget::scaled_to_fit(u64::MAX, &settings), wanted);
+            assert_eq!(DescriptorBudget::scaled_to_fit(wanted.max_descriptors(&settings), &settings), wanted);
             for limit in [600, 1_024, 4_096] {
-                let needed = DescriptorBudget::within(limit, &settings).descriptors(&settings);
+                let needed = DescriptorBudget::scaled_to_fit(limit, &settings).max_descriptors(&settings);
                 assert!((limit * 9 / 10..=limit).contains(&needed), "{needed} of {limit}");
             }
         }

@@ -38,7 +38,7 @@ impl Frontends {
     }
 
     /// Builds the request handler for the node's HTTP port.
-    pub fn edge(&self) -> HttpService {
+    pub fn http_service(&self) -> HttpService {
         HttpService::new(self.frontend.clone(), self.routes())
     }
 }

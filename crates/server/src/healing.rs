@@ -40,7 +40,7 @@ pub async fn open_store(
         Err(error) => return Err(error.to_string()),
     };
     let give_up = async { if can_run { sleep(QUARANTINE_ORDER_TIMEOUT).await } else { pending().await } };
-    let network = node::network(settings, security.clone());
+    let network = node::peer_network_config(settings, security.clone());
     let ordered = await_quarantine_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
     if ordered.map_err(|error| error.to_string())? {
         quarantine::begin(&settings.node.data_dir).map_err(|error| error.to_string())?;

@@ -13,7 +13,7 @@ use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt, util::Subsc
 
 /// Starts logging. Call it once per process.
 pub fn start(settings: &LogSettings) {
-    let registry = tracing_subscriber::registry().with(filter(settings.level));
+    let registry = tracing_subscriber::registry().with(level_filter(settings.level));
     let colours = io::stderr().is_terminal();
     match settings.format {
         LogFormat::Text => registry.with(fmt::layer().with_ansi(colours).with_writer(|| QueuedStderr)).init(),
@@ -45,7 +45,7 @@ impl io::Write for QueuedStderr {
     }
 }
 
-fn filter(level: LogLevel) -> Targets {
+fn level_filter(level: LogLevel) -> Targets {
     let own = match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Warn => LevelFilter::WARN,
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn openraft_warnings_are_hidden_unless_debug_logging_is_on() {
-        let says = |level, target, of| filter(level).would_enable(target, &of);
+        let says = |level, target, of| level_filter(level).would_enable(target, &of);
         assert!(!says(LogLevel::Info, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Debug, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Info, "rocksdb", Level::WARN));
@@ -94,8 +94,8 @@ mod tests {
         let ours: Vec<String> = ours.map(|name| format!("{}::part", name.replace('-', "_"))).collect();
         assert!(ours.contains(&"onceward_dispatch::part".to_owned()), "{ours:?}");
         for target in ours.iter().map(String::as_str).chain(["onceward_server::process", "onceward"]) {
-            assert!(filter(LogLevel::Debug).would_enable(target, &Level::DEBUG), "{target}");
-            assert!(!filter(LogLevel::Info).would_enable(target, &Level::DEBUG), "{target}");
+            assert!(level_filter(LogLevel::Debug).would_enable(target, &Level::DEBUG), "{target}");
+            assert!(!level_filter(LogLevel::Info).would_enable(target, &Level::DEBUG), "{target}");
         }
     }
 }

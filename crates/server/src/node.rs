@@ -36,7 +36,7 @@ pub async fn open_store(settings: &Settings, budget: &DescriptorBudget) -> Resul
     })?
 }
 
-pub fn network(settings: &Settings, security: PeerAuth) -> TcpConfig {
+pub fn peer_network_config(settings: &Settings, security: PeerAuth) -> TcpConfig {
     let peers = settings.nodes().into_iter().map(|node| (NodeId(node.id), node.peer_address)).collect();
     TcpConfig { listen: settings.peers.listen, peers, security, timing: Default::default() }
 }
@@ -46,7 +46,7 @@ pub fn max_format(settings: &Settings) -> Format {
 }
 
 /// Returns the configuration of a node that uses this machine's disk, network and clocks.
-pub fn config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
+pub fn node_config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
     let peers = settings
         .nodes()
         .into_iter()
@@ -68,7 +68,7 @@ pub fn config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fat
         peers,
         log_writer: log_writer(store.clone(), on_fatal.clone()),
         store,
-        network: Arc::new(network(settings, security)),
+        network: Arc::new(peer_network_config(settings, security)),
         tuning: Tuning {
             waiters_max: settings.http.max_in_flight.div_ceil(2) as usize,
             min_free_bytes: settings.storage.min_free_bytes,
@@ -80,8 +80,8 @@ pub fn config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fat
             replicas: settings.cluster.replicas as u8,
             restore_bytes_per_s: settings.cluster.restore_rate(),
             min_heal_interval: settings.cluster.self_healing_interval(),
-            common: common_settings(settings),
-            ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
+            common: cluster_wide_settings(settings),
+            ..raft_tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },
         clock: clock(),
         entropy: Arc::new(OsEntropy),
@@ -91,16 +91,16 @@ pub fn config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fat
 
 /// Returns the settings that must be equal on all nodes, because any node may deliver to any endpoint and serve any
 /// Envoy.
-fn common_settings(settings: &Settings) -> CommonSettings {
-    fn sorted_text<T: ToString>(list: &[T]) -> String {
+fn cluster_wide_settings(settings: &Settings) -> CommonSettings {
+    fn join_sorted<T: ToString>(list: &[T]) -> String {
         format!("{:?}", Vec::from_iter(list.iter().map(T::to_string).collect::<BTreeSet<_>>()))
     }
     let (webhooks, envoy) = (&settings.webhooks, &settings.envoy);
     let values = [
         ("cluster.self_healing", settings.cluster.self_healing.to_string()),
-        ("webhooks.allow_private", sorted_text(&webhooks.allow_private.0)),
+        ("webhooks.allow_private", join_sorted(&webhooks.allow_private.0)),
         ("webhooks.disable_after_ms", webhooks.disable_after_ms.to_string()),
-        ("webhooks.header_prefixes", sorted_text(&webhooks.header_prefixes.0)),
+        ("webhooks.header_prefixes", join_sorted(&webhooks.header_prefixes.0)),
         ("webhooks.https_only", webhooks.https_only.to_string()),
         ("webhooks.retention_days", webhooks.retention_days.to_string()),
     ];
@@ -121,7 +121,7 @@ pub fn clock() -> Arc<dyn Clock> {
 /// Wraps the store with the disk faults that a test has configured, if any.
 fn with_disk_faults(store: Arc<dyn Store>) -> Arc<dyn Store> {
     #[cfg(feature = "faults")]
-    let store = crate::failpoints::store(store);
+    let store = crate::failpoints::with_disk_faults(store);
     store
 }
 
@@ -138,7 +138,7 @@ pub fn store_options(settings: &StorageSettings) -> StoreOptions {
     }
 }
 
-fn tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
+fn raft_tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
     let ms = |ms: u32| Duration::from_millis(u64::from(ms));
     Tuning {
         timing: RaftTiming {
@@ -155,7 +155,7 @@ fn tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
     }
 }
 
-pub fn security(settings: &PeerSettings) -> Result<PeerAuth, String> {
+pub fn peer_auth(settings: &PeerSettings) -> Result<PeerAuth, String> {
     match settings.security {
         PeerSecurity::Hmac => {
             let secret = match &settings.secret {

@@ -74,8 +74,8 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
     onceward_cli::DEBUG_BUILD_WARNING.iter().for_each(|warning| warn!("{warning}"));
     let schedule = BackupSchedule::new(&settings).map_err(ProcessError::Start)?;
-    let budget = DescriptorBudget::apply(&mut settings);
-    let security = node::security(&settings.peers).map_err(ProcessError::Start)?;
+    let budget = DescriptorBudget::raise_limit_and_fit_settings(&mut settings);
+    let security = node::peer_auth(&settings.peers).map_err(ProcessError::Start)?;
     // This may wait for a long time. No listener is bound yet, so that clients' connections are refused at once in the
     // meantime.
     let opened = match settings.cluster.self_healing {
@@ -90,12 +90,13 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     let envoy_listener = Listener::bind_envoy(&settings).await.map_err(startup_error)?;
     let client =
         KeyPair::load("webhooks", &settings.webhooks.cert, &settings.webhooks.key).map_err(ProcessError::Start)?;
-    let transport = dispatch::transport(&settings.webhooks, client.clone(), &budget).map_err(ProcessError::Start)?;
+    let transport =
+        dispatch::transport_config(&settings.webhooks, client.clone(), &budget).map_err(ProcessError::Start)?;
     let listeners = [Some(&listener), gate_listener.as_ref(), envoy_listener.as_ref()].into_iter().flatten();
     let pairs = listeners.flat_map(Listener::key_pairs).cloned().chain(client);
-    let mut watched: Vec<WatchedCertificate> = pairs.map(WatchedCertificate::key_pair).collect();
+    let mut watched: Vec<WatchedCertificate> = pairs.map(WatchedCertificate::for_listener).collect();
     if let PeerAuth::Mtls(tls) = &security {
-        watched.extend(WatchedCertificate::peers(&settings.peers, tls.clone()));
+        watched.extend(WatchedCertificate::for_peer_tls(&settings.peers, tls.clone()));
     }
     let domains = Arc::<EnvoyDomains>::default();
     if let Some(config) = &settings.envoy.config {
@@ -113,7 +114,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
             Some(store) => store,
             None => node::open_store(&settings, &budget).await.map_err(startup_error)?,
         };
-        Node::start(node::config(&settings, security, store, on_fatal.clone())).await.map_err(startup_error)
+        Node::start(node::node_config(&settings, security, store, on_fatal.clone())).await.map_err(startup_error)
     };
     let node = tokio::select! {
         node = starting => node?,
@@ -135,7 +136,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     tokio::spawn(abort_on_panic(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
     let address = listener.address().map_err(startup_error)?;
     let stop = CancellationToken::new();
-    let mut serving = vec![frontends.edge().serve(listener, stop.clone())];
+    let mut serving = vec![frontends.http_service().serve(listener, stop.clone())];
     let proxy = Proxy::new(frontends.gateway.clone());
     if let Some(listener) = gate_listener {
         let gates = listener.address().map_err(startup_error)?;

@@ -19,7 +19,7 @@ use onceward_api::webhooks::UrlGuard;
 use onceward_core::cluster::NodeId;
 use onceward_dispatch::{DispatchConfig, DispatchService};
 use onceward_http::HttpService;
-use onceward_server::{Frontends, dispatch::feeds};
+use onceward_server::{Frontends, dispatch::shard_feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
 use onceward_shard::{ClusterCalls, ClusterStatus, DispatchHandle, Node, NodeConfig, PeerConfig, Tuning, init_cluster};
@@ -338,9 +338,9 @@ async fn serve(
     let doors = Frontends::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
     let doors = doors.expect("the settings name no file");
     // Only this task sets these two, and each only once.
-    drop(live.set(RunningNode { node: node.clone(), edge: doors.edge(), ports: OnceLock::new() }));
+    drop(live.set(RunningNode { node: node.clone(), edge: doors.http_service(), ports: OnceLock::new() }));
     let ports = node.shard_ports().await;
-    let feeds = feeds(ports.clone());
+    let feeds = shard_feeds(ports.clone());
     if let Some(live) = live.get() {
         drop(live.ports.set(ports));
     }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{RETRY_TIMEOUT, clear_text_warning, remote::RemoteSource};
 use crate::{
-    cli::{load_file, runtime},
+    cli::{build_runtime, load_settings_file},
     process::{ProcessError, StopSignals},
     restore,
 };
@@ -55,7 +55,7 @@ impl StoreArgs {
     fn open(self, location: &str) -> Result<Location, Error> {
         Location::open(
             location,
-            &self.config.map_or_else(S3Config::from_env, |file| super::s3_config(&load_file(file).backup)),
+            &self.config.map_or_else(S3Config::from_env, |file| super::s3_config(&load_settings_file(file).backup)),
         )
     }
 }
@@ -77,7 +77,7 @@ enum BackupCommand {
     Verify(Box<restore::VerifyArgs>),
 }
 
-fn failed(error: impl ToString) -> ProcessError {
+fn to_process_error(error: impl ToString) -> ProcessError {
     ProcessError::Start(error.to_string())
 }
 
@@ -85,11 +85,11 @@ pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -
     let text = match command {
         Some(BackupCommand::Verify(args)) => return restore::verify(*args),
         Some(BackupCommand::List { from, json, store }) => {
-            runtime()?.block_on(list(store, &from, json)).map_err(failed)?
+            build_runtime()?.block_on(list(store, &from, json)).map_err(to_process_error)?
         }
-        None => runtime()?.block_on(back_up(store, &to.unwrap_or_default(), json, target))?,
+        None => build_runtime()?.block_on(back_up(store, &to.unwrap_or_default(), json, target))?,
     };
-    print(&text).map(|()| ExitCode::SUCCESS).map_err(failed)
+    print(&text).map(|()| ExitCode::SUCCESS).map_err(to_process_error)
 }
 
 /// Prints a line to standard error. Write errors are ignored, because it may be a file on the disk that is full.
@@ -98,8 +98,8 @@ fn print_status(line: &str) {
 }
 
 async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions) -> Result<String, ProcessError> {
-    let location = store.open(to).map_err(failed)?;
-    let source = RemoteSource::new(target.client().map_err(failed)?);
+    let location = store.open(to).map_err(to_process_error)?;
+    let source = RemoteSource::new(target.client().map_err(to_process_error)?);
     let printed_at = Mutex::new(Instant::now());
     let progress = |progress: BackupProgress<'_>| {
         let Ok(mut printed_at) = printed_at.lock() else { return };
@@ -113,7 +113,7 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions)
         });
         *printed_at = Instant::now();
     };
-    let mut signals = StopSignals::new().map_err(failed)?;
+    let mut signals = StopSignals::new().map_err(to_process_error)?;
     let plan = BackupJob {
         source: &source,
         location: &location,
@@ -121,7 +121,7 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions)
         retry_for: RETRY_TIMEOUT,
         progress: &progress,
     };
-    let manifest = take_backup(&plan, signals.next()).await.map_err(failed)?;
+    let manifest = take_backup(&plan, signals.next()).await.map_err(to_process_error)?;
     let (location, began) = (location.display_path(&manifest.id), manifest.began_rfc3339());
     print_status(&format!("{location} has everything from before {began}, in {}.", format_size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {

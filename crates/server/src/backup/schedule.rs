@@ -74,18 +74,18 @@ impl BackupScheduler {
                     error!(%error, "a scheduled backup has failed");
                     self.service.record_failed_backup(error.to_string());
                     // Wait until the lease has expired, so that a node that can reach the backup location takes over.
-                    stopping.run_until_cancelled(sleep(2 * self.lease())).await;
+                    stopping.run_until_cancelled(sleep(2 * self.lease_duration())).await;
                 }
             }
         }
     }
 
-    fn lease(&self) -> Duration {
+    fn lease_duration(&self) -> Duration {
         Duration::from_secs(self.schedule.settings.every_s.clamp(LEASE_S_MIN, LEASE_S_MAX).into())
     }
 
     async fn acquire_lease(&self) -> Result<BackupReply, Error> {
-        let (every_s, lease_s) = (self.schedule.settings.every_s, self.lease().as_secs() as u32);
+        let (every_s, lease_s) = (self.schedule.settings.every_s, self.lease_duration().as_secs() as u32);
         self.submit(BackupCommand::TakeTurn { node: self.schedule.me, every_s, lease_s }).await
     }
 
@@ -108,7 +108,7 @@ impl BackupScheduler {
     /// Keeps renewing the lease, and returns if another node has taken it.
     async fn renew_lease(&self) {
         loop {
-            sleep(self.lease() / 3).await;
+            sleep(self.lease_duration() / 3).await;
             if let Ok(BackupReply::Wait { .. }) = self.acquire_lease().await {
                 return;
             }
@@ -141,18 +141,18 @@ impl BackupScheduler {
 
     async fn submit(&self, command: BackupCommand) -> Result<BackupReply, Error> {
         let command = Command::System(SystemCommand::Backup(command));
-        match self.service.submit(ShardId::SYSTEM, command, deadline()).await.map_err(unavailable)? {
+        match self.service.submit(ShardId::SYSTEM, command, request_deadline()).await.map_err(to_backup_error)? {
             Reply::System(SystemReply::Backup(reply)) => Ok(reply),
-            _ => Err(unavailable(ServiceError::Unknown)),
+            _ => Err(to_backup_error(ServiceError::Unknown)),
         }
     }
 }
 
-fn deadline() -> Instant {
+fn request_deadline() -> Instant {
     Instant::now() + CALL_TIMEOUT
 }
 
-fn unavailable(error: ServiceError) -> Error {
+fn to_backup_error(error: ServiceError) -> Error {
     Error::Unavailable(match error {
         ServiceError::Unavailable { reason, .. } => reason,
         ServiceError::NeedsUpgrade { .. } => error.to_string(),
@@ -164,15 +164,15 @@ fn unavailable(error: ServiceError) -> Error {
 impl BackupSource for BackupScheduler {
     async fn cluster(&self) -> Result<ClusterInfo, Error> {
         let BackupStatus { cluster_id, data_shards, .. } =
-            self.service.backup_status(deadline()).await.map_err(unavailable)?;
+            self.service.backup_status(request_deadline()).await.map_err(to_backup_error)?;
         let cluster_id = format!("{cluster_id:032x}");
         Ok(ClusterInfo { cluster_id, format: self.service.format(), data_shards, now_ms: now_ms() })
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
-        let export = self.service.export(shard, self.schedule.settings.bytes_per_s, deadline()).await;
+        let export = self.service.export(shard, self.schedule.settings.bytes_per_s, request_deadline()).await;
         let ShardExport { cluster_id, term, index, chunks: pieces } =
-            export.map_err(unavailable)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
+            export.map_err(to_backup_error)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
         Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
     }
 

@@ -12,7 +12,9 @@ use onceward_storage::{
     RestoreDir, StorageError, Store, StoreOptions, open_undamaged_tables, open_working_copy, quarantine,
 };
 
-use super::{begin, check_secrets, claim_data_dir, cluster_id, failed, finish, now_ms};
+use super::{
+    begin_restore, check_secrets, checked_restore_time_ms, claim_data_dir, cluster_id, finish_restore, to_process_error,
+};
 use crate::{
     cli::{SettingsArgs, load_settings},
     process::ProcessError,
@@ -46,7 +48,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
     if from.iter().any(|old| {
         old.canonicalize().is_ok_and(|old| settings.node.data_dir.canonicalize().is_ok_and(|new| new == old))
     }) {
-        return Err(failed(
+        return Err(to_process_error(
             "--from names node.data_dir, but the new cluster needs an empty one: move the old directory aside first",
         ));
     }
@@ -79,19 +81,20 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
                 damage.push(format!("{name} can't be read: {}.", RestoreError::from(error)));
                 continue;
             }
-            Err(error) => return Err(failed(for_operator(format!("--from {name}: {error}")))),
+            Err(error) => return Err(to_process_error(for_operator(format!("--from {name}: {error}")))),
         };
         directories.push(OldDirectory { name, loss: store.loss().cloned(), store: Arc::new(store) });
         locks.push((number, lock));
     }
-    let survivors = Survivors::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
+    let survivors =
+        Survivors::read(directories, damage).map_err(|error| to_process_error(for_operator(error.to_string())))?;
     survivors.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
-    eprintln!("{}", report(&survivors));
+    eprintln!("{}", format_report(&survivors));
     check_lost_shards(&survivors, accept_lost_shards)?;
     match confirm {
         Some(id) if id == survivors.cluster_id => {}
         Some(id) => {
-            return Err(failed(format!(
+            return Err(to_process_error(format!(
                 "the directories are of the cluster {:032x}, not {id:032x}",
                 survivors.cluster_id
             )));
@@ -115,24 +118,24 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
             Err(error) => eprintln!("The sound table files of {} can't be read alone: {error}", from[number].display()),
         }
     }
-    let (restoration, restored) = load(survivors, sound_tables, &dir, &settings)?;
-    finish(restoration, dir, &settings, RestoreRecord { doubts_keys: doubt_unknown_keys, ..restored })
+    let (restoration, restored) = load_best_replicas(survivors, sound_tables, &dir, &settings)?;
+    finish_restore(restoration, dir, &settings, RestoreRecord { doubts_keys: doubt_unknown_keys, ..restored })
 }
 
 /// Loads the best replica of each shard, and closes the stand-ins through which the old directories were opened.
-fn load(
+fn load_best_replicas(
     survivors: Survivors,
     sound_tables: Vec<Arc<dyn Store>>,
     dir: &RestoreDir,
     settings: &Settings,
 ) -> Result<(Restoration, RestoreRecord), ProcessError> {
     let written_ms = |shard: &ShardSurvivors| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
-    let restored_wall_ms = now_ms(survivors.shards.iter().map(written_ms).max().unwrap_or(0))?;
-    let restoration = begin(dir, settings, survivors.data_shards)?;
+    let restored_wall_ms = checked_restore_time_ms(survivors.shards.iter().map(written_ms).max().unwrap_or(0))?;
+    let restoration = begin_restore(dir, settings, survivors.data_shards)?;
     for shard in restoration.shards() {
         survivors
             .load(shard, &restoration, &sound_tables)
-            .map_err(|error| failed(format!("shard {shard}: {error}")))?;
+            .map_err(|error| to_process_error(format!("shard {shard}: {error}")))?;
         check_secrets(&restoration, shard, settings)?;
         eprintln!("shard {shard} of {} is loaded", survivors.data_shards);
     }
@@ -155,7 +158,9 @@ fn load(
 
 fn check_lost_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), ProcessError> {
     if survivors.shards[0].best.is_none() {
-        return Err(failed("no directory has the system shard: add another with --from, or restore a backup"));
+        return Err(to_process_error(
+            "no directory has the system shard: add another with --from, or restore a backup",
+        ));
     }
     let lost = survivors
         .shards
@@ -163,7 +168,7 @@ fn check_lost_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), Pr
         .filter(|shard| shard.best.is_none_or(|best| best.lost_rows == LostRows::LimitsAndWebhooks))
         .count();
     if lost > 0 && !accepts_lost {
-        return Err(failed(format!(
+        return Err(to_process_error(format!(
             "no directory has {lost} of the shards. Add a directory of their missing voters with --from, or restore a backup, or let \
              those shards begin with what is left, with --accept-lost-shards"
         )));
@@ -171,7 +176,7 @@ fn check_lost_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), Pr
     Ok(())
 }
 
-fn report(survivors: &Survivors) -> String {
+fn format_report(survivors: &Survivors) -> String {
     let row = |(id, shard): (usize, &ShardSurvivors)| {
         let may_lack = match shard.best {
             None => "everything".to_owned(),

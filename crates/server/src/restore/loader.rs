@@ -16,7 +16,7 @@ use onceward_shard::Restoration;
 use tokio::{runtime::Handle, task::block_in_place};
 use tokio_util::sync::CancellationToken;
 
-use super::{failed, unless_stopped};
+use super::{cancel_on_stop_signal, to_process_error};
 use crate::process::ProcessError;
 
 /// The maximum number of loader threads. More would only wait for the store, which takes one write at a time.
@@ -37,7 +37,7 @@ pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<
     };
     let (runtime, others, failure) = (Handle::current(), CancellationToken::new(), OnceLock::new());
     let work = || {
-        if let Some(Err(error)) = runtime.block_on(others.run_until_cancelled(unless_stopped(load_some()))) {
+        if let Some(Err(error)) = runtime.block_on(others.run_until_cancelled(cancel_on_stop_signal(load_some()))) {
             failure.get_or_init(|| error);
             others.cancel();
         }
@@ -54,17 +54,17 @@ async fn load_shard(
     progress: &LoadProgress,
 ) -> Result<(), ProcessError> {
     let (manifest, shard) = (&backup.manifest, file.shard);
-    let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
+    let of_shard = |error| to_process_error(format!("shard {shard} of the backup {}: {error}", manifest.id));
     let (mut chunks, mut loading) =
-        (backup.open_shard(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
-    while let Some(chunk) = chunks.next_chunk().await.map_err(failed)? {
+        (backup.open_shard(shard).await.map_err(to_process_error)?, into.load(shard).map_err(to_process_error)?);
+    while let Some(chunk) = chunks.next_chunk().await.map_err(to_process_error)? {
         loading.write_chunk(&chunk).map_err(of_shard)?;
         progress.add(chunk.len() as u64);
     }
     let hash = loading.finish().map_err(of_shard)?.to_string();
     if hash != file.hash {
         let expected = &file.hash;
-        return Err(failed(format!(
+        return Err(to_process_error(format!(
             "the backup is damaged: shard {shard} has the hash {hash}, and should have {expected}"
         )));
     }

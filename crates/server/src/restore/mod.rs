@@ -28,16 +28,16 @@ use crate::{
 /// How far this machine's clock may be behind the clocks of the old cluster.
 const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
 
-fn failed(error: impl Display) -> ProcessError {
+fn to_process_error(error: impl Display) -> ProcessError {
     ProcessError::Start(error.to_string())
 }
 
 /// Runs `work`, and turns a stop signal into an error, so that the work's files are cleaned up.
-async fn unless_stopped<T>(work: impl Future<Output = Result<T, ProcessError>>) -> Result<T, ProcessError> {
-    let mut signals = StopSignals::new().map_err(failed)?;
+async fn cancel_on_stop_signal<T>(work: impl Future<Output = Result<T, ProcessError>>) -> Result<T, ProcessError> {
+    let mut signals = StopSignals::new().map_err(to_process_error)?;
     tokio::select! {
         done = work => done,
-        () = signals.next() => Err(failed("the command was stopped")),
+        () = signals.next() => Err(to_process_error("the command was stopped")),
     }
 }
 
@@ -48,28 +48,28 @@ fn cluster_id(text: &str) -> Result<u128, String> {
 }
 
 fn claim_data_dir(dir: &Path) -> Result<RestoreDir, ProcessError> {
-    RestoreDir::claim(dir).map_err(failed)?.ok_or_else(|| {
-        failed(format!(
+    RestoreDir::claim(dir).map_err(to_process_error)?.ok_or_else(|| {
+        to_process_error(format!(
             "the data directory {} is not empty, and nothing in it is overwritten: move it away, or name another with --data-dir",
             dir.display()
         ))
     })
 }
 
-fn begin(dir: &RestoreDir, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
-    new_cluster(settings).check_format_supported(Capability::Backups.format()).map_err(failed)?;
-    let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
+fn begin_restore(dir: &RestoreDir, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
+    restore_target(settings).check_format_supported(Capability::Backups.format()).map_err(to_process_error)?;
+    let store = dir.open(&node::store_options(&settings.storage)).map_err(to_process_error)?;
     // Set the format first, because it determines how the store keeps large values.
-    store.upgrade_format(new_cluster(settings).format).map_err(failed)?;
-    Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
+    store.upgrade_format(restore_target(settings).format).map_err(to_process_error)?;
+    Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(to_process_error)
 }
 
 /// Returns the time of the restore. Fencing tokens continue from it, so this fails if the clock is obviously wrong.
-fn now_ms(old_cluster_ms: u64) -> Result<u64, ProcessError> {
+fn checked_restore_time_ms(old_cluster_ms: u64) -> Result<u64, ProcessError> {
     let now_ms = node::clock().wall_ms();
     if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > RestoreRecord::WALL_MS_MAX {
         let (now, then) = (Instant::from_wall_ms(now_ms), Instant::from_wall_ms(old_cluster_ms));
-        return Err(failed(format!(
+        return Err(to_process_error(format!(
             "this machine's clock says {now}, and the data is from {then}. Fencing tokens go on from the time of the restore, so \
              set the clock first"
         )));
@@ -81,17 +81,22 @@ fn now_ms(old_cluster_ms: u64) -> Result<u64, ProcessError> {
 /// right id.
 fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), ProcessError> {
     let (vault, mut after) = (settings.webhooks.vault(), None);
-    for gate in if shard.is_system() { restoration.gates().map_err(failed)? } else { Vec::new() } {
+    for gate in if shard.is_system() { restoration.gates().map_err(to_process_error)? } else { Vec::new() } {
         if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(SecretPurpose::Receiving, secret).err()) {
-            return Err(failed(format!("webhooks.keys can't decrypt a secret of the gate {}: {why}", gate.name)));
+            return Err(to_process_error(format!(
+                "webhooks.keys can't decrypt a secret of the gate {}: {why}",
+                gate.name
+            )));
         }
     }
     loop {
-        let page = restoration.confidential(shard, after).map_err(failed)?;
+        let page = restoration.confidential(shard, after).map_err(to_process_error)?;
         for (endpoint, values) in &page.endpoints {
             if let Some(why) = values.iter().find_map(|(of, value)| vault.open(*of, value).err()) {
                 let endpoint = endpoint.endpoint;
-                return Err(failed(format!("webhooks.keys can't decrypt a secret of the endpoint {endpoint}: {why}")));
+                return Err(to_process_error(format!(
+                    "webhooks.keys can't decrypt a secret of the endpoint {endpoint}: {why}"
+                )));
             }
         }
         let Some((last, _)) = page.endpoints.last() else { return Ok(()) };
@@ -99,7 +104,7 @@ fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings)
     }
 }
 
-fn new_cluster(settings: &Settings) -> RestoreTarget {
+fn restore_target(settings: &Settings) -> RestoreTarget {
     let peers = settings
         .nodes()
         .into_iter()
@@ -114,15 +119,15 @@ fn new_cluster(settings: &Settings) -> RestoreTarget {
 
 /// Turns the directory into the data directory of the new cluster's first node. Prints the cluster id, and the
 /// operator's next steps.
-fn finish(
+fn finish_restore(
     restoration: Restoration,
     dir: RestoreDir,
     settings: &Settings,
     restored: RestoreRecord,
 ) -> Result<ExitCode, ProcessError> {
-    let cluster = new_cluster(settings);
-    let (cluster_id, restored) = restoration.finish(&cluster, restored, &OsEntropy).map_err(failed)?;
-    dir.finish().map_err(failed)?;
+    let cluster = restore_target(settings);
+    let (cluster_id, restored) = restoration.finish(&cluster, restored, &OsEntropy).map_err(to_process_error)?;
+    dir.finish().map_err(to_process_error)?;
     eprintln!(
         "{} is node {} of a new cluster, made from {}.",
         settings.node.data_dir.display(),

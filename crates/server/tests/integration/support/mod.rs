@@ -717,7 +717,7 @@ fn api_with_guard(settings: &Settings, guard: Arc<dyn UrlGuard>) -> TestApi {
         time_left_ms: 0,
     })));
     let frontends = Frontends::new(settings, Arc::new(fake.clone()), guard).unwrap();
-    TestApi { edge: frontends.edge(), frontends, fake }
+    TestApi { edge: frontends.http_service(), frontends, fake }
 }
 
 /// A URL guard that checks URLs without DNS lookups.
