@@ -98,7 +98,7 @@ impl App {
             webhooks: settings.webhooks.clone(),
             schemas: SchemaCache::default(),
             dispatch: Arc::default(),
-            vault: settings.webhooks.vault(),
+            vault: settings.webhooks.build_vault(),
             backup_bytes_per_s: settings.backup.bytes_per_s,
             url_guard,
             clock,

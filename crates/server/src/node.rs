@@ -106,7 +106,7 @@ fn cluster_wide_settings(settings: &Settings) -> CommonSettings {
     ];
     let months = envoy.listen.map(|_| ("envoy.calendar_months", envoy.calendar_months.to_string()));
     let values = values.into_iter().chain(months).map(|(name, value)| (name.to_owned(), value)).collect();
-    CommonSettings { keys: webhooks.vault().key_fingerprints(), values }
+    CommonSettings { keys: webhooks.build_vault().key_fingerprints(), values }
 }
 
 /// Returns the clock that everything in this process uses.

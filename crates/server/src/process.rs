@@ -123,7 +123,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     };
 
     let traces = TraceExporter::start(&settings).map_err(ProcessError::Start)?;
-    let mut deliveries = settings.webhooks.dispatch(transport);
+    let mut deliveries = settings.webhooks.dispatch_config(transport);
     let resolver = Box::new(SystemResolver);
     let (guard, timeout) = (deliveries.guard.clone(), deliveries.timeout);
     let sender = HttpSender::new(guard, timeout, &deliveries.transport, resolver, node::clock());

@@ -272,13 +272,13 @@ fn check_permissions(path: &str, token: &TokenSettings, errors: &mut Vec<Invalid
         }
         (None, None) => errors.push(InvalidSetting(format!(
             "{path}.rights is missing: a list of {}; or {path}.role, which is {}",
-            names(Permission::ALL, Permission::as_str),
-            names(Role::ALL, Role::as_str)
+            join_names(Permission::ALL, Permission::as_str),
+            join_names(Role::ALL, Role::as_str)
         ))),
         (Some(rights), None) if rights.0.is_empty() => {
             errors.push(InvalidSetting(format!(
                 "{path}.rights is empty; expected at least one of {}",
-                names(Permission::ALL, Permission::as_str)
+                join_names(Permission::ALL, Permission::as_str)
             )));
         }
         _ => {}
@@ -288,13 +288,13 @@ fn check_permissions(path: &str, token: &TokenSettings, errors: &mut Vec<Invalid
     if token.account.is_some() && token.rights().iter().any(|right| never.contains(right)) {
         errors.push(InvalidSetting(format!(
             "{path}.account: a token for one account never has the rights {}; it may have {}",
-            names(&never, Permission::as_str),
-            names(&allowed, Permission::as_str)
+            join_names(&never, Permission::as_str),
+            join_names(&allowed, Permission::as_str)
         )));
     }
 }
 
-fn names<T: Copy>(values: &[T], name: impl Fn(T) -> &'static str) -> String {
+fn join_names<T: Copy>(values: &[T], name: impl Fn(T) -> &'static str) -> String {
     values.iter().map(|value| format!("\"{}\"", name(*value))).collect::<Vec<_>>().join(", ")
 }
 
@@ -418,7 +418,7 @@ fn check_gates(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
             errors.push(InvalidSetting(format!("gates.tls[{at}] must have both cert and key")));
         }
     }
-    let own = settings.own_ports();
+    let own = settings.cluster_ports();
     for (at, upstream) in settings.gates.upstreams.0.iter().enumerate() {
         if let Some(port) = upstream.port().filter(|port| own.contains(port)) {
             errors.push(InvalidSetting(format!(

@@ -64,7 +64,7 @@ pub struct AllowedUpstream {
 impl AllowedUpstream {
     fn parse(text: &str) -> Option<AllowedUpstream> {
         let every_port = text.strip_suffix(":*");
-        let mut url = origin(every_port.unwrap_or(text))?;
+        let mut url = parse_origin(every_port.unwrap_or(text))?;
         let port = url.port_or_known_default().filter(|_| every_port.is_none());
         url.set_port(None).ok()?;
         Some(AllowedUpstream { url, port })
@@ -101,7 +101,7 @@ impl fmt::Display for AllowedUpstream {
 }
 
 /// Parses an HTTP or HTTPS URL that is only an origin, without credentials, path, query or fragment.
-pub fn origin(text: &str) -> Option<Url> {
+pub fn parse_origin(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
     let is_origin = matches!(url.scheme(), "http" | "https")
         && url.path() == "/"
@@ -160,7 +160,7 @@ mod tests {
             ("https://api.example:*", "https://api.example", true),
             ("http://[::1]:80", "http://[::1]", true),
         ] {
-            let allows = AllowedUpstream::parse(upstream).expect(upstream).allows(&origin(url).expect(url));
+            let allows = AllowedUpstream::parse(upstream).expect(upstream).allows(&parse_origin(url).expect(url));
             assert_eq!(allows, expected, "{upstream} {url}");
         }
         for wrong in ["", "127.0.0.1:8080", "ftp://a", "http://a/b", "http://a?b", "http://u@a", "http://a:0"] {

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration}
 pub use backup::BackupSettings;
 pub use check::SettingsError;
 pub use check::is_host_port;
-pub use gates::{AllowedUpstream, GateSettings, is_link_local, origin};
+pub use gates::{AllowedUpstream, GateSettings, is_link_local, parse_origin};
 pub use load::{SettingOverride, SettingsSources, effective_toml, load};
 use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX, REPLICATION_FACTOR};
 use onceward_dispatch::Cidr;
@@ -275,7 +275,7 @@ impl Settings {
 
     /// Returns the ports that Onceward's nodes use, as far as this node knows them. A gate must not use them as an
     /// upstream.
-    pub fn own_ports(&self) -> BTreeSet<u16> {
+    pub fn cluster_ports(&self) -> BTreeSet<u16> {
         let nodes = self.nodes();
         let addresses = nodes.iter().flat_map(|node| [&node.http_address, &node.peer_address]);
         let ports = addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok());
@@ -284,7 +284,7 @@ impl Settings {
     }
 
     /// Returns the name and notation of every setting.
-    pub fn declared() -> Vec<SettingDeclaration> {
+    pub fn setting_declarations() -> Vec<SettingDeclaration> {
         let mut declared = Vec::new();
         Settings::declare("", &mut declared);
         declared

@@ -51,9 +51,9 @@ pub fn load(sources: &SettingsSources) -> Result<Settings, SettingsError> {
         Some(path) => read_file(path)?,
         None => Table::new(),
     };
-    let declared = Settings::declared();
+    let declared = Settings::setting_declarations();
     for (name, value) in &sources.environment {
-        let Some(path) = setting_of_variable(name, &mut errors) else { continue };
+        let Some(path) = setting_for_env_var(name, &mut errors) else { continue };
         match value.to_str() {
             Some(value) => insert_setting(&mut tree, &path, value, &declared, &mut errors),
             None => errors.push(InvalidSetting(format!("{name} is not UTF-8"))),
@@ -100,13 +100,14 @@ fn read_file(path: &Path) -> Result<Table, SettingsError> {
 /// Returns the setting that an environment variable names, such as `http.listen` for `ONCEWARD_HTTP__LISTEN`. A
 /// variable without the separator is ignored, because container platforms set such variables themselves. But it is an
 /// error if it looks like a setting with a mistyped separator.
-fn setting_of_variable(name: &str, errors: &mut Vec<InvalidSetting>) -> Option<String> {
+fn setting_for_env_var(name: &str, errors: &mut Vec<InvalidSetting>) -> Option<String> {
     let rest = name.strip_prefix(ENV_PREFIX)?;
     if rest.contains(ENV_SEPARATOR) {
         return Some(rest.to_lowercase().replace(ENV_SEPARATOR, "."));
     }
     let flat = rest.to_lowercase();
-    let meant = Settings::declared().into_iter().find(|declared| declared.name.replace('.', "_") == flat)?;
+    let meant =
+        Settings::setting_declarations().into_iter().find(|declared| declared.name.replace('.', "_") == flat)?;
     let variable = meant.name.to_uppercase().replace('.', ENV_SEPARATOR);
     errors.push(InvalidSetting(format!("{name} is not a setting; did you mean {ENV_PREFIX}{variable}?")));
     None

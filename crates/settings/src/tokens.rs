@@ -114,7 +114,8 @@ impl TokenSettings {
 
     /// The hash of the token's secret. `None` if neither the hash nor the secret is set.
     pub fn hash(&self) -> Option<SecretHash> {
-        self.secret_sha256.or_else(|| self.secret.as_ref().map(|secret| SecretHash::of(secret.reveal().as_bytes())))
+        self.secret_sha256
+            .or_else(|| self.secret.as_ref().map(|secret| SecretHash::from_secret(secret.reveal().as_bytes())))
     }
 }
 
@@ -123,7 +124,7 @@ impl TokenSettings {
 pub struct SecretHash(pub [u8; 32]);
 
 impl SecretHash {
-    pub fn of(secret: &[u8]) -> SecretHash {
+    pub fn from_secret(secret: &[u8]) -> SecretHash {
         SecretHash(Sha256::digest(secret).into())
     }
 

@@ -81,7 +81,7 @@ impl WebhookSettings {
         u64::from(self.retention_days) * DAY_MS * 1_000
     }
 
-    pub fn vault(&self) -> Vault {
+    pub fn build_vault(&self) -> Vault {
         Vault::new(self.keys.iter().map(|key| {
             let secret = key.secret.as_ref().expect("checked settings have a secret for each key");
             (key.id, secret.reveal().as_bytes())
@@ -89,7 +89,7 @@ impl WebhookSettings {
     }
 
     /// The configuration of this node's dispatchers.
-    pub fn dispatch(&self, transport: TransportConfig) -> DispatchConfig {
+    pub fn dispatch_config(&self, transport: TransportConfig) -> DispatchConfig {
         DispatchConfig {
             schedule: self.retry_schedule_ms.0.iter().copied().map(Duration::from_millis).collect(),
             timeout: Duration::from_millis(u64::from(self.timeout_ms)),
@@ -100,7 +100,7 @@ impl WebhookSettings {
             guard: SsrfGuard { allow: self.allow_private.0.clone(), https_only: self.https_only },
             header_prefixes: self.header_prefixes.0.clone(),
             transport,
-            vault: self.vault(),
+            vault: self.build_vault(),
             upstreams: None,
         }
     }

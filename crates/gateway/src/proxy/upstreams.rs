@@ -27,7 +27,7 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_pool::Pool;
-use onceward_settings::{AllowedUpstream, Settings, is_link_local, origin};
+use onceward_settings::{AllowedUpstream, Settings, is_link_local, parse_origin};
 use onceward_tls::TrustRoots;
 use onceward_trace::{Span, SpanKind};
 use parking_lot::RwLock;
@@ -102,7 +102,7 @@ impl UpstreamClient {
         Ok(UpstreamClient {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
-            own_ports: settings.own_ports(),
+            own_ports: settings.cluster_ports(),
             tls: Arc::new(TrustRoots::WithDefaults.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
             pool: Pool::new(UPSTREAM_IDLE_TIMEOUT, settings.http.max_connections as usize),
         })
@@ -110,7 +110,7 @@ impl UpstreamClient {
 
     /// Parses an upstream's URL, and checks that the settings allow it. The error completes "… must be …".
     pub fn check_url(&self, text: &str) -> Result<Url, String> {
-        let url = origin(text).ok_or("the URL of a server without a path, like \"http://127.0.0.1:8080\"")?;
+        let url = parse_origin(text).ok_or("the URL of a server without a path, like \"http://127.0.0.1:8080\"")?;
         let own = url.port_or_known_default().is_none_or(|port| self.own_ports.contains(&port));
         if own || !self.upstreams.iter().any(|upstream| upstream.allows(&url)) {
             let allowed: Vec<String> = self.upstreams.iter().map(ToString::to_string).collect();

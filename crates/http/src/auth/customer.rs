@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub fn hash_secret(secret: &str) -> TokenHash {
-    SecretHash::of(secret.as_bytes()).0
+    SecretHash::from_secret(secret.as_bytes()).0
 }
 
 /// Returns a portal token's name for the audit log. The prefix is omitted, so that the name isn't mistaken for a leaked

@@ -57,7 +57,7 @@ impl Authenticator {
         self.tokens
             .load()
             .as_deref()
-            .is_some_and(|tokens| find_token_by_hash(tokens, &SecretHash::of(token.as_bytes())).is_some())
+            .is_some_and(|tokens| find_token_by_hash(tokens, &SecretHash::from_secret(token.as_bytes())).is_some())
     }
 
     /// Identifies the caller of a request. Later log lines about the request include the token's name.
@@ -69,7 +69,7 @@ impl Authenticator {
         let Some(presented) = bearer_token(headers) else {
             return Err(Problem::new(Code::Unauthorized, "this needs a token: Authorization: Bearer TOKEN"));
         };
-        let Some(token) = find_token_by_hash(tokens, &SecretHash::of(presented)) else {
+        let Some(token) = find_token_by_hash(tokens, &SecretHash::from_secret(presented)) else {
             return Err(self.reject_invalid_token(client));
         };
         Span::current().record("token", &token.name);
@@ -182,7 +182,7 @@ mod tests {
     fn token_configured_by_hash_is_accepted_until_it_expires() {
         let expiring = |name: &str, at: &str| TokenSettings {
             secret: None,
-            secret_sha256: Some(SecretHash::of(format!("secret-of-{name}").as_bytes())),
+            secret_sha256: Some(SecretHash::from_secret(format!("secret-of-{name}").as_bytes())),
             expires_at: Some(TokenExpiry::parse(at).expect("valid")),
             ..token(name, Role::Service)
         };

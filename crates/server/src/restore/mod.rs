@@ -80,7 +80,7 @@ fn checked_restore_time_ms(old_cluster_ms: u64) -> Result<u64, ProcessError> {
 /// Checks that every confidential value in a loaded shard can be decrypted. That also detects a wrong key with the
 /// right id.
 fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), ProcessError> {
-    let (vault, mut after) = (settings.webhooks.vault(), None);
+    let (vault, mut after) = (settings.webhooks.build_vault(), None);
     for gate in if shard.is_system() { restoration.gates().map_err(to_process_error)? } else { Vec::new() } {
         if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(SecretPurpose::Receiving, secret).err()) {
             return Err(to_process_error(format!(

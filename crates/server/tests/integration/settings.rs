@@ -48,7 +48,7 @@ fn example_file_has_the_default_values() {
 #[test]
 fn example_file_documents_exactly_the_existing_settings() {
     let table: toml::Table = uncommented().parse().expect("the example is TOML with everything switched on");
-    for declared in Settings::declared() {
+    for declared in Settings::setting_declarations() {
         let mut value = Some(&toml::Value::Table(table.clone())).cloned();
         for name in declared.name.split('.') {
             value = match value {
@@ -262,10 +262,10 @@ fn errors_name_the_invalid_setting_and_its_allowed_values() {
 
 #[test]
 fn webhook_settings_map_to_the_dispatch_config_and_share_its_defaults() {
-    let standard = Settings::default().webhooks.dispatch(TransportConfig::default());
+    let standard = Settings::default().webhooks.dispatch_config(TransportConfig::default());
     assert_eq!(format!("{standard:?}"), format!("{:?}", DispatchConfig::default()));
     let file = "[webhooks]\nretry_schedule_ms = [1, 2000]\nallow_private = [\"127.0.0.0/8\"]\nhttps_only = true";
-    let set = from_file(file).unwrap().webhooks.dispatch(TransportConfig::default());
+    let set = from_file(file).unwrap().webhooks.dispatch_config(TransportConfig::default());
     assert_eq!(set.schedule, [Duration::from_millis(1), Duration::from_secs(2)]);
     let ranges = set.guard.allow.iter().map(ToString::to_string);
     assert_eq!((ranges.collect::<Vec<_>>(), set.guard.https_only), (vec!["127.0.0.0/8".to_owned()], true));

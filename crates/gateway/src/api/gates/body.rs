@@ -22,7 +22,7 @@ use onceward_http::{
     json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object, truncate_for_error},
     problem::Problem,
 };
-use onceward_settings::origin;
+use onceward_settings::parse_origin;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
@@ -310,7 +310,7 @@ pub fn parse(
     );
     let cors_origins = parser.string_list(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
-        if text != ANY_ORIGIN && origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
+        if text != ANY_ORIGIN && parse_origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
             let message = "must be an origin as browsers write it, like \"https://shop.example.com\", or \"*\"";
             parser.validator.reject(format!("cors_origins[{at}]"), message);
         }

@@ -17,7 +17,7 @@ resulting settings, or everything that is wrong with them.
 #[test]
 fn the_reference_of_settings_is_up_to_date() {
     let (mut page, mut comment, mut section) = (INTRODUCTION.to_owned(), Vec::new(), "");
-    let mut missing: Vec<String> = Settings::declared().into_iter().map(|declared| declared.name).collect();
+    let mut missing: Vec<String> = Settings::setting_declarations().into_iter().map(|declared| declared.name).collect();
     for line in EXAMPLE.lines().skip_while(|line| !line.starts_with('[')).filter(|line| !line.is_empty()) {
         let (text, is_example) = line.strip_prefix("# ").map_or((line, false), |text| (text, true));
         let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte));
