@@ -112,7 +112,7 @@ pub async fn export_shard(
 ) -> Result<Response, Problem> {
     let no_shard = || Problem::not_found("there is no such shard; GET /v1/cluster/backup tells how many there are");
     let shard = ShardId(shard.parse().map_err(|_| no_shard())?);
-    let export = app.service.export(shard, app.backup_bytes_per_s, deadline).await?;
+    let export = app.service.export_shard(shard, app.backup_bytes_per_s, deadline).await?;
     let ShardExport { cluster_id, term, index, chunks: pieces } = export.ok_or_else(no_shard)?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

@@ -216,7 +216,7 @@ pub async fn cluster(State(app): State<App>, RawQuery(query): RawQuery) -> Resul
         Some("state_hash=true") => true,
         Some(_) => return Err(Problem::invalid("the query must be state_hash=true or state_hash=false")),
     };
-    Ok(Json(cluster_body(app.service.cluster(state_hash).await)))
+    Ok(Json(cluster_body(app.service.cluster_status(state_hash).await)))
 }
 
 /// The progress of a replacement.
@@ -251,7 +251,7 @@ pub async fn replace_node(
 ) -> Result<Json<ReplacementBody>, Problem> {
     let node = parse_node_id(&id)?;
     let refused = |why| Problem::new(Code::Conflict, format!("node {node} must keep its data directory: {why}"));
-    let body = replacement_body(node, app.service.replace(node, deadline).await?.map_err(refused)?)?;
+    let body = replacement_body(node, app.service.replace_node(node, deadline).await?.map_err(refused)?)?;
     warn!(%node, "the node may come back with an empty data directory");
     Ok(body)
 }

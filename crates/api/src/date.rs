@@ -53,12 +53,13 @@ pub async fn set_date(
     let mut validator = Validator::default();
     let body: DateBody = read_object(&body, &mut validator)?;
     let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
-    let noon = today.as_deref().and_then(|today| time_zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
+    let noon =
+        today.as_deref().and_then(|today| time_zones::parse_quota_anchor(&format!("{}T12:00", today.trim()), "UTC"));
     if let (Some(today), None) = (&today, noon) {
         validator.reject("today", format!("must be {ALLOWED}, not {:?}", truncate_for_error(today)));
     }
     let requested_ms = validator.finish(noon)?.wall_ms;
-    match app.service.set_date(requested_ms, deadline).await? {
+    match app.service.set_quota_date(requested_ms, deadline).await? {
         Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::from_wall_ms(wall_ms) })),
         Err(wall_ms) => {
             let clocks = Instant::from_wall_ms(wall_ms);

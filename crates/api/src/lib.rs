@@ -1,6 +1,6 @@
 //! The HTTP API for rate limits, idempotency keys, policies and the cluster, and the Svix-compatible API for webhooks.
 //!
-//! Handlers validate and translate a request, and call the [`Service`]. They make no decisions about limits, keys or
+//! Handlers validate and translate a request, and call the [`NodeService`]. They make no decisions about limits, keys or
 //! messages. [`routes()`] lists all operations. The other front ends call the plain functions behind the handlers.
 
 pub mod audit;
@@ -41,7 +41,7 @@ use onceward_core::{
 use onceward_dispatch::{DispatchService, DispatchStats, Vault};
 use onceward_http::FrontendState;
 use onceward_settings::{Settings, WebhookSettings};
-use onceward_shard::{CheckDecision, Degraded, Service};
+use onceward_shard::{CheckDecision, Degraded, NodeService};
 use onceward_traffic::{CheckOutcome, CheckedItem, TrafficStats};
 pub use routes::routes;
 use tokio::sync::Semaphore;
@@ -53,7 +53,7 @@ pub struct App(Arc<ApiState>);
 
 pub struct ApiState {
     pub frontend: Arc<FrontendState>,
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn NodeService>,
     /// Statistics of the recent rate-limit checks on this node.
     pub traffic: TrafficStats,
     /// When this node began to collect `traffic`, in milliseconds since 1970.
@@ -82,7 +82,7 @@ impl App {
     pub fn new(
         settings: &Settings,
         frontend: Arc<FrontendState>,
-        service: Arc<dyn Service>,
+        service: Arc<dyn NodeService>,
         url_guard: Arc<dyn UrlGuard>,
         clock: Arc<dyn Clock>,
     ) -> App {

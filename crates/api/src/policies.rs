@@ -262,7 +262,7 @@ fn parse_exemptions(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<St
 fn parse_time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const ALLOWED: &str = "the name of a time zone, like \"Europe/Berlin\" or \"UTC\"";
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
-    let name = time_zones::name(text.trim());
+    let name = time_zones::canonical_name(text.trim());
     if name.is_none() {
         validator.reject("time_zone", format!("must be {ALLOWED}, not {:?}", truncate_for_error(&text)));
     }
@@ -627,6 +627,6 @@ pub async fn list_policies(
     State(app): State<App>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<PoliciesAnswerBody>, Problem> {
-    let policies = app.service.policies(deadline).await?;
+    let policies = app.service.list_policies(deadline).await?;
     Ok(Json(PoliciesAnswerBody { policies: policies.into_iter().map(|policy| policy_body(policy, &[])).collect() }))
 }

@@ -141,7 +141,7 @@ async fn resume_on_all_shards(
         return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
     }
     let send = |shard| app.service.submit(shard, what.into(), deadline);
-    let data_shards = app.service.shards().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
+    let data_shards = app.service.shard_statuses().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
     let sent = async {
         try_join_all(data_shards.map(send)).await.ok()?;
         ResumeAfterRestore::reply(send(ShardId::SYSTEM).await.ok()?).ok()?

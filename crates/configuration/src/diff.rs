@@ -134,7 +134,8 @@ pub async fn diff_configuration(
     let mut report = DiffReport::new(reader.validator, prunes, owners);
     let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
-        let (stored, stored_gates) = (app.service.policies(deadline()).await?, app.service.gates(deadline()).await?);
+        let (stored, stored_gates) =
+            (app.service.list_policies(deadline()).await?, app.service.list_gates(deadline()).await?);
         let policies = policies::compare(&mut report, &app, stored, listed_policies, deadline).await?;
         gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies).await?;
         compared_policies = Some(policies);

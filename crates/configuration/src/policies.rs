@@ -126,7 +126,7 @@ async fn edit_warnings(
     if removed.is_empty() {
         return Ok(warnings);
     }
-    let holdings = app.service.holdings(before.name.clone(), deadline).await?;
+    let holdings = app.service.policy_data_summary(before.name.clone(), deadline).await?;
     let fate = if after.denies_default { "are denied" } else { "get the default limit" };
     for plan in removed.into_iter().filter(|plan| holdings.is_partial || holdings.plans.contains(*plan)) {
         let have = if holdings.plans.contains(plan) { "have" } else { "may have" };

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use onceward_settings::{HttpSettings, Settings};
-use onceward_shard::Service;
+use onceward_shard::NodeService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -26,12 +26,12 @@ pub struct FrontendState {
     pub stopping: CancellationToken,
     pub(crate) recorder: AuditRecorder,
     /// Used to look up customers' portal tokens, which the shards store.
-    pub(crate) service: Arc<dyn Service>,
+    pub(crate) service: Arc<dyn NodeService>,
     pub(crate) audited_operations: OnceLock<Vec<OperationSummary>>,
 }
 
 impl FrontendState {
-    pub fn new(settings: &Settings, service: Arc<dyn Service>) -> Arc<FrontendState> {
+    pub fn new(settings: &Settings, service: Arc<dyn NodeService>) -> Arc<FrontendState> {
         Arc::new(FrontendState {
             node: settings.node.id,
             settings: settings.http.clone(),

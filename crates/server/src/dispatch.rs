@@ -41,7 +41,7 @@ impl RunningDispatchers {
     ) -> RunningDispatchers {
         let started = dispatch.clone();
         let startup = tokio::spawn(abort_on_panic(async move {
-            match start_dispatch(node.shard_ports().await, config).await {
+            match start_dispatch(node.dispatch_handles().await, config).await {
                 // This can't fail, because only this task sets it, once.
                 Ok(dispatch) => drop(started.set(dispatch)),
                 Err(error) => on_fatal(error.to_string()),
@@ -100,15 +100,15 @@ impl ShardFeed for LocalShardFeed {
     }
 
     fn leader_terms(&self) -> BoxStream<'static, Option<u64>> {
-        self.0.terms().boxed()
+        self.0.watch_leader_term().boxed()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
-        Box::pin(self.0.catch_up())
+        Box::pin(self.0.read_barrier())
     }
 
     fn is_leader(&self) -> bool {
-        self.0.leads()
+        self.0.is_leader()
     }
 
     fn now(&self) -> Option<ShardTime> {
@@ -130,7 +130,7 @@ impl ShardFeed for LocalShardFeed {
 
     fn record_outcomes(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult> {
         Box::pin(async move {
-            match self.0.record(report, deadline).await {
+            match self.0.record_outcomes(report, deadline).await {
                 onceward_shard::RecordOutcomesResult::Applied { .. } => RecordResult::Applied,
                 onceward_shard::RecordOutcomesResult::NotApplied => RecordResult::NotApplied,
                 onceward_shard::RecordOutcomesResult::Unknown => RecordResult::Unknown,

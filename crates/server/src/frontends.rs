@@ -6,7 +6,7 @@ use onceward_api::{App, webhooks::UrlGuard};
 use onceward_gateway::Gateway;
 use onceward_http::{FrontendState, HttpService, Routes};
 use onceward_settings::Settings;
-use onceward_shard::Service;
+use onceward_shard::NodeService;
 use onceward_web::Console;
 
 use crate::node;
@@ -21,7 +21,7 @@ pub struct Frontends {
 impl Frontends {
     pub fn new(
         settings: &Settings,
-        service: Arc<dyn Service>,
+        service: Arc<dyn NodeService>,
         url_guard: Arc<dyn UrlGuard>,
     ) -> Result<Frontends, String> {
         let frontend = FrontendState::new(settings, service.clone());

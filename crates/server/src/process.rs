@@ -189,7 +189,7 @@ async fn shut_down(
 ) {
     info!("stopping");
     frontend.stopping.cancel();
-    node.stop_waiting();
+    node.cancel_waiting_calls();
     sleep(Duration::from_millis(u64::from(frontend.settings.drain_ms))).await;
     stop.cancel();
     for ended in join_all(serving).await {

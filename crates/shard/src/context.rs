@@ -17,7 +17,7 @@ use crate::{
     cluster::{mesh::Mesh, speeds::LatencyReports},
     config::{OnFatal, Tuning},
     disk::DiskWatermark,
-    stats::Stats,
+    stats::NodeCounters,
 };
 
 /// The state shared by all tasks of a node that is a member of a cluster.
@@ -31,7 +31,7 @@ pub(crate) struct MemberContext {
     pub links: Arc<dyn NodeLinks>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
-    pub stats: Arc<Stats>,
+    pub stats: Arc<NodeCounters>,
     pub disk: Arc<DiskWatermark>,
     pub speeds: LatencyReports,
     pub mesh: Arc<Mesh>,
@@ -54,7 +54,7 @@ impl MemberContext {
     }
 
     /// Returns the other members of the cluster.
-    pub(crate) fn others(&self) -> Vec<NodeId> {
+    pub(crate) fn other_members(&self) -> Vec<NodeId> {
         self.layout.borrow().nodes.keys().copied().filter(|node| *node != self.me.node).collect()
     }
 }

@@ -46,7 +46,7 @@ impl DiskWatermark {
     }
 
     /// Checks whether the node may log this command. Fails if the disk is nearly full and the command adds data.
-    pub(crate) fn admit(&self, command: &Command) -> Result<(), NotApplied> {
+    pub(crate) fn check_command_allowed(&self, command: &Command) -> Result<(), NotApplied> {
         if self.is_low() && command.may_add_data() { Err(NotApplied::DiskLow) } else { Ok(()) }
     }
 
@@ -108,8 +108,8 @@ mod tests {
         let mut see = |free_bytes| {
             let is_low = disk.counts_as_low(free_bytes);
             disk.set_low(is_low);
-            assert!([&delete, &abandon].into_iter().all(|command| disk.admit(command) == Ok(())));
-            disk.admit(&check()).is_ok()
+            assert!([&delete, &abandon].into_iter().all(|command| disk.check_command_allowed(command) == Ok(())));
+            disk.check_command_allowed(&check()).is_ok()
         };
         assert_eq!([1_000, 999, 1_000, 1_199, 1_200, 1_000].map(&mut see), [true, false, false, false, true, true]);
     }

@@ -36,7 +36,7 @@ struct Drift {
 const MILLION: u64 = 1_000_000;
 
 impl Drift {
-    fn at(self, true_us: u64) -> u64 {
+    fn drifted_us(self, true_us: u64) -> u64 {
         let rate = MILLION.saturating_add_signed(self.rate_ppm);
         let passed = u128::from(true_us.saturating_sub(self.true_us)) * u128::from(rate) / u128::from(MILLION);
         self.shown_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
@@ -60,14 +60,14 @@ impl<C: Clock> FaultyClock<C> {
         let mut drift = self.drift.lock();
         // Read the time under the lock. With a reading older than another thread's, the clock could go backwards.
         let true_us = self.true_clock.monotonic_us();
-        *drift = Drift { true_us, shown_us: drift.at(true_us), rate_ppm };
+        *drift = Drift { true_us, shown_us: drift.drifted_us(true_us), rate_ppm };
     }
 }
 
 impl<C: Clock> Clock for FaultyClock<C> {
     fn monotonic_us(&self) -> u64 {
         let drift = self.drift.lock();
-        drift.at(self.true_clock.monotonic_us())
+        drift.drifted_us(self.true_clock.monotonic_us())
     }
 
     fn wall_ms(&self) -> u64 {

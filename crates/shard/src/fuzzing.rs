@@ -12,7 +12,7 @@ use crate::{
         membership::identity::Identity,
         mesh::{
             gossip::GossipEntry,
-            relays::{Relay, Relayed},
+            relays::{RelayRequest, RelayedCall},
         },
     },
     protocol::wire::{
@@ -37,8 +37,8 @@ pub fn peer_messages(body: &[u8]) {
     assert_round_trips::<ShardMembers>(body);
     assert_round_trips::<(HoldId, Vec<CheckItem>)>(body);
     assert_round_trips::<Vec<GossipEntry>>(body);
-    assert_round_trips::<Relay>(body);
-    assert_round_trips::<Relayed>(body);
+    assert_round_trips::<RelayRequest>(body);
+    assert_round_trips::<RelayedCall>(body);
     assert_round_trips::<MemoryHoldReply>(body);
     assert_round_trips::<(HoldId, bool)>(body);
 }

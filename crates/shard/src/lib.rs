@@ -7,7 +7,7 @@
 //! Each part uses only those below it in this list, except that [`context`] holds the link map and the speeds that
 //! [`cluster`] measures:
 //!
-//! - [`Node`] implements [`Service`], the interface that the front ends call
+//! - [`Node`] implements [`NodeService`], the interface that the front ends call
 //! - [`peer_port`] serves the calls of other nodes
 //! - [`status`] reports on the node and its cluster
 //! - [`cluster`] admits, replaces and drains nodes, and moves replicas
@@ -48,14 +48,14 @@ pub use actor::{
     dispatch_handle::{DispatchHandle, RecordOutcomesResult},
     endpoint_changes::ChangedEndpoints,
 };
-pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, ResponseFuture, Service, WebhookCalls};
+pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, NodeService, ResponseFuture, WebhookCalls};
 pub use cluster::common_settings::CommonSettings;
 pub use cluster::healing::quarantine::await_quarantine_order;
 pub use cluster::membership::bootstrap::{BootstrapError, init_cluster};
 pub use cluster::membership::{bootstrap::InitializedCluster, format_upgrade::UpgradeOutcome};
 pub use cluster::membership::{
     restoration::{Restoration, RestoreError, RestoreTarget, ShardLoader},
-    salvage::LostRows,
+    salvage::RowLossSeverity,
     survivors::{BestReplica, OldDirectory, ShardSurvivors, Survivors},
 };
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};

@@ -20,7 +20,7 @@ use crate::{
         startup::start_as_member,
     },
     config::{NodeConfig, StartError},
-    peer_port::PeerPort,
+    peer_port::PeerRequestHandler,
     protocol::outcome::ServiceError,
     status, watermark,
 };
@@ -34,7 +34,7 @@ pub struct Node {
 impl Node {
     /// Loads the node's identity and opens its links. The node serves once it is a member.
     pub async fn start(config: NodeConfig) -> Result<Node, StartError> {
-        bootstrap::check_nodes(&config).map_err(StartError::Config)?;
+        bootstrap::validate_configured_nodes(&config).map_err(StartError::Config)?;
         match config.store.format() {
             Format::ONE => {
                 let config = config.clone();
@@ -57,11 +57,16 @@ impl Node {
             }
         };
         let (store, accepts_old_copy) = (config.store.clone(), config.tuning.accepts_old_copy);
-        let starts =
-            StartHistory::begin(config.node, identity.incarnation, store, config.entropy.as_ref(), accepts_old_copy)?;
+        let starts = StartHistory::record_own_start(
+            config.node,
+            identity.incarnation,
+            store,
+            config.entropy.as_ref(),
+            accepts_old_copy,
+        )?;
         let local = Arc::new(LocalNode::new(config, identity.clone(), starts));
         watch_disk(&local);
-        let port = Arc::new(PeerPort::new(&local));
+        let port = Arc::new(PeerRequestHandler::new(&local));
         local.set_links(local.config.network.open(port.clone(), port).await?);
         match identity.membership {
             Membership::Member { manifest } => start_as_member(&local, manifest, None).await?,
@@ -77,16 +82,16 @@ impl Node {
 
     /// Wakes all calls that are waiting for an idempotency key or for webhook messages, so that they return before the
     /// node stops.
-    pub fn stop_waiting(&self) {
+    pub fn cancel_waiting_calls(&self) {
         if let Some(serving) = self.local.serving.load().as_ref() {
-            serving.idempotency.stop_waiting();
-            serving.webhooks.stop_waiting();
+            serving.idempotency.cancel_waiting_calls();
+            serving.webhooks.cancel_long_polls();
         }
     }
 
     /// Waits until the node serves, and returns the webhook dispatcher's handle to each data shard. The handles work
     /// until the node stops.
-    pub async fn shard_ports(&self) -> Vec<DispatchHandle> {
+    pub async fn dispatch_handles(&self) -> Vec<DispatchHandle> {
         self.local.serving_started.wait().await;
         let serving = self.local.serving.load();
         let slots = serving.iter().flat_map(|serving| (0..).zip(&serving.replicas.slots).skip(1));
@@ -97,7 +102,7 @@ impl Node {
     pub async fn check_encryption_keys(&self) -> Result<(), String> {
         self.local.serving_started.wait().await;
         let Some(serving) = self.local.serving.load_full() else { return Ok(()) };
-        status::check_has_majority_keys(&serving.router).await
+        status::check_majority_encryption_keys(&serving.router).await
     }
 
     /// Waits until the node has decided to quarantine its damaged store. The caller must then stop the node and start
@@ -119,7 +124,7 @@ impl Node {
         info!("the node has stopped");
     }
 
-    pub(crate) fn serving(&self) -> Result<Arc<ServingNode>, ServiceError> {
+    pub(crate) fn serving_node(&self) -> Result<Arc<ServingNode>, ServiceError> {
         self.local
             .serving
             .load_full()
@@ -130,18 +135,18 @@ impl Node {
 fn watch_disk(local: &Arc<LocalNode>) {
     let node = Arc::downgrade(local);
     let router = move || Some(node.upgrade()?.serving.load_full()?.router.clone());
-    local.background.spawn(watermark::watch(local.disk.clone(), local.config.store.clone(), router));
+    local.background.spawn(watermark::watch_free_space(local.disk.clone(), local.config.store.clone(), router));
 }
 
 /// Bootstraps the cluster once every other node responds, and starts serving as its member.
 async fn bootstrap_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
-    let manifest = bootstrap::gather_manifest(&local, cluster_id, data_shards).await;
+    let manifest = bootstrap::probe_nodes_for_manifest(&local, cluster_id, data_shards).await;
     let entered = match manifest {
         Some(manifest) => {
             info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");
             start_as_member(&local, manifest, None).await
         }
-        None => local.stand_by().await,
+        None => local.reset_to_standby().await,
     };
     if let Err(error) = entered {
         (local.config.on_fatal)(format!("founding the cluster: {error}"));

@@ -13,9 +13,9 @@ const STALL_TTL: Duration = Duration::from_secs(3);
 /// The reasons why a replica move, a replacement or a healing is blocked, keyed by the node that is waiting. The leader
 /// of the system shard records them.
 #[derive(Debug, Default)]
-pub(crate) struct Stalls(Mutex<BTreeMap<NodeId, (String, Instant)>>);
+pub(crate) struct StallReasons(Mutex<BTreeMap<NodeId, (String, Instant)>>);
 
-impl Stalls {
+impl StallReasons {
     pub(crate) fn record(&self, node: NodeId, sentence: String) {
         self.0.lock().insert(node, (sentence, Instant::now()));
     }

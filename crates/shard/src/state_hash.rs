@@ -41,14 +41,14 @@ impl StateHasher {
     where
         F: Future<Output = Hashes> + Send + 'static,
     {
-        let mut run = self.join(hash);
+        let mut run = self.join_or_start_run(hash);
         let ended = timeout(WAIT_MAX, run.wait_for(Option::is_some)).await.ok()?.map(|result| result.clone());
         // The next caller gets a new run, because the state may have changed.
         self.last().take_if(|last| last.same_channel(&run));
         ended.ok()?.map(|(_, hashes)| hashes)
     }
 
-    fn join<F>(&self, hash: impl FnOnce() -> F) -> HashRun
+    fn join_or_start_run<F>(&self, hash: impl FnOnce() -> F) -> HashRun
     where
         F: Future<Output = Hashes> + Send + 'static,
     {

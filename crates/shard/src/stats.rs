@@ -8,7 +8,7 @@ use std::{
 use onceward_storage::{LatencyHistogram, StoreStats, WriterStats};
 use parking_lot::Mutex;
 
-use crate::problems::{FailedBackup, Stalls, WrongDate};
+use crate::problems::{FailedBackup, StallReasons, WrongDate};
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Counter {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Stats {
+pub(crate) struct NodeCounters {
     /// Entries and commands that this node proposed as a leader.
     pub entries_proposed: Counter,
     pub commands_proposed: Counter,
@@ -46,7 +46,7 @@ pub(crate) struct Stats {
     pub commit_times: LatencyHistogram,
     pub wrong_date: Mutex<Option<WrongDate>>,
     pub failed_backup: Mutex<Option<FailedBackup>>,
-    pub stalls: Stalls,
+    pub stalls: StallReasons,
 }
 
 /// A snapshot of a node's counters and gauges.
@@ -122,9 +122,9 @@ pub struct NodeStats {
     pub doubts_keys: bool,
 }
 
-impl Stats {
+impl NodeCounters {
     /// Returns a snapshot of the counters. The caller fills in the gauges.
-    pub(crate) fn read(&self) -> NodeStats {
+    pub(crate) fn snapshot(&self) -> NodeStats {
         NodeStats {
             entries_proposed: self.entries_proposed.get(),
             commands_proposed: self.commands_proposed.get(),

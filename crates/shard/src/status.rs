@@ -122,7 +122,7 @@ pub(crate) fn readiness(node: &LocalNode) -> Readiness {
     let Some(serving) = node.serving.load_full() else { return Readiness::not_ready(node.standby_reason()) };
     let mut readiness = member_readiness(&serving.router);
     if !readiness.waiting_shards.is_empty()
-        && let Some(refusal) = node.last_rejection_by(serving.router.context.others())
+        && let Some(refusal) = node.last_rejection_by(serving.router.context.other_members())
     {
         readiness.detail = format!("{}; another node refuses this one: {refusal}", readiness.detail);
     }
@@ -159,9 +159,9 @@ fn member_readiness(router: &Router) -> Readiness {
 fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
     shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
-        && votes_if_required(layout, shard, &status.voters)
+        && is_voter_if_required(layout, shard, &status.voters)
         && shard.catch_up.is_reached(&status)
-        && has_initial_format(router, shard)
+        && has_reached_bootstrap_format(router, shard)
 }
 
 /// Returns whether this node can call `node`. A link may carry heartbeats although calls over it fail.
@@ -173,7 +173,7 @@ fn can_call(context: &MemberContext, node: NodeId) -> bool {
 /// Returns whether the shard has reached the format with which the cluster was bootstrapped. The shards of a new
 /// cluster upgrade to it a moment after their first election, and until then would act like an older release. A shard
 /// that was converted from format 1 counts as ready, because it upgrades only once all its replicas exist.
-fn has_initial_format(router: &Router, shard: &Shard) -> bool {
+fn has_reached_bootstrap_format(router: &Router, shard: &Shard) -> bool {
     let initial = router.context.manifest.format;
     initial <= Format::TWO || shard.group.format().is_ok_and(|format| format >= initial || format == Format::ONE)
 }
@@ -181,7 +181,7 @@ fn has_initial_format(router: &Router, shard: &Shard) -> bool {
 /// Returns false if the layout makes this node a voter of the shard, but it isn't yet the only generation of this node
 /// that votes. That takes a while after a replacement. Meanwhile no other node may be stopped, or the shard loses its
 /// majority.
-fn votes_if_required(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
+fn is_voter_if_required(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
     let me = shard.group.me();
     layout.shard(shard.id).replica_on(me.node).is_none_or(|replica| replica.role != ReplicaRole::Voter)
         || is_only_voting_generation(me, voters)
@@ -194,7 +194,7 @@ fn is_only_voting_generation(me: MemberId, voters: &BTreeSet<MemberId>) -> bool 
 
 impl ClusterStatus {
     /// The status of a node that isn't a member yet.
-    pub(crate) fn standing_by(node: NodeId) -> ClusterStatus {
+    pub(crate) fn for_standby_node(node: NodeId) -> ClusterStatus {
         ClusterStatus {
             cluster_id: None,
             node,
@@ -210,17 +210,17 @@ impl ClusterStatus {
     }
 }
 
-pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
+pub(crate) async fn cluster_status(node: &LocalNode, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
     let context = &router.context;
     let (manifest, layout) = (&context.manifest, context.layout());
     let nodes = join_all(layout.nodes.values().map(|member| node_status(node, router, &member.entry)));
-    let awaited = join_all(layout.awaited.keys().map(async |id| (*id, why_awaited(node, *id).await)));
+    let awaited = join_all(layout.awaited.keys().map(async |id| (*id, pending_join_reason(node, *id).await)));
     let hashes = async {
-        let hash = || hash_all(router.clone());
+        let hash = || hash_local_replicas(router.clone());
         if state_hash { node.hashing.get_or_start(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let reports = join(notices_of_all(router, &layout), settings_of_all(context, &layout));
+    let reports = join(collect_node_notices(router, &layout), collect_common_settings(context, &layout));
     let (nodes, awaited, hashes, leaders, (of_nodes, settings)) = join5(nodes, awaited, hashes, leaders, reports).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
@@ -228,7 +228,7 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         cluster_id: Some(manifest.cluster_id),
         node: context.me.node,
         format: Some(router.cluster_format()),
-        warnings: [node.warnings(&layout), missing_key_warnings(&settings)].concat(),
+        warnings: [node.peer_config_warnings(&layout), missing_key_warnings(&settings)].concat(),
         notices: [notices(router), of_nodes, critical_zone_notices(&layout), mismatch_notices(&settings)].concat(),
         broken_links: context.mesh.broken_links(),
         nodes,
@@ -255,7 +255,7 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
 fn notices(router: &Router) -> Vec<String> {
     let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
     let speeds = &router.context.speeds;
-    let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.why_slow(node, SlowComponent::Links));
+    let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.slowness_message(node, SlowComponent::Links));
     let map = router.context.mesh.map.load();
     let unread = map.0.iter().filter(|(_, health)| health.drops_log_lines);
     let unread =
@@ -326,13 +326,16 @@ async fn query_other_nodes<T: DeserializeOwned>(
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
-async fn notices_of_all(router: &Router, layout: &Layout) -> Vec<String> {
+async fn collect_node_notices(router: &Router, layout: &Layout) -> Vec<String> {
     let others = query_other_nodes::<Vec<String>>(&router.context, layout, Method::Notices).await;
-    own_notices(router).into_iter().chain(others.into_iter().flat_map(|(_, notices)| notices)).collect()
+    local_stall_and_backup_notices(router)
+        .into_iter()
+        .chain(others.into_iter().flat_map(|(_, notices)| notices))
+        .collect()
 }
 
 /// Returns the notices that only this node knows: its stalled moves, and its failed backup.
-pub(crate) fn own_notices(router: &Router) -> Vec<String> {
+pub(crate) fn local_stall_and_backup_notices(router: &Router) -> Vec<String> {
     let (me, failed) = (router.context.me.node, router.context.stats.failed_backup.lock().clone());
     let failed = failed.filter(|failed| failed.last_good_ms == last_backup_ms(router));
     let failed = failed.map(|failed| format!("The last scheduled backup of node {me} has failed: {}.", failed.why));
@@ -341,21 +344,21 @@ pub(crate) fn own_notices(router: &Router) -> Vec<String> {
 
 /// Returns when the last good backup began, as far as this node knows.
 pub(crate) fn last_backup_ms(router: &Router) -> Option<u64> {
-    Some(router.local(ShardId::SYSTEM)?.group.read(|rows| read_backup_state(rows)).ok()?.last?.began_ms)
+    Some(router.local_replica(ShardId::SYSTEM)?.group.read(|rows| read_backup_state(rows)).ok()?.last?.began_ms)
 }
 
-async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
+async fn collect_common_settings(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
     let others = query_other_nodes(context, layout, Method::CommonSettings).await;
     others.into_iter().chain([(context.me.node, context.tuning.common.clone())]).collect()
 }
 
 /// Fails if most members use an encryption key that this node is missing. It polls the members until all have responded
 /// or this node is ready.
-pub(crate) async fn check_has_majority_keys(router: &Router) -> Result<(), String> {
+pub(crate) async fn check_majority_encryption_keys(router: &Router) -> Result<(), String> {
     let context = &router.context;
     loop {
         let (was_ready, layout) = (member_readiness(router).ready, context.layout());
-        let (own, all) = (&context.tuning.common, settings_of_all(context, &layout).await);
+        let (own, all) = (&context.tuning.common, collect_common_settings(context, &layout).await);
         match own.missing_majority_key_error(context.me.node, &all, layout.nodes.len()) {
             Some(why) => return Err(format!("{why}, with which most nodes encrypt: start it with their keys")),
             None if was_ready || all.len() == layout.nodes.len() => return Ok(()),
@@ -377,26 +380,28 @@ fn critical_zone_notices(layout: &Layout) -> Vec<String> {
         .collect()
 }
 
-pub(crate) fn restored(router: &Router) -> Option<RestoreRecord> {
-    router.local(ShardId::SYSTEM)?.group.read(|rows| RestoreRecord::load(rows)).ok()?
+pub(crate) fn read_restore_record(router: &Router) -> Option<RestoreRecord> {
+    router.local_replica(ShardId::SYSTEM)?.group.read(|rows| RestoreRecord::load(rows)).ok()?
 }
 
 fn restore_notices(router: &Router) -> Vec<&'static str> {
-    let Some(restored) = restored(router) else { return Vec::new() };
+    let Some(restored) = read_restore_record(router) else { return Vec::new() };
     let deliveries = "The cluster was restored, and sends no webhook until `onceward restored release-deliveries`.";
     let keys =
         "The cluster was restored, and refuses new idempotency keys until `onceward restored trust-unknown-keys`.";
     restored.holds_deliveries.then_some(deliveries).into_iter().chain(restored.doubts_keys.then_some(keys)).collect()
 }
 
-async fn why_awaited(node: &LocalNode, id: NodeId) -> String {
+async fn pending_join_reason(node: &LocalNode, id: NodeId) -> String {
     let (method, body) = (Method::Probe.code(), Bytes::new());
     let request =
         Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
     let why = match node.links().call(id, request).await.map(|body| wire::decode::<ProbeResponse>(&body)) {
-        Ok(Ok(ProbeResponse { cluster_id: None, .. })) => {
-            node.check_keys_of(id).await.err().unwrap_or_else(|| "it answers, and is about to be admitted".to_owned())
-        }
+        Ok(Ok(ProbeResponse { cluster_id: None, .. })) => node
+            .check_peer_encryption_keys(id)
+            .await
+            .err()
+            .unwrap_or_else(|| "it answers, and is about to be admitted".to_owned()),
         Ok(_) => "its data directory is not empty".to_owned(),
         Err(CallError::NotSent(why)) => why,
         Err(error) => error.to_string(),
@@ -419,7 +424,7 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
     let (probed, not_ready) = if entry.id == context.me.node {
         (Some((node.probe_response(), 0)), Some(readiness(node).not_ready_reason()))
     } else {
-        join(probe(context, entry.id), query_node(context, entry.id, Method::Readiness)).await
+        join(probe_with_clock_offset(context, entry.id), query_node(context, entry.id, Method::Readiness)).await
     };
     let (http_address, peer_address) = match (&probed, node.config.peers.get(&entry.id)) {
         (Some((probed, _)), _) => (&probed.http_address, &probed.peer_address),
@@ -432,9 +437,9 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
         peer_address: peer_address.clone(),
         reachable: probed.is_some(),
         refusal: if probed.is_none() { admission_rules::rejection_reason(node, router, entry.id) } else { None },
-        build: format_upgrade::build_of(context, entry.id).filter(|_| probed.is_some()),
+        build: format_upgrade::member_build_info(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
-        slow_disk: context.speeds.why_slow(entry.id, SlowComponent::Disk),
+        slow_disk: context.speeds.slowness_message(entry.id, SlowComponent::Disk),
         damaged_file: context.mesh.map.load().0.get(&entry.id).and_then(|health| health.damaged_file.clone()),
         wall_clock_offset_ms: probed.as_ref().map(|(_, offset_ms)| *offset_ms),
     }
@@ -442,7 +447,7 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
 
 /// Probes a node, and also returns the offset of its wall clock in milliseconds. The offset assumes that the clock was
 /// read half-way through the round trip.
-async fn probe(context: &MemberContext, node: NodeId) -> Option<(ProbeResponse, i64)> {
+async fn probe_with_clock_offset(context: &MemberContext, node: NodeId) -> Option<(ProbeResponse, i64)> {
     let clock = &context.clock;
     let sent_ms = clock.wall_ms();
     let probed: ProbeResponse = query_node(context, node, Method::Probe).await?;
@@ -453,7 +458,7 @@ async fn probe(context: &MemberContext, node: NodeId) -> Option<(ProbeResponse, 
 
 fn shard_status(router: &Router, id: ShardId, state_hash: Option<StateHashStatus>) -> ShardStatus {
     let leader = router.believed_leader(id);
-    let Some(shard) = router.local(id) else {
+    let Some(shard) = router.local_replica(id) else {
         return ShardStatus {
             id,
             leader,
@@ -482,17 +487,17 @@ fn shard_status(router: &Router, id: ShardId, state_hash: Option<StateHashStatus
 }
 
 /// Hashes one replica after the other, to leave the disk and the processors to requests.
-async fn hash_all(router: Arc<Router>) -> Hashes {
+async fn hash_local_replicas(router: Arc<Router>) -> Hashes {
     let mut hashes = Hashes::new();
     for shard in router.local_shards() {
-        if let Some(hash) = hash(&shard).await {
+        if let Some(hash) = hash_replica(&shard).await {
             hashes.insert(shard.id, hash);
         }
     }
     hashes
 }
 
-async fn hash(shard: &Shard) -> Option<StateHashStatus> {
+async fn hash_replica(shard: &Shard) -> Option<StateHashStatus> {
     match shard.group.state_hash().await {
         _ if shard.group.has_stopped() => None,
         Ok(hash) => Some(StateHashStatus { applied_index: hash.applied_index, hash: hash.hash }),

@@ -7,13 +7,13 @@ use onceward_core::limits::{PeriodAnchor, ZoneOffsets, bounds::DATE_MS_MAX};
 const OFFSETS_RANGE: SignedDuration = SignedDuration::from_hours(400 * 24);
 
 /// Returns the name of a zone in its usual letter case, or `None` if there is no such zone.
-pub fn name(text: &str) -> Option<String> {
+pub fn canonical_name(text: &str) -> Option<String> {
     TimeZone::get(text).ok()?.iana_name().map(str::to_owned)
 }
 
 /// Parses a quota's anchor: an RFC 3339 timestamp, or a date with an optional time in the given time zone. Fractions of
 /// a second are dropped. `UTC` or the offset may follow after a space, as in database exports.
-pub fn anchor(text: &str, zone: &str) -> Option<PeriodAnchor> {
+pub fn parse_quota_anchor(text: &str, zone: &str) -> Option<PeriodAnchor> {
     let text = match text.rsplit_once(' ') {
         Some((time, word)) if ["UTC", "GMT", "Z"].contains(&word.to_uppercase().as_str()) => {
             format!("{}Z", time.strip_suffix(" +0000").unwrap_or(time))
@@ -31,12 +31,12 @@ pub fn anchor(text: &str, zone: &str) -> Option<PeriodAnchor> {
 }
 
 /// Formats an RFC 3339 timestamp as the local date and time in the given zone.
-pub fn local(instant: &str, zone: &str) -> Option<String> {
+pub fn format_local_time(instant: &str, zone: &str) -> Option<String> {
     Some(TimeZone::get(zone).ok()?.to_datetime(instant.parse().ok()?).strftime("%F %T").to_string())
 }
 
 /// Returns the UTC offsets of a time zone within [`OFFSETS_RANGE`] of `wall_ms`.
-pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<ZoneOffsets> {
+pub(crate) fn utc_offsets_around(name: &str, wall_ms: u64) -> Option<ZoneOffsets> {
     let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);
     let changes = zone.following(now - OFFSETS_RANGE).take_while(|change| change.timestamp() < now + OFFSETS_RANGE);
     let changes = changes.map(|change| (change.timestamp().as_second(), change.offset().seconds())).collect();
@@ -53,26 +53,26 @@ mod tests {
     #[test]
     fn anchor_parses_the_timestamp_formats_of_database_exports() {
         for end in ["00:00:00 UTC", "00:00:00.000000 utc", "00:00:00+00", "01:00:00 +0100", "00:00:00 +0000 UTC"] {
-            let read = anchor(&format!("2026-03-15 {end}"), "Asia/Tokyo");
+            let read = parse_quota_anchor(&format!("2026-03-15 {end}"), "Asia/Tokyo");
             assert_eq!(read.map(|it| it.wall_ms), Some(1_773_532_800_000), "{end}");
         }
-        assert_eq!(anchor("2026-03-15 00:00:00 CST", "UTC"), None);
+        assert_eq!(parse_quota_anchor("2026-03-15 00:00:00 CST", "UTC"), None);
     }
 
     #[test]
     fn zone_names_and_anchors_are_parsed_in_their_common_spellings() {
-        assert_eq!(name("europe/berlin").as_deref(), Some("Europe/Berlin"));
-        assert_eq!(name("utc").as_deref(), Some("UTC"));
+        assert_eq!(canonical_name("europe/berlin").as_deref(), Some("Europe/Berlin"));
+        assert_eq!(canonical_name("utc").as_deref(), Some("UTC"));
         for wrong in ["", "+01:00", "Berlin", "Etc/Unknown", "../etc/passwd"] {
-            assert_eq!(name(wrong), None, "{wrong}");
+            assert_eq!(canonical_name(wrong), None, "{wrong}");
         }
-        let midnight = anchor("2026-01-31", "Europe/Berlin");
+        let midnight = parse_quota_anchor("2026-01-31", "Europe/Berlin");
         assert_eq!(midnight, Some(PeriodAnchor { wall_ms: 1_769_814_000_000, local_s: 1_769_817_600 }));
         for text in ["2026-01-30T23:00:00Z", "2026-01-31T00:00:00.250+01:00", "2026-01-31 00:00"] {
-            assert_eq!(anchor(text, "Europe/Berlin"), midnight, "{text}");
+            assert_eq!(parse_quota_anchor(text, "Europe/Berlin"), midnight, "{text}");
         }
         for wrong in ["", "31.1.2026", "2026-02-30", "1769814000", "1969-01-01", "9000-06-01"] {
-            assert_eq!(anchor(wrong, "UTC"), None, "{wrong}");
+            assert_eq!(parse_quota_anchor(wrong, "UTC"), None, "{wrong}");
         }
     }
 
@@ -92,11 +92,11 @@ mod tests {
             };
             let mut now_ms = 1_767_225_600_000;
             while now_ms < 1_840_000_000_000 {
-                let zone = offsets(name, now_ms).unwrap();
-                let period = unit.period_containing(&zone, anchor(text, name), now_ms);
+                let zone = utc_offsets_around(name, now_ms).unwrap();
+                let period = unit.period_containing(&zone, parse_quota_anchor(text, name), now_ms);
                 assert_eq!((period.start_ms, period.end_ms), (start_ms(period.number), start_ms(period.number + 1)));
                 assert!((period.start_ms..period.end_ms).contains(&now_ms), "{name} {text} {unit} {now_ms}");
-                assert_eq!(unit.period_containing(&zone, anchor(text, name), period.end_ms - 1), period);
+                assert_eq!(unit.period_containing(&zone, parse_quota_anchor(text, name), period.end_ms - 1), period);
                 now_ms = period.end_ms;
             }
         }

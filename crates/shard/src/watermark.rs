@@ -25,7 +25,11 @@ use crate::{
 const LOG_PURGE_INTERVAL: Duration = Duration::from_secs(6);
 
 /// Watches the disk until the node stops. `router` is `None` until the node serves.
-pub(crate) async fn watch(disk: Arc<DiskWatermark>, store: Arc<dyn Store>, router: impl Fn() -> Option<Arc<Router>>) {
+pub(crate) async fn watch_free_space(
+    disk: Arc<DiskWatermark>,
+    store: Arc<dyn Store>,
+    router: impl Fn() -> Option<Arc<Router>>,
+) {
     let mut interval = Duration::ZERO;
     let mut purged_at: Option<Instant> = None;
     loop {
@@ -36,7 +40,7 @@ pub(crate) async fn watch(disk: Arc<DiskWatermark>, store: Arc<dyn Store>, route
         let (was_low, is_low) = (disk.is_low(), disk.counts_as_low(free_bytes));
         if is_low && let Some(router) = router() {
             // Hand over before refusing any command. If other nodes have free space, clients then notice nothing.
-            hand_over(&router).await;
+            hand_over_leaderships(&router).await;
             if purged_at.is_none_or(|at| at.elapsed() >= LOG_PURGE_INTERVAL) {
                 router.local_shards().for_each(|shard| shard.group.request_log_purge());
                 purged_at = Some(Instant::now());
@@ -78,7 +82,7 @@ fn warn_free_space_unknown(error: &StorageError) {
 
 /// Hands this node's leaderships over to nodes that have enough free space. It is called repeatedly, because an
 /// election may bring a leadership back: a leader with a full disk is better than none.
-async fn hand_over(router: &Router) {
+async fn hand_over_leaderships(router: &Router) {
     let led: Vec<_> = router.local_shards().filter(|shard| shard.check_leader().is_ok()).collect();
     if led.is_empty() {
         return;
@@ -101,7 +105,7 @@ async fn hand_over(router: &Router) {
 /// Returns the other nodes that respond and report enough free disk space.
 async fn nodes_with_free_space(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
-    let others = context.others().into_iter();
+    let others = context.other_members().into_iter();
     let probes = others.map(|node| async move { (node, wire::probe(links, node).await) });
     let has_free_space =
         |(node, probed): (NodeId, Option<ProbeResponse>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);

@@ -232,7 +232,7 @@ impl Cluster {
         let mut leaders = self.controls.leaders.lock();
         for machine in &self.machines {
             for port in machine.live().and_then(|live| live.ports.get()).into_iter().flatten() {
-                let (shard, term) = (port.shard().0, port.term().unwrap_or(0));
+                let (shard, term) = (port.shard().0, port.leader_term().unwrap_or(0));
                 let known = leaders.of_shards.get(&shard).map_or(0, |(term, _)| *term);
                 if term > known {
                     leaders.of_shards.insert(shard, (term, machine.id));

@@ -283,7 +283,7 @@ impl Machine {
         let process = self.process.as_ref()?;
         let node = process.live.get()?.node.clone();
         let (sender, status) = oneshot::channel();
-        process.runtime.spawn(async move { drop(sender.send(node.cluster(true).await)) });
+        process.runtime.spawn(async move { drop(sender.send(node.cluster_status(true).await)) });
         Some(status)
     }
 
@@ -339,7 +339,7 @@ async fn serve(
     let doors = doors.expect("the settings name no file");
     // Only this task sets these two, and each only once.
     drop(live.set(RunningNode { node: node.clone(), edge: doors.http_service(), ports: OnceLock::new() }));
-    let ports = node.shard_ports().await;
+    let ports = node.dispatch_handles().await;
     let feeds = shard_feeds(ports.clone());
     if let Some(live) = live.get() {
         drop(live.ports.set(ports));

@@ -180,7 +180,7 @@ pub async fn list_keys(
     let page = parse_list_params(&mut validator, parameters);
     let account = validator.finish(account)?;
     let limit = page.limit.unwrap_or(PAGE_DEFAULT);
-    let records = app.service.records(account, page.state, page.after, limit, deadline).await?;
+    let records = app.service.list_records(account, page.state, page.after, limit, deadline).await?;
     Ok(Json(RecordsBody {
         iterator: records.next.as_ref().map(encode_cursor),
         done: records.next.is_none(),
@@ -228,7 +228,7 @@ pub async fn list_indeterminate_keys(
     if query.is_some_and(|query| !query.is_empty()) {
         return Err(Problem::invalid("this list has no parameters; /v1/idempotency/{account} has them"));
     }
-    let found = app.service.unsettled(PAGE_MAX, deadline).await?;
+    let found = app.service.list_indeterminate(PAGE_MAX, deadline).await?;
     let body = |UnsettledRecord { account, record }| IndeterminateKeyBody {
         account: account.as_str().to_owned(),
         key: record.key.to_string(),

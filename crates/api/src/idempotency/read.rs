@@ -87,7 +87,7 @@ pub async fn fetch_record(
     deadline: tokio::time::Instant,
 ) -> Result<RecordBody, Problem> {
     let (account, key) = parse_account_and_key(caller, account, key)?;
-    match app.service.record(account.clone(), key.clone(), deadline).await? {
+    match app.service.get_record(account.clone(), key.clone(), deadline).await? {
         Some(record) => Ok(record_body(&account, &key, record)),
         None => Err(key_not_found_problem(&account, &key)),
     }

@@ -106,7 +106,7 @@ fn parse_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
-    time_zones::anchor(text.trim(), &calendar.time_zone)
+    time_zones::parse_quota_anchor(text.trim(), &calendar.time_zone)
         .ok_or_else(|| format!("must be {allowed}, not {:?}", truncate_for_error(text)))
 }
 
@@ -278,7 +278,7 @@ async fn store_assignments(
     }
     let replies = join_all(parts.into_iter().map(|(shard, changes)| {
         let command = AssignCommand { policy: name.to_owned(), created_revision: policy.created_revision, changes };
-        app.service.assign(shard, command, deadline)
+        app.service.assign_plans(shard, command, deadline)
     }))
     .await;
     let is_stored = |reply: &Result<Option<LimitRefusal>, ServiceError>| *reply == Ok(None);

@@ -62,7 +62,7 @@ fn parse_command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits
     let units =
         parse_cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
-        let read = time_zones::anchor(text.trim(), zone);
+        let read = time_zones::parse_quota_anchor(text.trim(), zone);
         if read.is_none() {
             validator.reject("expires_at", format!("must be {EXPIRY}, not {:?}", truncate_for_error(&text)));
         }

@@ -39,7 +39,7 @@ use crate::App;
 /// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it
 /// knows its shards.
 fn data_shard_count(app: &App) -> u16 {
-    (app.service.shards().len() as u16).max(2) - 1
+    (app.service.shard_statuses().len() as u16).max(2) - 1
 }
 
 fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {

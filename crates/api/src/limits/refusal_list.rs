@@ -191,7 +191,7 @@ async fn query_nodes(
         search.selection = RefusalFilter::default();
     }
     let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());
-    let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster(false));
+    let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster_status(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
     let unresponsive = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
     incomplete.extend(unresponsive.map(|node| format!("node {} did not answer", node.id)));

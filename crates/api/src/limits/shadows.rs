@@ -168,7 +168,9 @@ impl App {
             let (app, policy) = (self.clone(), item.policy.clone());
             let shadow_command = LeaseCommand { items: vec![item], ..command.clone() };
             let shadow = ShadowTask::start(self, async move {
-                let LeaseOutcome::Done(result) = app.service.lease(shadow_command, deadline).await.ok()?.pop()? else {
+                let LeaseOutcome::Done(result) =
+                    app.service.extend_or_settle_lease(shadow_command, deadline).await.ok()?.pop()?
+                else {
                     return None;
                 };
                 Some(result)
@@ -177,7 +179,7 @@ impl App {
         }
         let mut outcomes = match command.items.is_empty() {
             true => Vec::new(),
-            false => self.service.lease(command, deadline).await?,
+            false => self.service.extend_or_settle_lease(command, deadline).await?,
         };
         let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {

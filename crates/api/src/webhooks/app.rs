@@ -189,7 +189,7 @@ pub async fn list_apps(
     let page = parameters.parse_page_request(descending, |text| AppId::parse(text).map(|id| id.0));
     let excluded = AppExclusions::from_query(&mut parameters);
     let page = parameters.finish(page)?;
-    let found = app.service.apps(page, deadline).await?;
+    let found = app.service.list_apps(page, deadline).await?;
     let mut excluded =
         excluded.excludes_each(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
     let mut list = ListBody::new(found, page.backwards, |id| AppId(id).to_string(), |app| app.id.0, to_app_out);

@@ -337,7 +337,7 @@ pub async fn create_event_type(
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request_key(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
-    match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
+    match app.service.webhook_write(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(WebhookRefusal::Taken) => {
             Err(Problem::new(Code::EventTypeExists, "an event type with this name exists already"))
         }

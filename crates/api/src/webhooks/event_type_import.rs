@@ -352,7 +352,7 @@ impl EventTypeWrite {
                 false => EventTypeChange::Create { name, spec: self.resulting_spec() },
             };
             let call = WebhookWrite { action: WebhookAction::EventType(change), request: request.clone() };
-            match app.service.webhook(call, deadline()).await? {
+            match app.service.webhook_write(call, deadline()).await? {
                 WebhookReply::Refused(WebhookRefusal::Taken | WebhookRefusal::NoEventType) => exists = !exists,
                 WebhookReply::Refused(refusal) => return Err(refusal_problem(refusal)),
                 _ => return Ok(()),
@@ -364,7 +364,7 @@ impl EventTypeWrite {
 
 async fn archive(app: &App, name: Name, deadline: Instant) -> Result<(), Problem> {
     let action = WebhookAction::EventType(EventTypeChange::Delete { name, expunge: false });
-    match app.service.webhook(WebhookWrite { action, request: None }, deadline).await? {
+    match app.service.webhook_write(WebhookWrite { action, request: None }, deadline).await? {
         WebhookReply::Refused(refusal) if refusal != WebhookRefusal::NoEventType => Err(refusal_problem(refusal)),
         _ => Ok(()),
     }

@@ -322,12 +322,12 @@ pub async fn create_message(
     let named = owner.0.clone();
     let publish = Publish { app: owner.0, message, retention_us, only: None };
     let publishing = WebhookWrite { action: WebhookAction::Publish(publish), request };
-    let mut reply = app.service.webhook(publishing.clone(), deadline).await?;
+    let mut reply = app.service.webhook_write(publishing.clone(), deadline).await?;
     if reply == WebhookReply::Refused(WebhookRefusal::NoApp)
         && let Some(create) = application
     {
         create_inline_application(&app, &caller, create, &named, deadline).await?;
-        reply = app.service.webhook(publishing, deadline).await?;
+        reply = app.service.webhook_write(publishing, deadline).await?;
     }
     app.frontend.metrics.record_publish(outcome_label(&reply));
     match reply {

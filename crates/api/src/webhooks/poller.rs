@@ -125,7 +125,7 @@ async fn poll_messages(
     deadline: Until,
 ) -> Result<PolledMessages, Problem> {
     let query = WebhookQuery::Poll { app: owner, endpoint, from, filter, limit };
-    match app.service.poll(query, Until::now() + wait, deadline).await? {
+    match app.service.poll_messages(query, Until::now() + wait, deadline).await? {
         WebhookAnswer::NotFound(what) => Err(not_found_problem(what)),
         answer => Ok(answer.try_into()?),
     }

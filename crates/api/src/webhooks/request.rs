@@ -253,7 +253,7 @@ where
         _ => EXTENDED_UID_DESCRIPTION,
     };
     require_cluster_format(app, what, action.required_format())?;
-    match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
+    match app.service.webhook_write(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
     }

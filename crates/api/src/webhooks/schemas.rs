@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use jsonschema::{PatternOptions, ValidationError, ValidationOptions, Validator};
 use onceward_core::webhooks::{Name, NewMessage};
 use onceward_http::json::truncate_for_error;
-use onceward_shard::Service;
+use onceward_shard::NodeService;
 use serde_json::Value;
 
 use crate::bounds::PAYLOAD_DEPTH_MAX;
@@ -43,7 +43,7 @@ struct CachedSchema {
 
 impl SchemaCache {
     /// Validates a message's payload. The error text continues a sentence that begins with "the payload".
-    pub fn check(&self, service: &dyn Service, message: &NewMessage) -> Result<(), String> {
+    pub fn check(&self, service: &dyn NodeService, message: &NewMessage) -> Result<(), String> {
         let snapshot = self.current_snapshot(service);
         let Some(schema) = snapshot.types.get(&message.event_type) else { return Ok(()) };
         let newest = || CompiledSchema::new(&parse_schema_versions(&schema.versions).into_iter().next()?.1).ok();
@@ -53,9 +53,9 @@ impl SchemaCache {
         compiled.check(&payload).map_err(|why| format!("does not match the schema of {event_type}: {why}"))
     }
 
-    fn current_snapshot(&self, service: &dyn Service) -> Arc<SchemaSnapshot> {
+    fn current_snapshot(&self, service: &dyn NodeService) -> Arc<SchemaSnapshot> {
         let snapshot = self.0.load_full();
-        let Some(newer) = service.validated_types(snapshot.revision) else { return snapshot };
+        let Some(newer) = service.event_types_with_schemas(snapshot.revision) else { return snapshot };
         let schema = |versions| CachedSchema { versions, compiled: OnceLock::new() };
         let types = newer.types.into_iter().map(|(name, versions)| (name, schema(versions))).collect();
         let newer = Arc::new(SchemaSnapshot { revision: Some(newer.revision), types });

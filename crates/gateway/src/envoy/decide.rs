@@ -250,7 +250,7 @@ impl EnvoyRateLimiter {
         };
         if counted.is_refund && hits > 0 {
             let command = GiveBackCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
-            let given = self.app.service.give_back(command, Instant::now() + REFUND_DEADLINE);
+            let given = self.app.service.give_back_tokens(command, Instant::now() + REFUND_DEADLINE);
             timeout_at(deadline, given).await.ok().and_then(Result::ok).ok_or(Overloaded)?;
         }
         if counted.is_refund || hits == 0 {

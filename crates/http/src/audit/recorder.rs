@@ -16,7 +16,7 @@ use onceward_core::{
     format::Capability,
     system::{SystemCommand, SystemReply},
 };
-use onceward_shard::{Service, ServiceError};
+use onceward_shard::{NodeService, ServiceError};
 use onceward_tasks::stderr;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -33,7 +33,7 @@ use crate::bounds::{
 pub(super) type StoreTask = JoinHandle<Option<u64>>;
 
 pub(crate) struct AuditRecorder {
-    service: Arc<dyn Service>,
+    service: Arc<dyn NodeService>,
     /// One queue for each section, so that tenants' events don't delay those of operators.
     queues: [Arc<SectionQueue>; AuditSection::ALL.len()],
 }
@@ -46,7 +46,7 @@ struct SectionQueue {
 }
 
 impl AuditRecorder {
-    pub(crate) fn new(service: Arc<dyn Service>) -> AuditRecorder {
+    pub(crate) fn new(service: Arc<dyn NodeService>) -> AuditRecorder {
         let queue = |_| {
             let backlog = Arc::new(Semaphore::new(AUDIT_BACKLOG_MAX));
             Arc::new(SectionQueue {
@@ -103,7 +103,7 @@ impl AuditRecorder {
 
 impl SectionQueue {
     /// Retries until the event is stored, and returns its number. `notify` is signalled only if the first try succeeds.
-    async fn store(&self, service: &dyn Service, command: &mut AuditCommand, notify: oneshot::Sender<()>) -> u64 {
+    async fn store(&self, service: &dyn NodeService, command: &mut AuditCommand, notify: oneshot::Sender<()>) -> u64 {
         let mut notify = Some(notify);
         let _in_flight_permit = self.in_flight.acquire().await.expect("nobody closes it");
         loop {

@@ -16,7 +16,7 @@ use onceward_core::{
 };
 use onceward_http::FrontendState;
 use onceward_settings::{BackupSettings, Settings};
-use onceward_shard::{BackupStatus, Service, ServiceError, ShardExport};
+use onceward_shard::{BackupStatus, NodeService, ServiceError, ShardExport};
 use onceward_tasks::abort_on_panic;
 use tokio::{
     task::JoinHandle,
@@ -51,14 +51,14 @@ impl BackupSchedule {
     }
 
     /// Spawns the task that takes backups until the node stops.
-    pub(crate) fn spawn(self, service: Arc<dyn Service>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
+    pub(crate) fn spawn(self, service: Arc<dyn NodeService>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
         tokio::spawn(abort_on_panic(BackupScheduler { schedule: self, service, frontend }.run()))
     }
 }
 
 struct BackupScheduler {
     schedule: BackupSchedule,
-    service: Arc<dyn Service>,
+    service: Arc<dyn NodeService>,
     frontend: Arc<FrontendState>,
 }
 
@@ -93,7 +93,7 @@ impl BackupScheduler {
         let mut has_warned = false;
         loop {
             let is_supported = self.service.format().supports(Capability::Backups);
-            if !is_supported && !has_warned && !self.service.shards().is_empty() {
+            if !is_supported && !has_warned && !self.service.shard_statuses().is_empty() {
                 has_warned = true;
                 warn!("scheduled backups begin after `onceward upgrade finish`");
             }
@@ -170,7 +170,7 @@ impl BackupSource for BackupScheduler {
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
-        let export = self.service.export(shard, self.schedule.settings.bytes_per_s, request_deadline()).await;
+        let export = self.service.export_shard(shard, self.schedule.settings.bytes_per_s, request_deadline()).await;
         let ShardExport { cluster_id, term, index, chunks: pieces } =
             export.map_err(to_backup_error)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
         Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })

@@ -7,7 +7,7 @@ use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::format_table};
 use onceward_core::{cluster::NodeId, restore::RestoreRecord};
 use onceward_settings::Settings;
-use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
+use onceward_shard::{OldDirectory, Restoration, RestoreError, RowLossSeverity, ShardSurvivors, Survivors};
 use onceward_storage::{
     RestoreDir, StorageError, Store, StoreOptions, open_undamaged_tables, open_working_copy, quarantine,
 };
@@ -110,7 +110,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
     let has_holes = survivors
         .shards
         .iter()
-        .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != LostRows::None));
+        .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != RowLossSeverity::None));
     let mut sound_tables: Vec<Arc<dyn Store>> = Vec::new();
     for number in locks.iter().map(|(number, _)| *number).filter(|_| has_holes) {
         match open_undamaged_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {
@@ -134,7 +134,7 @@ fn load_best_replicas(
     let restoration = begin_restore(dir, settings, survivors.data_shards)?;
     for shard in restoration.shards() {
         survivors
-            .load(shard, &restoration, &sound_tables)
+            .load_best_replica(shard, &restoration, &sound_tables)
             .map_err(|error| to_process_error(format!("shard {shard}: {error}")))?;
         check_secrets(&restoration, shard, settings)?;
         eprintln!("shard {shard} of {} is loaded", survivors.data_shards);
@@ -142,7 +142,7 @@ fn load_best_replicas(
     let nodes: BTreeSet<NodeId> = survivors.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
     let lossy = survivors.shards.iter().filter(|shard| !shard.is_complete);
     let lost_from_ms = |shard: &ShardSurvivors| {
-        shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard))
+        shard.best.filter(|it| it.lost_rows == RowLossSeverity::None).map_or(0, |_| written_ms(shard))
     };
     let restored = RestoreRecord {
         source: format!("the replicas of the old {}", format_nodes(&nodes)),
@@ -165,7 +165,7 @@ fn check_lost_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), Pr
     let lost = survivors
         .shards
         .iter()
-        .filter(|shard| shard.best.is_none_or(|best| best.lost_rows == LostRows::LimitsAndWebhooks))
+        .filter(|shard| shard.best.is_none_or(|best| best.lost_rows == RowLossSeverity::LimitsAndWebhooks))
         .count();
     if lost > 0 && !accepts_lost {
         return Err(to_process_error(format!(
@@ -180,10 +180,10 @@ fn format_report(survivors: &Survivors) -> String {
     let row = |(id, shard): (usize, &ShardSurvivors)| {
         let may_lack = match shard.best {
             None => "everything".to_owned(),
-            Some(best) if best.lost_rows == LostRows::SomeKeys => {
+            Some(best) if best.lost_rows == RowLossSeverity::SomeKeys => {
                 "some idempotency keys, and its last entries".to_owned()
             }
-            Some(best) if best.lost_rows == LostRows::LimitsAndWebhooks => {
+            Some(best) if best.lost_rows == RowLossSeverity::LimitsAndWebhooks => {
                 "all limits and webhooks, and some idempotency keys".to_owned()
             }
             Some(_) if shard.is_complete => "nothing".to_owned(),

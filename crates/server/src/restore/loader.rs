@@ -55,8 +55,10 @@ async fn load_shard(
 ) -> Result<(), ProcessError> {
     let (manifest, shard) = (&backup.manifest, file.shard);
     let of_shard = |error| to_process_error(format!("shard {shard} of the backup {}: {error}", manifest.id));
-    let (mut chunks, mut loading) =
-        (backup.open_shard(shard).await.map_err(to_process_error)?, into.load(shard).map_err(to_process_error)?);
+    let (mut chunks, mut loading) = (
+        backup.open_shard(shard).await.map_err(to_process_error)?,
+        into.shard_loader(shard).map_err(to_process_error)?,
+    );
     while let Some(chunk) = chunks.next_chunk().await.map_err(to_process_error)? {
         loading.write_chunk(&chunk).map_err(of_shard)?;
         progress.add(chunk.len() as u64);

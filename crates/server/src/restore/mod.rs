@@ -90,7 +90,7 @@ fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings)
         }
     }
     loop {
-        let page = restoration.confidential(shard, after).map_err(to_process_error)?;
+        let page = restoration.endpoint_secrets_page(shard, after).map_err(to_process_error)?;
         for (endpoint, values) in &page.endpoints {
             if let Some(why) = values.iter().find_map(|(of, value)| vault.open(*of, value).err()) {
                 let endpoint = endpoint.endpoint;

@@ -45,7 +45,12 @@ impl Shard {
     }
 
     /// Tries to reserve, in the leader's memory, this shard's part of a check that spans several shards.
-    pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: OtherShardsStatus) -> MemoryHoldReply {
+    pub(crate) fn try_hold_in_memory(
+        &self,
+        id: HoldId,
+        items: &[CheckItem],
+        others: OtherShardsStatus,
+    ) -> MemoryHoldReply {
         let held = self.with_cache_if_leader(|memory, leading| memory.reserve_hold(id, items, others, leading, self));
         let held = held.unwrap_or(MemoryHoldReply::AskTheLog);
         self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::AskTheLog).into());
@@ -54,13 +59,13 @@ impl Shard {
 
     /// Ends a reservation in the leader's memory: it takes the tokens if `spent`, and releases them otherwise. Returns
     /// whether the reservation still existed.
-    pub(crate) fn settle_ahead(&self, id: HoldId, spent: bool) -> bool {
+    pub(crate) fn settle_memory_hold(&self, id: HoldId, spent: bool) -> bool {
         self.with_cache(|memory| self.group.shard_clock().is_some_and(|now| memory.settle_hold(id, spent, now)))
     }
 
     /// Builds a log entry from the commands, the cached bucket levels that must go with them, and the current shard
     /// time. Returns `None` if the shard's clock hasn't been recovered since a restart.
-    pub(super) fn make_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
+    pub(super) fn build_log_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
         let mut memory = self.buckets.lock();
         let stamp = memory.prepare_entry(&mut commands, term, self.group.shard_clock()?, self);
         Some(EntryBatch { stamp, commands, term })
@@ -68,8 +73,8 @@ impl Shard {
 
     /// Prepares a handover by logging all checks that were answered from memory, so that the next leader needn't charge
     /// the buckets for them. No check is answered from memory until the returned guard is dropped.
-    pub(crate) async fn close(&self) -> CloseGuard<'_> {
-        let (closing, mut applied) = (CloseGuard::begin(self), self.group.applied_index());
+    pub(crate) async fn suspend_memory_checks(&self) -> SuspendMemoryChecksGuard<'_> {
+        let (closing, mut applied) = (SuspendMemoryChecksGuard::begin(self), self.group.applied_index());
         let closed = async {
             while self.check_leader().is_ok() && !self.buckets.lock().is_closed() && applied.changed().await.is_ok() {}
         };
@@ -94,7 +99,7 @@ impl Shard {
         let result = act(&mut memory);
         let has_changed = memory.next_entry_deadline() != due_before;
         #[cfg(feature = "faults")]
-        crate::actor::unapplied::record(self.id, &memory);
+        crate::actor::unapplied::write_unlogged_flag(self.id, &memory);
         drop(memory);
         if has_changed {
             self.notify_actor(ShardMessage::Flush);
@@ -105,19 +110,19 @@ impl Shard {
 
 /// A guard that keeps the shard from answering checks from memory. Several may exist at once, and answering resumes
 /// when the last is dropped.
-pub(crate) struct CloseGuard<'s>(&'s Shard);
+pub(crate) struct SuspendMemoryChecksGuard<'s>(&'s Shard);
 
-impl CloseGuard<'_> {
-    fn begin(shard: &Shard) -> CloseGuard<'_> {
+impl SuspendMemoryChecksGuard<'_> {
+    fn begin(shard: &Shard) -> SuspendMemoryChecksGuard<'_> {
         shard.with_cache(|memory| {
             shard.closers.fetch_add(1, Ordering::Relaxed);
             memory.set_closing(true);
         });
-        CloseGuard(shard)
+        SuspendMemoryChecksGuard(shard)
     }
 }
 
-impl Drop for CloseGuard<'_> {
+impl Drop for SuspendMemoryChecksGuard<'_> {
     fn drop(&mut self) {
         self.0.with_cache(|memory| memory.set_closing(self.0.closers.fetch_sub(1, Ordering::Relaxed) > 1));
     }

@@ -7,14 +7,14 @@ use tokio::{task::AbortHandle, time::Instant};
 
 use crate::actor::shard_actor::ShardMessage;
 
-pub(super) struct Alarm {
+pub(super) struct MessageTimer {
     message: ShardMessage,
     set: Option<(Instant, AbortHandle)>,
 }
 
-impl Alarm {
-    pub(super) fn new(message: ShardMessage) -> Alarm {
-        Alarm { message, set: None }
+impl MessageTimer {
+    pub(super) fn new(message: ShardMessage) -> MessageTimer {
+        MessageTimer { message, set: None }
     }
 
     /// Schedules the message to be sent after `delay`, unless it is already scheduled for an earlier time.
@@ -41,7 +41,7 @@ impl Alarm {
     }
 }
 
-impl Drop for Alarm {
+impl Drop for MessageTimer {
     fn drop(&mut self) {
         self.clear();
     }

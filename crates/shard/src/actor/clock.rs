@@ -33,7 +33,7 @@ const ESTIMATE_TOLERANCE_US: u64 = 5_000_000;
 pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberContext) {
     let sets = group.voter_sets();
     let voters: BTreeSet<NodeId> = sets.iter().flatten().map(|voter| voter.node).collect();
-    let own = reading(group);
+    let own = local_clock_reading(group);
     let mut others = Vec::new();
     let mut requests: FuturesUnordered<_> = voters
         .iter()
@@ -60,7 +60,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
         // `choose_time` always counts the leader's own reading. In a set without the leader, raise the majority by one
         // to make up for that.
         let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
-        choose_time(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
+        choose_recovered_time(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
     });
     match agreed.min().flatten() {
         Some(stamp) => {
@@ -76,7 +76,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
 
 /// Returns what this replica knows of the shard's time: its running clock if it has one, and an estimate from stored
 /// times.
-pub(crate) fn reading(group: &Group) -> ClockReading {
+pub(crate) fn local_clock_reading(group: &Group) -> ClockReading {
     // Read the term first, so that the clocks read afterwards reflect at least that term's last entry.
     let log_term = group.last_log_term();
     ClockReading {
@@ -89,7 +89,7 @@ pub(crate) fn reading(group: &Group) -> ClockReading {
 
 /// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets
 /// the reading without the `downtime` field, which it couldn't decode.
-pub(crate) fn response(reading: ClockReading, request: &Bytes) -> Bytes {
+pub(crate) fn encode_clock_response(reading: ClockReading, request: &Bytes) -> Bytes {
     let reads_downtime = wire::decode(request).unwrap_or(false);
     wire::encode(&ClockReading { downtime: reading.downtime.filter(|_| reads_downtime), ..reading })
 }
@@ -110,7 +110,7 @@ pub(crate) fn response(reading: ClockReading, request: &Bytes) -> Bytes {
 /// An estimate is too late if the wall clock is ahead now, or was behind when the pair was stored. So each stored pair
 /// is also combined with every other replica's wall clock. Then it is enough that one wall clock was right before the
 /// downtime, and one is right after it.
-fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
+fn choose_recovered_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
     let readings = || iter::once(&leader).chain(others).filter(|reading| reading.log_term.is_some());
     let up_to_date = || readings().filter(|reading| reading.log_term == leader.log_term);
     if up_to_date().count() <= voters / 2 {
@@ -152,57 +152,60 @@ mod tests {
 
     #[test]
     fn wall_clock_that_was_set_forward_does_not_advance_the_recovered_time() {
-        assert_eq!(choose_time(guess(3_600_000_000), &[guess(5)], 3), Some(ShardTime(5)));
+        assert_eq!(choose_recovered_time(guess(3_600_000_000), &[guess(5)], 3), Some(ShardTime(5)));
     }
 
     #[test]
     fn recovered_time_is_right_if_one_wall_clock_was_behind_and_another_is_ahead() {
         let (was_behind, is_ahead) = (rebooted(0, 5_002), rebooted(5_000, 9_000));
-        assert_eq!(choose_time(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
-        assert_eq!(choose_time(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
+        assert_eq!(choose_recovered_time(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
+        assert_eq!(choose_recovered_time(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
     }
 
     #[test]
     fn leader_of_an_older_release_gets_a_clock_reading_that_it_can_decode() {
         let reading = rebooted(0, 7);
         let older: (Option<u64>, Option<ShardTime>, ShardTime) =
-            wire::decode(&response(reading, &Bytes::new())).unwrap();
+            wire::decode(&encode_clock_response(reading, &Bytes::new())).unwrap();
         assert_eq!(older, (Some(7), None, ShardTime(7_000)));
-        assert_eq!(wire::decode::<ClockReading>(&response(reading, &wire::encode(&true))).unwrap(), reading);
+        assert_eq!(
+            wire::decode::<ClockReading>(&encode_clock_response(reading, &wire::encode(&true))).unwrap(),
+            reading
+        );
     }
 
     #[test]
     fn running_clock_is_preferred_to_earlier_estimates() {
-        assert_eq!(choose_time(guess(5), &[living(70)], 3), Some(ShardTime(70)));
+        assert_eq!(choose_recovered_time(guess(5), &[living(70)], 3), Some(ShardTime(70)));
     }
 
     #[test]
     fn clock_started_from_old_entries_is_overridden_only_by_a_confirmed_estimate() {
         let caught_up = ClockReading { living: Some(ShardTime(70)), ..rebooted(0, 20_000) };
-        assert_eq!(choose_time(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
-        assert_eq!(choose_time(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
-        assert_eq!(choose_time(rebooted(0, 3_600_000), &[caught_up], 3), Some(ShardTime(70)));
+        assert_eq!(choose_recovered_time(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
+        assert_eq!(choose_recovered_time(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
+        assert_eq!(choose_recovered_time(rebooted(0, 3_600_000), &[caught_up], 3), Some(ShardTime(70)));
     }
 
     #[test]
     fn lagging_replica_does_not_count_toward_the_majority_for_clock_recovery() {
         let an_hour = ShardTime(3_600_000_000);
         let lagging = ClockReading { log_term: Some(6), living: Some(an_hour), ..guess(an_hour.0) };
-        assert_eq!(choose_time(guess(5), &[lagging], 3), None);
-        assert_eq!(choose_time(guess(5), &[lagging, guess(6)], 3), Some(ShardTime(5)));
+        assert_eq!(choose_recovered_time(guess(5), &[lagging], 3), None);
+        assert_eq!(choose_recovered_time(guess(5), &[lagging, guess(6)], 3), Some(ShardTime(5)));
     }
 
     #[test]
     fn smallest_estimate_wins_even_from_a_lagging_replica_unless_its_log_is_empty() {
         let (fast, slow) = (guess(3_600_000_000), ClockReading { log_term: Some(6), ..guess(5) });
-        assert_eq!(choose_time(fast, &[fast, slow], 3), Some(ShardTime(5)));
+        assert_eq!(choose_recovered_time(fast, &[fast, slow], 3), Some(ShardTime(5)));
         let empty = ClockReading { log_term: None, ..guess(0) };
-        assert_eq!(choose_time(guess(7), &[guess(8), empty], 3), Some(ShardTime(7)));
+        assert_eq!(choose_recovered_time(guess(7), &[guess(8), empty], 3), Some(ShardTime(7)));
     }
 
     #[test]
     fn leader_recovers_the_clock_alone_only_if_it_is_the_only_voter() {
-        assert_eq!(choose_time(guess(5), &[], 1), Some(ShardTime(5)));
-        assert_eq!(choose_time(guess(5), &[], 3), None);
+        assert_eq!(choose_recovered_time(guess(5), &[], 1), Some(ShardTime(5)));
+        assert_eq!(choose_recovered_time(guess(5), &[], 3), None);
     }
 }

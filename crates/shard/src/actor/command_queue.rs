@@ -95,7 +95,7 @@ impl QueueState {
 
     /// Takes the large command of the next caller in turn, if it fits into the log entry. Any command fits into an
     /// empty one.
-    fn next_large(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
+    fn pop_large_if_fits(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
         let next = self.large.pop_if(|_, next| {
             let fits = entry.rows + next.rows <= BATCH_ROWS_MAX && entry.bytes + next.job.size <= LARGE_BYTES_MAX;
             entry.jobs.is_empty() || fits
@@ -104,7 +104,7 @@ impl QueueState {
         Some(next)
     }
 
-    fn next_small(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
+    fn pop_small_if_fits(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
         let next = self.small.front()?;
         let fits = entry.jobs.is_empty() || entry.bytes + next.job.size <= BATCH_BYTES_MAX;
         if fits { self.small.pop_front() } else { None }
@@ -117,7 +117,7 @@ impl QueueState {
         let QueuedCommand { job, rows, .. } = next;
         if job.deadline <= now {
             job.refuse(NotApplied::DeadlinePassed);
-        } else if job.ticket.hand_over() {
+        } else if job.ticket.try_claim() {
             entry.bytes += job.size;
             entry.rows += rows;
             entry.jobs.push(job);
@@ -167,11 +167,11 @@ impl CommandQueue {
         let mut queue = self.queue.lock();
         // Large commands go first, or a steady stream of small ones would starve them. Their own limit leaves space for
         // small ones.
-        while let Some(next) = queue.next_large(&entry) {
+        while let Some(next) = queue.pop_large_if_fits(&entry) {
             queue.move_to_entry(next, &mut entry, now);
         }
         while entry.jobs.len() < BATCH_COMMANDS_MAX
-            && let Some(next) = queue.next_small(&entry)
+            && let Some(next) = queue.pop_small_if_fits(&entry)
         {
             queue.move_to_entry(next, &mut entry, now);
         }

@@ -48,14 +48,14 @@ impl DispatchHandle {
 
     /// Returns the Raft term in which this node leads the shard. Returns `None` if it doesn't lead, or hasn't applied
     /// an entry of its term yet.
-    pub fn term(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<u64> {
         let now = *self.slot.get()?.group.leadership().borrow();
         now.am_leader.then_some(now.term)
     }
 
     /// Returns a stream that yields [`DispatchHandle::term`] at once, and again whenever the leadership or the replica
     /// changes.
-    pub fn terms(&self) -> impl Stream<Item = Option<u64>> + use<> {
+    pub fn watch_leader_term(&self) -> impl Stream<Item = Option<u64>> + use<> {
         let slot = self.slot.clone();
         let observe = move || {
             let (mut replicas, mut leadership) = (slot.changes(), slot.get().map(|shard| shard.group.leadership()));
@@ -79,13 +79,13 @@ impl DispatchHandle {
     }
 
     /// Returns whether this node leads the shard, and a majority has recently confirmed that.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.slot.get().is_some_and(|shard| shard.check_leader().is_ok())
     }
 
     /// Waits until this replica has applied every write that was acknowledged before the call. Returns false if this
     /// node doesn't lead the shard, or can't reach a majority to confirm it.
-    pub async fn catch_up(&self) -> bool {
+    pub async fn read_barrier(&self) -> bool {
         let Some(shard) = self.slot.get() else { return false };
         shard.group.read_index().await.is_ok()
     }
@@ -121,9 +121,9 @@ impl DispatchHandle {
         }
     }
 
-    pub async fn record(&self, report: RecordOutcomes, deadline: Instant) -> RecordOutcomesResult {
+    pub async fn record_outcomes(&self, report: RecordOutcomes, deadline: Instant) -> RecordOutcomesResult {
         let Some(shard) = self.slot.get() else { return RecordOutcomesResult::NotApplied };
-        match shard.execute(report.into(), deadline).await.reply_to::<RecordOutcomes>() {
+        match shard.execute(report.into(), deadline).await.into_typed_reply::<RecordOutcomes>() {
             CommandOutcome::Applied(changed) => RecordOutcomesResult::Applied { changed },
             CommandOutcome::NotApplied(_) => RecordOutcomesResult::NotApplied,
             CommandOutcome::Unknown => RecordOutcomesResult::Unknown,

@@ -29,7 +29,7 @@ const VERY_LATE: Duration = Duration::from_secs(30);
 
 /// Returns `Expire` commands that together handle up to `rows` rows that are due by `up_to`. The rows are split over
 /// several commands, because the state machine limits the work of each.
-pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
+pub(crate) fn expire_commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
     let firsts = (0..rows).step_by(COMMAND_ROWS_MAX as usize);
     firsts.map(|first| Command::Expire { up_to, limit: (rows - first).min(COMMAND_ROWS_MAX) }).collect()
 }
@@ -61,13 +61,13 @@ impl ExpiryThrottle {
     }
 
     /// Returns how long to wait before the next step of expiry may begin.
-    pub(crate) fn delay(&self, now: Instant) -> Duration {
+    pub(crate) fn time_until_next_step(&self, now: Instant) -> Duration {
         self.paused_until.saturating_duration_since(now)
     }
 
     /// Begins a step of expiry, and returns how many rows it may handle. `late` is how long the oldest expired row has
     /// waited, and `spent` is the shard's running total of time spent on `Expire` commands.
-    pub(crate) fn begin(&mut self, late: Duration, now: Instant, spent: Duration) -> u32 {
+    pub(crate) fn begin_step(&mut self, late: Duration, now: Instant, spent: Duration) -> u32 {
         let rows_per_s = ROWS_PER_S * (1 + late.as_secs().min(1_000) as u32).pow(2);
         let rows = (rows_per_s / (1_000 / STEP_INTERVAL.as_millis() as u32)).min(self.rows_max);
         let interval = Duration::from_secs(rows.into()) / rows_per_s;
@@ -78,7 +78,7 @@ impl ExpiryThrottle {
 
     /// Ends the current step of expiry, sizes the next one by how long this one took, and returns how long to wait
     /// before it.
-    pub(crate) fn end(&mut self, now: Instant, spent: Duration) -> Duration {
+    pub(crate) fn end_step(&mut self, now: Instant, spent: Duration) -> Duration {
         let Some(ExpiryStep { began, rows, interval, share, spent_before }) = self.current_step.take() else {
             return STEP_INTERVAL;
         };
@@ -87,7 +87,7 @@ impl ExpiryThrottle {
         let fitting = f64::from(rows) * allowed.div_duration_f64(own);
         self.rows_max = (fitting as u32).clamp(ROWS_MIN, (2 * rows).min(ROWS_MAX));
         self.paused_until = began + interval.max(own.div_f64(share));
-        self.delay(now)
+        self.time_until_next_step(now)
     }
 }
 
@@ -107,12 +107,12 @@ mod tests {
             // Requests get half of the time, so a new row expires every `2 * row`. That converts the backlog into a
             // lateness.
             late = row.mul_f64(2.0 * due);
-            let rows = due.min(throttle.begin(late, now, spent).into());
+            let rows = due.min(throttle.begin_step(late, now, spent).into());
             let own = row.mul_f64(rows);
             // A step first waits for the log entry in flight, and is then applied together with another one.
             (now, spent, longest) =
                 (now + 2 * entry + own, spent + own, if spent.is_zero() { longest } else { longest.max(own) });
-            let delay = throttle.end(now, spent);
+            let delay = throttle.end_step(now, spent);
             (now, due) = (now + delay, due - rows + (2 * entry + delay).div_duration_f64(row));
         }
         (late, spent.div_duration_f64(now - start), longest)
@@ -139,8 +139,8 @@ mod tests {
         let now = Instant::now();
         for (own_ms, rest_ms) in [(3, 97), (70, 280)] {
             let (mut throttle, own) = (ExpiryThrottle::new(now), Duration::from_millis(own_ms));
-            assert_eq!(throttle.begin(Duration::ZERO, now, Duration::ZERO), 24);
-            assert_eq!((throttle.end(now + own, own).as_secs_f64() * 1e3).round() as u64, rest_ms);
+            assert_eq!(throttle.begin_step(Duration::ZERO, now, Duration::ZERO), 24);
+            assert_eq!((throttle.end_step(now + own, own).as_secs_f64() * 1e3).round() as u64, rest_ms);
         }
     }
 }

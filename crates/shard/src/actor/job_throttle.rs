@@ -26,20 +26,20 @@ impl JobThrottle {
     }
 
     /// Returns how long to wait before the next batch of background work may begin.
-    pub(crate) fn delay(&self, now: Instant) -> Duration {
+    pub(crate) fn time_until_next_batch(&self, now: Instant) -> Duration {
         self.paused_until.saturating_duration_since(now)
     }
 
-    pub(crate) fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin_batch(&mut self, now: Instant) {
         self.running_since = Some(now);
     }
 
     /// Ends the current batch of background work, and returns the wait before the next. That is at least as long as the
     /// batch took.
-    pub(crate) fn end(&mut self, now: Instant) -> Duration {
+    pub(crate) fn end_batch(&mut self, now: Instant) -> Duration {
         let took = self.running_since.take().map_or(Duration::ZERO, |since| now - since);
         self.paused_until = now + self.interval.saturating_sub(took).max(took);
-        self.delay(now)
+        self.time_until_next_batch(now)
     }
 }
 
@@ -52,8 +52,8 @@ mod tests {
         let now = Instant::now();
         let mut throttle = JobThrottle::new(now, 100 * BATCH_SENT_MAX as u32);
         let rests_ms = [0, 3, 70].map(|took_ms| {
-            throttle.begin(now);
-            throttle.end(now + Duration::from_millis(took_ms)).as_millis()
+            throttle.begin_batch(now);
+            throttle.end_batch(now + Duration::from_millis(took_ms)).as_millis()
         });
         assert_eq!(rests_ms, [10, 7, 70]);
     }

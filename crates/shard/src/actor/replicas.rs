@@ -32,7 +32,7 @@ const ACTOR_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The supervisor of one replica's actor, and the handle with which to wait for its exit.
 type SupervisorHandle = (ActorRef<supervisor::StartActor>, JoinHandle<()>);
 
-pub(crate) struct Replicas {
+pub(crate) struct ReplicaManager {
     config: NodeConfig,
     context: Arc<MemberContext>,
     /// One slot for each shard of the cluster, indexed by shard id. It is empty if this node has no replica of that
@@ -41,15 +41,15 @@ pub(crate) struct Replicas {
     supervisors: Mutex<BTreeMap<ShardId, SupervisorHandle>>,
 }
 
-impl Replicas {
+impl ReplicaManager {
     /// Opens the replicas that the cluster's layout assigns to this node. They don't take part in Raft until their
     /// groups are run.
-    pub(crate) async fn open(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Replicas, StartError> {
+    pub(crate) async fn open(config: &NodeConfig, context: Arc<MemberContext>) -> Result<ReplicaManager, StartError> {
         let layout = context.layout();
         let slots = layout.shard_ids().map(|_| Arc::default()).collect();
-        let replicas = Replicas { config: config.clone(), context, slots, supervisors: Mutex::default() };
+        let replicas = ReplicaManager { config: config.clone(), context, slots, supervisors: Mutex::default() };
         for id in layout.shard_ids() {
-            replicas.open_one(&layout, id).await?;
+            replicas.open_replica(&layout, id).await?;
         }
         Ok(replicas)
     }
@@ -68,10 +68,10 @@ impl Replicas {
             }
             if let Some(shard) = present {
                 slot.set(None);
-                self.stop_one(&shard).await;
+                self.stop_replica(&shard).await;
                 info!(shard = %id, "the replica here is deleted");
             }
-            if let Some(shard) = self.open_one(layout, id).await? {
+            if let Some(shard) = self.open_replica(layout, id).await? {
                 shard.group.run();
             }
         }
@@ -81,10 +81,10 @@ impl Replicas {
     /// Stops all replicas. The caller should first hand over the shards that this node leads.
     pub(crate) async fn stop(&self) {
         let shards: Vec<_> = self.slots.iter().filter_map(|slot| slot.get()).collect();
-        join_all(shards.iter().map(|shard| self.stop_one(shard))).await;
+        join_all(shards.iter().map(|shard| self.stop_replica(shard))).await;
     }
 
-    async fn open_one(&self, layout: &Layout, id: ShardId) -> Result<Option<Arc<Shard>>, StartError> {
+    async fn open_replica(&self, layout: &Layout, id: ShardId) -> Result<Option<Arc<Shard>>, StartError> {
         let wanted = layout.shard(id).replica_on(self.context.me.node);
         if layout.is_stored() {
             let store = self.config.store.clone();
@@ -101,7 +101,7 @@ impl Replicas {
     }
 
     async fn open_group(&self, id: ShardId, replica: Replica) -> Result<Group, ConsensusError> {
-        let Replicas { config, context, .. } = self;
+        let ReplicaManager { config, context, .. } = self;
         let tuning = &context.tuning;
         let mut group = GroupConfig::new(id, context.me.with_serial(replica.serial));
         group.voter_index = usize::from(replica.election_rank) % VOTERS_MAX;
@@ -117,7 +117,7 @@ impl Replicas {
         Group::open(group, config.store.clone(), config.log_writer.clone(), links, clock, config.on_fatal.clone()).await
     }
 
-    async fn stop_one(&self, shard: &Shard) {
+    async fn stop_replica(&self, shard: &Shard) {
         let supervisor = self.supervisors.lock().remove(&shard.id);
         if let Some((supervisor, ended)) = supervisor {
             supervisor.stop(None);

@@ -39,7 +39,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     actor::{
-        alarm::Alarm,
+        alarm::MessageTimer,
         catch_up::CatchUpTarget,
         clock,
         command_queue::{CommandQueue, PendingCommand},
@@ -140,7 +140,7 @@ impl Shard {
                 let mut led = led.lock();
                 led.on_entry_applied(term, applied);
                 #[cfg(feature = "faults")]
-                crate::actor::unapplied::record(id, &led);
+                crate::actor::unapplied::write_unlogged_flag(id, &led);
                 return;
             }
             stats.snapshots_installed.add(u64::from(matches!(moved, StateChange::All)));
@@ -194,16 +194,17 @@ impl Shard {
 
     /// Logs the checks that were answered from memory, and then transfers leadership to one of these nodes.
     pub(crate) async fn hand_over_to(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
-        let _closed = self.close().await;
-        self.hand_over_after_close(nodes).await
+        let _closed = self.suspend_memory_checks().await;
+        self.hand_over_while_suspended(nodes).await
     }
 
     /// Transfers leadership to one of these nodes, after the caller has logged the checks answered from memory. A node
     /// that is slow, badly connected or damaged is chosen only if no other can take over.
-    pub(crate) async fn hand_over_after_close(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
+    pub(crate) async fn hand_over_while_suspended(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let mut preferred = &self.eligible_leaders(nodes) - &self.context.speeds.slow();
-        preferred
-            .retain(|node| !self.context.mesh.map.load().node_reports(*node, |health| health.damaged_file.is_some()));
+        preferred.retain(|node| {
+            !self.context.mesh.map.load().node_health_matches(*node, |health| health.damaged_file.is_some())
+        });
         match self.group.handover_to(&preferred).await {
             Err(ConsensusError::Unavailable(_)) => self.group.handover_to(nodes).await,
             handed => handed,
@@ -218,7 +219,8 @@ impl Shard {
     /// Returns the voters that reach a majority much faster than `node` does, and so should lead instead of it.
     pub(crate) fn better_leaders(&self, node: NodeId) -> BTreeSet<NodeId> {
         let map = self.context.mesh.map.load();
-        let in_set = |set: BTreeSet<MemberId>| map.better_leaders(node, &self.nodes_of(&set), set.len() / 2 + 1);
+        let in_set =
+            |set: BTreeSet<MemberId>| map.better_leaders(node, &self.nodes_of_current_voters(&set), set.len() / 2 + 1);
         self.group.voter_sets().into_iter().flat_map(in_set).collect()
     }
 
@@ -228,16 +230,22 @@ impl Shard {
         let map = self.context.mesh.map.load();
         let is_healthy = |node: &NodeId| {
             *node != self.context.me.node
-                && !map.node_reports(*node, |it| it.damaged_file.is_some() || it.declines_shards)
+                && !map.node_health_matches(*node, |it| it.damaged_file.is_some() || it.declines_shards)
         };
         self.eligible_leaders(
-            &self.group.voter_sets().iter().flat_map(|set| self.nodes_of(set)).filter(is_healthy).collect(),
+            &self
+                .group
+                .voter_sets()
+                .iter()
+                .flat_map(|set| self.nodes_of_current_voters(set))
+                .filter(is_healthy)
+                .collect(),
         )
     }
 
     /// Returns the nodes of these voters. It skips a voter whose node has been replaced, because the new process there
     /// can't vote in its place yet.
-    fn nodes_of(&self, voters: &BTreeSet<MemberId>) -> Vec<NodeId> {
+    fn nodes_of_current_voters(&self, voters: &BTreeSet<MemberId>) -> Vec<NodeId> {
         let layout = self.context.layout();
         let exists =
             |voter: &&MemberId| layout.nodes.get(&voter.node).is_some_and(|it| it.entry.generation <= voter.generation);
@@ -251,7 +259,7 @@ impl Shard {
     }
 
     /// Waits until the shard's leader or Raft term changes.
-    pub(crate) async fn leadership_change(&self) {
+    pub(crate) async fn wait_for_leadership_change(&self) {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
         // The watch fails only if the Raft group has stopped. Then no change will ever come, so wait forever.
@@ -263,7 +271,7 @@ impl Shard {
     /// Queues `command` for this shard's log, and waits for its outcome until `deadline`. It is refused unless this
     /// node leads the shard. For a rate-limit check, try [`Shard::try_check_in_memory`] first, which needs no log entry.
     pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> CommandOutcome<Reply> {
-        if let Err(why) = self.check_leader().and_then(|()| self.context.disk.admit(&command)) {
+        if let Err(why) = self.check_leader().and_then(|()| self.context.disk.check_command_allowed(&command)) {
             return CommandOutcome::NotApplied(why);
         }
         if matches!(command, Command::Check(_)) {
@@ -280,7 +288,7 @@ impl Shard {
             Ok(Ok(outcome)) => outcome,
             // The deadline has passed, or the task that should reply has crashed. If the command is still in the queue,
             // cancelling its ticket guarantees that it will never be applied.
-            Ok(Err(_)) | Err(_) if ticket.abandon() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
+            Ok(Err(_)) | Err(_) if ticket.try_cancel() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
             // The command has left the queue, so its outcome is unknown, unless the reply has just arrived.
             _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
         }
@@ -288,7 +296,7 @@ impl Shard {
 
     /// Claims the right to propose a log entry in `term`, or returns false if one of that term is still unresolved.
     /// Only one may be open at a time, because if Raft refuses it, the next entry must carry its cached bucket levels.
-    fn begin_entry(&self, term: u64) -> bool {
+    fn try_claim_proposal(&self, term: u64) -> bool {
         self.in_flight.swap(term, Ordering::AcqRel) != term || faults::active(Fault::TwoEntriesInFlight)
     }
 
@@ -300,7 +308,7 @@ impl Shard {
     ) -> Result<oneshot::Receiver<CommandOutcome<Reply>>, NotApplied> {
         let (reply, answer) = oneshot::channel();
         let size = command.size_estimate();
-        let rows = self.rows_estimate(&command);
+        let rows = self.estimate_rows_written(&command);
         match self.queue.push(PendingCommand { command, size, deadline, ticket, reply }, rows) {
             Ok(must_wake_actor) => {
                 if must_wake_actor {
@@ -317,7 +325,7 @@ impl Shard {
 
     /// Estimates how many rows a command will write, for the fairness of the queue. Publishing a message writes rows
     /// for each endpoint of its application.
-    fn rows_estimate(&self, command: &Command) -> usize {
+    fn estimate_rows_written(&self, command: &Command) -> usize {
         // Treat expiry as a small command, because it paces itself. As a large one it would take turns with all
         // callers, and many callers could starve it.
         if matches!(command, Command::Expire { .. }) {
@@ -350,7 +358,7 @@ impl Shard {
     }
 
     /// Returns how many commands are queued for the log.
-    pub(crate) fn queued(&self) -> usize {
+    pub(crate) fn queue_len(&self) -> usize {
         self.queue.len()
     }
 
@@ -382,12 +390,12 @@ pub(crate) struct ShardActorState {
     /// entry to set its clock. If it isn't the current term, the leader proposes an entry even without commands, so
     /// that all replicas learn of the leader and its time.
     stamped_term: Option<u64>,
-    entry_due: Alarm,
+    entry_due: MessageTimer,
     /// Set while a task is querying the other replicas for the shard's time.
     recovering_clock: bool,
     expiry: expiry::ExpiryThrottle,
     job_throttle: job_throttle::JobThrottle,
-    next_scan: Alarm,
+    next_scan: MessageTimer,
     leadership_watch: AbortHandle,
 }
 
@@ -417,11 +425,11 @@ impl Actor for ShardActor {
         Ok(ShardActorState {
             shard,
             stamped_term: None,
-            entry_due: Alarm::new(ShardMessage::EntryDue),
+            entry_due: MessageTimer::new(ShardMessage::EntryDue),
             recovering_clock: false,
             expiry: expiry::ExpiryThrottle::new(Instant::now()),
             job_throttle,
-            next_scan: Alarm::new(ShardMessage::Scan),
+            next_scan: MessageTimer::new(ShardMessage::Scan),
             leadership_watch: watch.abort_handle(),
         })
     }
@@ -436,40 +444,40 @@ impl Actor for ShardActor {
             ShardMessage::Flush => {
                 // Yield once, so that commands that other tasks are about to queue get into the same log entry.
                 tokio::task::yield_now().await;
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
             }
             ShardMessage::EntryDue => {
                 state.entry_due.clear();
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
             }
             ShardMessage::StampWanted => {
                 state.stamped_term = None;
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
             }
             ShardMessage::Proposed => {
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
                 state.next_scan.schedule_within(SCAN_DELAY, &myself);
             }
             ShardMessage::Leadership => {
                 let term = state.shard.leadership.borrow().term;
                 state.shard.buckets.lock().enter_term(term);
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
                 state.next_scan.schedule_within(SCAN_DELAY, &myself);
             }
             ShardMessage::ClockRecovered => {
                 state.recovering_clock = false;
-                state.flush(&myself);
+                state.propose_queued_commands(&myself);
             }
             ShardMessage::Scan => {
                 state.next_scan.clear();
-                state.scan(&myself)?;
+                state.run_due_background_work(&myself)?;
             }
             ShardMessage::Expired => {
-                let delay = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
+                let delay = state.expiry.end_step(Instant::now(), state.shard.group.apply_stats().expiry_time);
                 state.next_scan.schedule_within(delay, &myself);
             }
             ShardMessage::JobBatchDone => {
-                let delay = state.job_throttle.end(Instant::now());
+                let delay = state.job_throttle.end_batch(Instant::now());
                 state.next_scan.schedule_within(delay, &myself);
             }
             #[cfg(test)]
@@ -490,7 +498,7 @@ impl Drop for ShardActorState {
 impl ShardActorState {
     /// Proposes the queued commands as one log entry, unless an entry is still unresolved. Whenever it leaves commands
     /// queued, a `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` message is certain to call it again.
-    fn flush(&mut self, myself: &ActorRef<ShardMessage>) {
+    fn propose_queued_commands(&mut self, myself: &ActorRef<ShardMessage>) {
         let leadership = *self.shard.leadership.borrow();
         let wants_stamp = leadership.am_leader && self.stamped_term != Some(leadership.term);
         let is_due = leadership.am_leader && self.is_entry_due(myself);
@@ -508,12 +516,12 @@ impl ShardActorState {
             self.recover_clock(myself);
             return;
         }
-        if !self.shard.begin_entry(leadership.term) {
+        if !self.shard.try_claim_proposal(leadership.term) {
             return;
         }
         self.stamped_term = Some(leadership.term);
         let jobs = self.shard.queue.take_batch(Instant::now());
-        let in_flight = InFlight { shard: self.shard.clone(), term: leadership.term };
+        let in_flight = InFlightEntryGuard { shard: self.shard.clone(), term: leadership.term };
         tokio::spawn(propose(in_flight, jobs));
     }
 
@@ -540,7 +548,7 @@ impl ShardActorState {
 
     /// On the leader, proposes the deletion of expired rows and the next batch of background work, and schedules the
     /// next scan.
-    fn scan(&mut self, myself: &ActorRef<ShardMessage>) -> Result<(), ActorProcessingErr> {
+    fn run_due_background_work(&mut self, myself: &ActorRef<ShardMessage>) -> Result<(), ActorProcessingErr> {
         match self.shard.check_leader() {
             Ok(()) => {}
             // Nothing wakes the actor when the majority comes back, so poll for that.
@@ -562,7 +570,13 @@ impl ShardActorState {
 
     /// Returns whether background work may start now: it must be `due`, and its throttle must require no `delay`.
     /// Otherwise this schedules a scan for the time when it may.
-    fn may_begin(&mut self, due: ShardTime, now: ShardTime, delay: Duration, myself: &ActorRef<ShardMessage>) -> bool {
+    fn check_due_or_schedule(
+        &mut self,
+        due: ShardTime,
+        now: ShardTime,
+        delay: Duration,
+        myself: &ActorRef<ShardMessage>,
+    ) -> bool {
         let wait = Duration::from_micros(due.since_us(now)).max(delay);
         if !wait.is_zero() {
             self.next_scan.schedule_within(wait.clamp(Duration::from_millis(1), SCAN_SLEEP_MAX), myself);
@@ -573,12 +587,12 @@ impl ShardActorState {
     fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<ShardMessage>) -> Result<(), RowsError> {
         if !self.expiry.is_step_running()
             && let Some(due) = self.shard.group.next_expiry_time()?
-            && self.may_begin(due, now, self.expiry.delay(Instant::now()), myself)
+            && self.check_due_or_schedule(due, now, self.expiry.time_until_next_step(Instant::now()), myself)
         {
             let late = Duration::from_micros(now.since_us(due));
-            let rows = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().expiry_time);
+            let rows = self.expiry.begin_step(late, Instant::now(), self.shard.group.apply_stats().expiry_time);
             self.spawn_background_commands(
-                expiry::commands(now, rows),
+                expiry::expire_commands(now, rows),
                 NotifyOnDrop::new(myself, ShardMessage::Expired),
             );
         }
@@ -588,9 +602,9 @@ impl ShardActorState {
     fn run_job_batch_if_due(&mut self, now: ShardTime, myself: &ActorRef<ShardMessage>) -> Result<(), RowsError> {
         if !self.job_throttle.is_batch_running()
             && let Some(due) = self.shard.group.read(|rows| next_batch_due(rows))?
-            && self.may_begin(due, now, self.job_throttle.delay(Instant::now()), myself)
+            && self.check_due_or_schedule(due, now, self.job_throttle.time_until_next_batch(Instant::now()), myself)
         {
-            self.job_throttle.begin(Instant::now());
+            self.job_throttle.begin_batch(Instant::now());
             self.spawn_background_commands(
                 vec![Command::RunPieces],
                 NotifyOnDrop::new(myself, ShardMessage::JobBatchDone),
@@ -638,12 +652,12 @@ impl Drop for NotifyOnDrop {
 }
 
 /// A guard for the one log entry that has been proposed but not resolved. Dropping it lets the actor propose the next.
-struct InFlight {
+struct InFlightEntryGuard {
     shard: Arc<Shard>,
     term: u64,
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightEntryGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // After a panic, the cached bucket levels may be marked as sent although no entry has them. Continuing
@@ -659,7 +673,7 @@ impl Drop for InFlight {
 
 /// Proposes the commands as one log entry, and sends each caller its outcome. The entry gets its timestamp here, after
 /// all its commands have arrived, so that none is decided at a time before it was sent.
-async fn propose(in_flight: InFlight, jobs: Vec<PendingCommand>) {
+async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
     let (shard, term) = (&in_flight.shard, in_flight.term);
     let (mut commands, mut replies) = (Vec::with_capacity(jobs.len() + 1), Vec::with_capacity(jobs.len()));
     for job in jobs {
@@ -677,7 +691,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<PendingCommand>) {
             let _ = reply.send(CommandOutcome::Applied(foreseen));
         }
     }
-    let Some(batch) = shard.make_entry(commands, term) else {
+    let Some(batch) = shard.build_log_entry(commands, term) else {
         // Without the shard's clock nothing is proposed. `flush` has checked the clock, so this is only a safeguard.
         return replies
             .into_iter()

@@ -20,7 +20,7 @@ pub fn create_unapplied_file(file: &Path) -> io::Result<()> {
 
 /// Writes to the test file whether the shard has unlogged checks. The caller holds the lock of the shard's cache, which
 /// keeps these writes in order.
-pub(crate) fn record(shard: ShardId, memory: &LeaderBuckets) {
+pub(crate) fn write_unlogged_flag(shard: ShardId, memory: &LeaderBuckets) {
     if let Some(file) = FILE.get() {
         file.write_all_at(&[u8::from(memory.has_unlogged_tokens())], shard.0.into())
             .expect("a file of tests can be written");

@@ -41,10 +41,10 @@ const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
 pub trait ClusterCalls {
     /// Returns the cluster's status as this node sees it. With `state_hash`, it also hashes every local replica. If
     /// that takes long, the hashes are omitted, and a later call returns them.
-    fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
+    fn cluster_status(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
     /// Allows `node` to rejoin with an empty data directory, after it has lost its disk. The inner error names the
     /// shards that need the node for their majority.
-    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>>;
+    fn replace_node(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>>;
     /// Cancels the replacement of `node`, unless it has already rejoined with an empty data directory.
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
@@ -69,9 +69,14 @@ pub trait ClusterCalls {
     fn record_failed_backup(&self, why: String);
     /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
     /// finding the shard's leader.
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<ShardExport>>;
+    fn export_shard(
+        &self,
+        shard: ShardId,
+        bytes_per_s: u64,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<ShardExport>>;
     /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
-    fn shards(&self) -> Vec<ShardStatus>;
+    fn shard_statuses(&self) -> Vec<ShardStatus>;
     /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
     fn query_all_nodes(&self, payload: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
     /// The wall clock of this node, in milliseconds since 1970.
@@ -81,18 +86,18 @@ pub trait ClusterCalls {
 }
 
 impl ClusterCalls for Node {
-    fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
+    fn cluster_status(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
             match self.local.serving.load_full() {
-                Some(serving) => status::cluster(&self.local, &serving.router, state_hash).await,
-                None => ClusterStatus::standing_by(self.local.config.node),
+                Some(serving) => status::cluster_status(&self.local, &serving.router, state_hash).await,
+                None => ClusterStatus::for_standby_node(self.local.config.node),
             }
         })
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
+    fn replace_node(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
         Box::pin(async move {
-            let serving = self.serving()?;
+            let serving = self.serving_node()?;
             let reply = replacement::begin(&serving.router, node, deadline).await?;
             // The node may already be connected with its empty directory. It is only admitted on a new connection, so
             // drop the existing ones.
@@ -104,7 +109,7 @@ impl ClusterCalls for Node {
     }
 
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply> {
-        Box::pin(async move { replacement::cancel(&self.serving()?.router, node, deadline).await })
+        Box::pin(async move { replacement::cancel(&self.serving_node()?.router, node, deadline).await })
     }
 
     fn change_layout(
@@ -113,43 +118,52 @@ impl ClusterCalls for Node {
         deadline: Instant,
     ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
         Box::pin(async move {
-            change_requests::submit(&self.local, &self.serving()?.router, &change_layout, deadline).await
+            change_requests::submit(&self.local, &self.serving_node()?.router, &change_layout, deadline).await
         })
     }
 
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply> {
-        Box::pin(async move { self.serving()?.router.submit_any(shard, &command, deadline).await.into_result() })
+        Box::pin(
+            async move { self.serving_node()?.router.submit_untyped(shard, &command, deadline).await.into_result() },
+        )
     }
 
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer> {
-        Box::pin(async move { self.serving()?.router.query_any(shard, query, deadline).await.into_result() })
+        Box::pin(async move { self.serving_node()?.router.query_untyped(shard, query, deadline).await.into_result() })
     }
 
     fn format(&self) -> Format {
-        self.serving().map(|serving| serving.router.cluster_format()).unwrap_or_default()
+        self.serving_node().map(|serving| serving.router.cluster_format()).unwrap_or_default()
     }
 
     fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {
-        Box::pin(async move { format_upgrade::finish(&self.local, &self.serving()?.router, deadline).await })
+        Box::pin(
+            async move { format_upgrade::finish_upgrade(&self.local, &self.serving_node()?.router, deadline).await },
+        )
     }
 
     fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus> {
-        Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
+        Box::pin(async move { export::backup_status(&self.serving_node()?.router, deadline).await })
     }
 
     fn record_failed_backup(&self, why: String) {
-        let last_good_ms = self.serving().ok().and_then(|serving| status::last_backup_ms(&serving.router));
+        let last_good_ms = self.serving_node().ok().and_then(|serving| status::last_backup_ms(&serving.router));
         *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
     }
 
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<ShardExport>> {
+    fn export_shard(
+        &self,
+        shard: ShardId,
+        bytes_per_s: u64,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<ShardExport>> {
         Box::pin(async move {
-            let serving = self.serving()?;
+            let serving = self.serving_node()?;
             export::begin(serving.router.clone(), serving.exports.clone(), shard, bytes_per_s, deadline).await
         })
     }
 
-    fn shards(&self) -> Vec<ShardStatus> {
+    fn shard_statuses(&self) -> Vec<ShardStatus> {
         self.local.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
     }
 
@@ -157,7 +171,7 @@ impl ClusterCalls for Node {
         Box::pin(async move {
             let (me, links) = (self.local.config.node, self.local.links());
             let own = self.local.broadcast_handler.get().map(|answer| (me, answer(&payload)));
-            let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
+            let others = self.serving_node().map(|serving| serving.router.context.other_members()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {
                     class: TrafficClass::Data,
@@ -181,7 +195,7 @@ impl ClusterCalls for Node {
     }
 
     fn stats(&self) -> NodeStats {
-        let mut stats = self.local.stats.read();
+        let mut stats = self.local.stats.snapshot();
         stats.log_writer = self.local.config.log_writer.stats();
         stats.sync_times = self.local.config.log_writer.sync_times();
         stats.store = self.local.config.store.stats();
@@ -196,17 +210,17 @@ impl ClusterCalls for Node {
             stats.shards = serving.router.context.manifest.shards().count() as u64;
             stats.nodes_healed = healing::recently_healed_nodes(&serving.router).len() as u64;
             stats.format = Some(serving.router.cluster_format());
-            let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
+            let is_slow = |part| serving.router.context.speeds.slowness_message(self.local.config.node, part).is_some();
             (stats.disk_is_slow, stats.links_are_slow) = (is_slow(SlowComponent::Disk), is_slow(SlowComponent::Links));
             stats.links_broken = self.local.mesh.broken_links().len() as u64;
             stats.stalls = stalls::local_notices(&serving.router).len() as u64;
-            if let Some(restored) = status::restored(&serving.router) {
+            if let Some(restored) = status::read_restore_record(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
             }
             stats.last_backup_ms = status::last_backup_ms(&serving.router);
             for shard in serving.router.local_shards() {
                 let leadership = *shard.group.leadership().borrow();
-                stats.commands_queued += shard.queued() as u64;
+                stats.commands_queued += shard.queue_len() as u64;
                 stats.shards_led += u64::from(shard.check_leader().is_ok());
                 if leadership.am_leader {
                     let found = shard.group.read(|rows| list_unsettled(rows, PAGE_MAX));

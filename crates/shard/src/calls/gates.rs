@@ -21,7 +21,7 @@ pub trait GateCalls {
     /// Deletes a gate. Returns the nodes that may briefly go on serving it, or `None` if there was no such gate.
     fn delete_gate(&self, name: GateName, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>>;
     /// Returns all gates, sorted by name.
-    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>>;
+    fn list_gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>>;
     /// Creates or replaces the limits of one of Envoy's domains.
     fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, PutDomainOutcome>;
     /// Deletes one of Envoy's domains. Returns the nodes that may briefly go on using it, or `None` if there was no
@@ -35,33 +35,33 @@ pub trait GateCalls {
 impl GateCalls for Node {
     fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, PutGateOutcome> {
         Box::pin(async move {
-            let serving = self.serving()?;
-            serving.gates.put(&serving.router, name, spec, deadline).await
+            let serving = self.serving_node()?;
+            serving.gates.put_gate(&serving.router, name, spec, deadline).await
         })
     }
 
     fn delete_gate(&self, name: GateName, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         Box::pin(async move {
-            let serving = self.serving()?;
-            serving.gates.delete(&serving.router, SystemCommand::DeleteGate { name }, deadline).await
+            let serving = self.serving_node()?;
+            serving.gates.delete_gate_or_domain(&serving.router, SystemCommand::DeleteGate { name }, deadline).await
         })
     }
 
-    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
-        Box::pin(async move { gates::list(&self.serving()?.router, deadline).await })
+    fn list_gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
+        Box::pin(async move { gates::list(&self.serving_node()?.router, deadline).await })
     }
 
     fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, PutDomainOutcome> {
         Box::pin(async move {
-            let serving = self.serving()?;
+            let serving = self.serving_node()?;
             serving.gates.put_domain(&serving.router, name, text, deadline).await
         })
     }
 
     fn delete_domain(&self, name: String, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         Box::pin(async move {
-            let serving = self.serving()?;
-            serving.gates.delete(&serving.router, SystemCommand::DeleteDomain { name }, deadline).await
+            let serving = self.serving_node()?;
+            serving.gates.delete_gate_or_domain(&serving.router, SystemCommand::DeleteDomain { name }, deadline).await
         })
     }
 

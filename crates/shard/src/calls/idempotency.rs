@@ -20,9 +20,9 @@ pub trait IdempotencyCalls {
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply>;
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply>;
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>>;
+    fn get_record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>>;
     /// Returns a page of an account's idempotency records, starting after the key `after`.
-    fn records(
+    fn list_records(
         &self,
         account: Account,
         state: Option<RecordState>,
@@ -31,7 +31,7 @@ pub trait IdempotencyCalls {
         deadline: Instant,
     ) -> ResponseFuture<'_, RecordPage>;
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>>;
+    fn list_indeterminate(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>>;
     fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply>;
     /// Completes an indeterminate record, after a person found out that the work was done.
     fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply>;
@@ -39,26 +39,26 @@ pub trait IdempotencyCalls {
 
 impl IdempotencyCalls for Node {
     fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome> {
-        Box::pin(async move { self.serving()?.idempotency.begin(request).await })
+        Box::pin(async move { self.serving_node()?.idempotency.begin(request).await })
     }
 
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply> {
-        Box::pin(async move { self.serving()?.idempotency.complete(command, deadline).await })
+        Box::pin(async move { self.serving_node()?.idempotency.complete(command, deadline).await })
     }
 
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
-        Box::pin(async move { self.serving()?.idempotency.abandon(command, deadline).await })
+        Box::pin(async move { self.serving_node()?.idempotency.abandon(command, deadline).await })
     }
 
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply> {
-        Box::pin(async move { self.serving()?.idempotency.extend(command, deadline).await })
+        Box::pin(async move { self.serving_node()?.idempotency.extend(command, deadline).await })
     }
 
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
-        Box::pin(async move { self.serving()?.idempotency.record(account, key, deadline).await })
+    fn get_record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
+        Box::pin(async move { self.serving_node()?.idempotency.get_record(account, key, deadline).await })
     }
 
-    fn records(
+    fn list_records(
         &self,
         account: Account,
         state: Option<RecordState>,
@@ -66,18 +66,20 @@ impl IdempotencyCalls for Node {
         limit: u32,
         deadline: Instant,
     ) -> ResponseFuture<'_, RecordPage> {
-        Box::pin(async move { self.serving()?.idempotency.records(account, state, after, limit, deadline).await })
+        Box::pin(
+            async move { self.serving_node()?.idempotency.list_records(account, state, after, limit, deadline).await },
+        )
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
-        Box::pin(async move { self.serving()?.idempotency.unsettled(limit, deadline).await })
+    fn list_indeterminate(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
+        Box::pin(async move { self.serving_node()?.idempotency.list_indeterminate(limit, deadline).await })
     }
 
     fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply> {
-        Box::pin(async move { self.serving()?.idempotency.delete(command, deadline).await })
+        Box::pin(async move { self.serving_node()?.idempotency.delete(command, deadline).await })
     }
 
     fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply> {
-        Box::pin(async move { self.serving()?.idempotency.settle(command, deadline).await })
+        Box::pin(async move { self.serving_node()?.idempotency.settle(command, deadline).await })
     }
 }

@@ -31,13 +31,14 @@ pub trait LimitCalls {
     fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnCheckResult<'a>) -> BoxFuture<'a, ()>;
     fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
     /// Returns tokens to a key without referring to the check that took them.
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
+    fn give_back_tokens(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> ResponseFuture<'_, ResetReply>;
     fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply>;
     /// Extends or settles leases, and returns an outcome for each item.
-    fn lease(&self, command: LeaseCommand, deadline: Instant) -> ResponseFuture<'_, Vec<LeaseOutcome>>;
+    fn extend_or_settle_lease(&self, command: LeaseCommand, deadline: Instant)
+    -> ResponseFuture<'_, Vec<LeaseOutcome>>;
     /// Changes which plans are assigned to keys on one shard. Returns the reason if the command is rejected.
-    fn assign(
+    fn assign_plans(
         &self,
         shard: ShardId,
         command: AssignCommand,
@@ -74,30 +75,30 @@ pub trait LimitCalls {
     ) -> ResponseFuture<'_, Option<PutPolicyOutcome>>;
     /// Returns whether any key has stored state under a policy, such as an assignment or credits, and which of its
     /// plans are in use.
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary>;
+    fn policy_data_summary(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary>;
     /// Returns this node's cached copy of a policy, which may be slightly stale.
     fn cached_policy(&self, name: &str) -> Option<Arc<Policy>>;
     /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
     fn is_shadow(&self, name: &str) -> bool;
     fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>>;
     /// Returns all policies, sorted by name.
-    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>>;
+    fn list_policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>>;
     /// Sets the date of quotas to the time of the nodes' wall clocks, provided that they agree with the day whose noon
     /// is `confirmed_noon_ms`. Both `Ok` and `Err` carry the wall clocks' time.
-    fn set_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>>;
+    fn set_quota_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>>;
 }
 
 impl LimitCalls for Node {
     fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, CheckResult> {
         Box::pin(async move {
-            let serving = self.serving().map_err(CheckError::Service)?;
+            let serving = self.serving_node().map_err(CheckError::Service)?;
             serving.limits.check(request).await
         })
     }
 
     fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnCheckResult<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            match self.serving() {
+            match self.serving_node() {
                 Ok(serving) => serving.limits.check_batch(requests, on_checked).await,
                 Err(error) => {
                     (0..requests.len()).for_each(|at| on_checked(at, Err(CheckError::Service(error.clone()))))
@@ -107,49 +108,53 @@ impl LimitCalls for Node {
     }
 
     fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
-        Box::pin(async move { self.serving()?.limits.refund(&command, deadline).await })
+        Box::pin(async move { self.serving_node()?.limits.refund(&command, deadline).await })
     }
 
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
+    fn give_back_tokens(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         Box::pin(async move {
-            self.serving()?
+            self.serving_node()?
                 .limits
-                .submit(&command, (&command.policy, &command.key), RefundReply::Misplaced, deadline)
+                .submit_to_bucket_shard(&command, (&command.policy, &command.key), RefundReply::Misplaced, deadline)
                 .await
         })
     }
 
     fn reset(&self, command: ResetCommand, deadline: Instant) -> ResponseFuture<'_, ResetReply> {
         Box::pin(async move {
-            self.serving()?
+            self.serving_node()?
                 .limits
-                .submit(&command, (&command.policy, &command.key), ResetReply::Misplaced, deadline)
+                .submit_to_bucket_shard(&command, (&command.policy, &command.key), ResetReply::Misplaced, deadline)
                 .await
         })
     }
 
     fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply> {
-        Box::pin(async move { self.serving()?.limits.ban(&command, deadline).await })
+        Box::pin(async move { self.serving_node()?.limits.ban(&command, deadline).await })
     }
 
-    fn lease(&self, command: LeaseCommand, deadline: Instant) -> ResponseFuture<'_, Vec<LeaseOutcome>> {
-        Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
+    fn extend_or_settle_lease(
+        &self,
+        command: LeaseCommand,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Vec<LeaseOutcome>> {
+        Box::pin(async move { self.serving_node()?.limits.extend_or_settle_lease(&command, deadline).await })
     }
 
-    fn assign(
+    fn assign_plans(
         &self,
         shard: ShardId,
         command: AssignCommand,
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<LimitRefusal>> {
-        Box::pin(
-            async move { self.serving()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await },
-        )
+        Box::pin(async move {
+            self.serving_node()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await
+        })
     }
 
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> ResponseFuture<'_, CreditsReply> {
         Box::pin(async move {
-            self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
+            self.serving_node()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
         })
     }
 
@@ -160,7 +165,7 @@ impl LimitCalls for Node {
         deadline: Instant,
     ) -> ResponseFuture<'_, CreditsReply> {
         Box::pin(async move {
-            self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
+            self.serving_node()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
         })
     }
 
@@ -176,7 +181,9 @@ impl LimitCalls for Node {
                 Some(condition) => SystemCommand::PutPolicyIf { name, spec, condition },
                 None => SystemCommand::PutPolicy { name, spec },
             };
-            policies::store(&self.serving()?.router, command, deadline).await?.ok_or(ServiceError::Unknown)
+            policies::write_and_distribute(&self.serving_node()?.router, command, deadline)
+                .await?
+                .ok_or(ServiceError::Unknown)
         })
     }
 
@@ -187,7 +194,7 @@ impl LimitCalls for Node {
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<Vec<ShardId>>> {
         Box::pin(async move {
-            let serving = self.serving()?;
+            let serving = self.serving_node()?;
             policies::delete(&serving.router, name, removal, deadline).await
         })
     }
@@ -204,16 +211,16 @@ impl LimitCalls for Node {
                 created_revision: revision,
                 wall_ms: self.local.config.clock.wall_ms(),
             };
-            policies::store(&self.serving()?.router, SystemCommand::Deletion(undo), deadline).await
+            policies::write_and_distribute(&self.serving_node()?.router, SystemCommand::Deletion(undo), deadline).await
         })
     }
 
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
-        Box::pin(async move { Ok(policies::holdings(&self.serving()?.router, &name, deadline).await) })
+    fn policy_data_summary(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
+        Box::pin(async move { Ok(policies::policy_data_summary(&self.serving_node()?.router, &name, deadline).await) })
     }
 
     fn cached_policy(&self, name: &str) -> Option<Arc<Policy>> {
-        self.serving().ok()?.limits.policies.load().get(name)
+        self.serving_node().ok()?.limits.policies.load().get(name)
     }
 
     fn is_shadow(&self, name: &str) -> bool {
@@ -221,16 +228,21 @@ impl LimitCalls for Node {
     }
 
     fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>> {
-        Box::pin(async move { policies::get(&self.serving()?.router, name.as_str(), deadline).await })
+        Box::pin(async move { policies::get(&self.serving_node()?.router, name.as_str(), deadline).await })
     }
 
-    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
-        Box::pin(async move { policies::list(&self.serving()?.router, deadline).await })
+    fn list_policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
+        Box::pin(async move { policies::list(&self.serving_node()?.router, deadline).await })
     }
 
-    fn set_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
+    fn set_quota_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
         Box::pin(async move {
-            crate::services::limits::date::set_confirmed(&self.serving()?.router, confirmed_noon_ms, deadline).await
+            crate::services::limits::date::set_operator_confirmed_date(
+                &self.serving_node()?.router,
+                confirmed_noon_ms,
+                deadline,
+            )
+            .await
         })
     }
 }

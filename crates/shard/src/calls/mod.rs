@@ -18,9 +18,12 @@ use crate::protocol::outcome::ServiceError;
 pub type ResponseFuture<'a, T> = BoxFuture<'a, Result<T, ServiceError>>;
 
 /// The complete interface of a node, which combines the traits of all features.
-pub trait Service:
+pub trait NodeService:
     LimitCalls + IdempotencyCalls + GateCalls + WebhookCalls + ClusterCalls + Send + Sync + 'static
 {
 }
 
-impl<T: LimitCalls + IdempotencyCalls + GateCalls + WebhookCalls + ClusterCalls + Send + Sync + 'static> Service for T {}
+impl<T: LimitCalls + IdempotencyCalls + GateCalls + WebhookCalls + ClusterCalls + Send + Sync + 'static> NodeService
+    for T
+{
+}

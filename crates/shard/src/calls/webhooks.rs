@@ -21,15 +21,20 @@ use crate::{
 
 pub trait WebhookCalls {
     /// Applies a change of applications, endpoints, event types or messages.
-    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply>;
+    fn webhook_write(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply>;
     fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the messages of a polled endpoint. If there are none, it waits for some until `until` (long polling).
-    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
+    fn poll_messages(
+        &self,
+        query: WebhookQuery,
+        until: Instant,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the event types whose messages must match a schema, from this node's replica. Returns `None` if nothing
     /// has changed since the revision `known`, or if the replica can't be read.
-    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema>;
+    fn event_types_with_schemas(&self, known: Option<u64>) -> Option<EventTypesWithSchema>;
     /// Returns a page of all applications, ordered by creation time.
-    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>>;
+    fn list_apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>>;
     /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
     fn reencrypt<'a>(
         &'a self,
@@ -40,29 +45,34 @@ pub trait WebhookCalls {
 }
 
 impl WebhookCalls for Node {
-    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
-        Box::pin(async move { self.serving()?.webhooks.call(call, deadline).await })
+    fn webhook_write(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
+        Box::pin(async move { self.serving_node()?.webhooks.submit_write(call, deadline).await })
     }
 
     fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
-        Box::pin(async move { self.serving()?.webhooks.query(query, deadline).await })
+        Box::pin(async move { self.serving_node()?.webhooks.query(query, deadline).await })
     }
 
-    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
-        Box::pin(async move { self.serving()?.webhooks.poll(query, until, deadline).await })
+    fn poll_messages(
+        &self,
+        query: WebhookQuery,
+        until: Instant,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, WebhookAnswer> {
+        Box::pin(async move { self.serving_node()?.webhooks.poll_messages(query, until, deadline).await })
     }
 
-    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
-        let serving = self.serving().ok()?;
-        let system = serving.router.local(ShardId::SYSTEM)?;
+    fn event_types_with_schemas(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
+        let serving = self.serving_node().ok()?;
+        let system = serving.router.local_replica(ShardId::SYSTEM)?;
         system.group.read(|rows| read_types_with_schema_if_changed(rows, known)).unwrap_or_else(|error| {
             warn!(%error, "the event types of this replica can't be read");
             None
         })
     }
 
-    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
-        Box::pin(async move { self.serving()?.webhooks.apps(page, deadline).await })
+    fn list_apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
+        Box::pin(async move { self.serving_node()?.webhooks.list_apps(page, deadline).await })
     }
 
     fn reencrypt<'a>(
@@ -71,6 +81,6 @@ impl WebhookCalls for Node {
         encrypt: ReencryptFn<'a>,
         deadline: Instant,
     ) -> ResponseFuture<'a, ReencryptProgress> {
-        Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
+        Box::pin(async move { reencrypt::reencrypt_page(&self.serving_node()?.router, from, encrypt, deadline).await })
     }
 }

@@ -52,7 +52,12 @@ impl CommonSettings {
 
     /// Fails unless the node `new` has all of this node's encryption keys, and encrypts with one of them. A node of an
     /// older release doesn't support the request, and passes.
-    pub(crate) async fn check_keys_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
+    pub(crate) async fn check_peer_encryption_keys(
+        &self,
+        me: NodeId,
+        links: &dyn NodeLinks,
+        new: NodeId,
+    ) -> Result<(), String> {
         let may_be_older =
             || links.peer_hello(new).is_some_and(|it| !it.build().max_format.supports(Capability::ComparedKeys));
         let theirs: CommonSettings = match wire::call(links, new, Method::CommonSettings).await {

@@ -66,7 +66,7 @@ impl LatencyReports {
     }
 
     /// Returns the message for the operator if this component of `node` is slow.
-    pub(crate) fn why_slow(&self, node: NodeId, part: SlowComponent) -> Option<String> {
+    pub(crate) fn slowness_message(&self, node: NodeId, part: SlowComponent) -> Option<String> {
         let (slow, sentence) = self.last(node).slow?;
         (slow == part && self.slow().contains(&node)).then_some(sentence)
     }

@@ -35,10 +35,10 @@ pub(crate) async fn start_as_member(
     layout: Option<Layout>,
 ) -> Result<(), StartError> {
     let _entering = node.membership_lock.lock().await;
-    if node.serving_started.initialized() || node.has_left() {
+    if node.serving_started.initialized() || node.has_left_cluster() {
         return Ok(());
     }
-    format_upgrade::mark_directory(node, manifest.format).await.map_err(StartError::Config)?;
+    format_upgrade::write_format_marker(node, manifest.format).await.map_err(StartError::Config)?;
     let identity = {
         let mut identity = node.identity.lock();
         identity.membership = Membership::Member { manifest: manifest.clone() };
@@ -61,7 +61,7 @@ pub(crate) async fn start_as_member(
         warn!("{}", node.standby_reason());
         return Ok(());
     }
-    node.warnings(&layout).iter().for_each(|warning| warn!("{warning}"));
+    node.peer_config_warnings(&layout).iter().for_each(|warning| warn!("{warning}"));
     if layout.is_stored() {
         watcher::update_peers(node, None, &layout);
     }
@@ -70,7 +70,7 @@ pub(crate) async fn start_as_member(
     node.serving.store(Some(serving.clone()));
     // Reconnect to all peers, because this node now identifies itself as a member, and checks their data directories in
     // the handshake.
-    context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
+    context.other_members().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
     node.background.spawn(prober::run(node.clone(), context.clone()));
     node.background.spawn(measurement::run(context, node.config.log_writer.clone(), store.location()));
@@ -97,7 +97,7 @@ fn new_member_context(node: &LocalNode, me: MemberId, manifest: Manifest, layout
         mesh: node.mesh.clone(),
         speeds: LatencyReports::default(),
         background: node.background.clone(),
-        list_readers: Arc::new(Semaphore::new(list_readers())),
+        list_readers: Arc::new(Semaphore::new(max_concurrent_list_queries())),
         tuning: node.config.tuning.clone(),
         on_fatal: node.config.on_fatal.clone(),
     }
@@ -105,6 +105,6 @@ fn new_member_context(node: &LocalNode, me: MemberId, manifest: Manifest, layout
 
 /// Returns how many list queries a node runs at once, each on its own thread. It is a quarter of the processors, which
 /// leaves the rest for other work.
-fn list_readers() -> usize {
+fn max_concurrent_list_queries() -> usize {
     available_parallelism().map_or(1, |processors| processors.get().div_ceil(4))
 }

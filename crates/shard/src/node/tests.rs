@@ -188,7 +188,7 @@ async fn remaining_after_check(node: &Node, key: &str) -> u64 {
 /// `p`. `Some(true)` spends that hold, and `Some(false)` releases it. The key must be a number, which is also the
 /// hold's id.
 async fn hold(node: &Node, key: &str, ends: Option<bool>) {
-    let serving = node.serving().unwrap();
+    let serving = node.serving_node().unwrap();
     let items = vec![CheckItem::new("p", key, 3)];
     let (id, attempt) = (HoldId(key.parse().unwrap()), 1);
     let shard = Placement::Key.shard("p", key, serving.router.context.manifest.data_shards);
@@ -215,7 +215,7 @@ async fn check_waits_for_other_holds_without_writing_and_is_denied_only_at_its_t
     node.put_policy(PolicyName::parse("p").unwrap(), draft.validate().unwrap(), None, deadline()).await.unwrap();
     // Find one key on each of the three shards.
     let keys = [1, 2, 3].map(|shard| {
-        let manifest = &node.serving().unwrap().router.context.manifest;
+        let manifest = &node.serving_node().unwrap().router.context.manifest;
         (0..)
             .map(|n| n.to_string())
             .find(|key| Placement::Key.shard("p", key, manifest.data_shards) == ShardId(shard))
@@ -229,7 +229,9 @@ async fn check_waits_for_other_holds_without_writing_and_is_denied_only_at_its_t
         assert!(answer.degraded.iter().all(Option::is_none), "the shards answered: {answer:?}");
         answer.decision.allowed
     };
-    let entries = |shard| *node.serving().unwrap().router.local(ShardId(shard)).unwrap().group.applied_index().borrow();
+    let entries = |shard| {
+        *node.serving_node().unwrap().router.local_replica(ShardId(shard)).unwrap().group.applied_index().borrow()
+    };
     for (shard, held, asked) in [(1, &keys[0], &keys[..1]), (2, &keys[1], &keys[1..])] {
         hold(node, held, None).await;
         let before = entries(shard);
@@ -257,7 +259,7 @@ async fn crashed_shard_actor_is_restarted_and_the_node_keeps_serving() {
     put_policy(node).await;
     assert_eq!(remaining_after_check(node, "k").await, 2);
 
-    let serving = node.serving().unwrap();
+    let serving = node.serving_node().unwrap();
     let before: Vec<_> = serving.router.local_shards().map(|shard| shard.actor_id()).collect();
     for shard in serving.router.local_shards() {
         shard.notify_actor(ShardMessage::Panic);
@@ -303,8 +305,8 @@ impl CallerHandle for PartCollector {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bundle() {
     let cluster = TestCluster::start(1).await;
-    let serving = cluster.nodes[&1].serving().unwrap();
-    serving.router.local(ShardId(1)).unwrap().notify_actor(ShardMessage::Stall);
+    let serving = cluster.nodes[&1].serving_node().unwrap();
+    serving.router.local_replica(ShardId(1)).unwrap().notify_actor(ShardMessage::Stall);
 
     let command = Command::Expire { up_to: ShardTime::ZERO, limit: 1 };
     let items = [1, 2, 1, 3].map(|shard| ForwardItem {
@@ -314,7 +316,10 @@ async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bund
     });
     let (sender, mut parts) = mpsc::unbounded_channel();
     let request = InboundRequest {
-        from: Peer { hello: PeerPort::new(&cluster.nodes[&1].local).hello(), address: ([127, 0, 0, 1], 1).into() },
+        from: Peer {
+            hello: PeerRequestHandler::new(&cluster.nodes[&1].local).hello(),
+            address: ([127, 0, 0, 1], 1).into(),
+        },
         class: TrafficClass::Data,
         method: Method::ForwardBatch.code(),
         shard: ShardId::SYSTEM,
@@ -323,7 +328,8 @@ async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bund
         caller: Arc::new(PartCollector(sender)),
     };
     let router = serving.router.clone();
-    let answer = tokio::spawn(async move { peer_port::commands::execute(&router, request).await.unwrap() });
+    let answer =
+        tokio::spawn(async move { peer_port::commands::execute_forwarded_batch(&router, request).await.unwrap() });
     let places = |part: Bytes| {
         let ForwardResponse { outcomes } = wire::decode(&part).unwrap();
         assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, WireOutcome::Applied(_))), "{outcomes:?}");
@@ -350,7 +356,7 @@ async fn delayed_bundle_of_forwarded_commands_drops_only_those_past_their_deadli
     let (node, long_ms) = (&cluster.nodes[&1], WAIT_MAX.as_millis() as u32);
     put_policy(node).await;
     assert_eq!(remaining_after_check(node, "k").await, 2);
-    let router = node.serving().unwrap().router.clone();
+    let router = node.serving_node().unwrap().router.clone();
     let (shard, items) =
         (Placement::Key.shard("p", "k", router.context.manifest.data_shards), vec![CheckItem::new("p", "k", 1)]);
     let check =
@@ -359,7 +365,7 @@ async fn delayed_bundle_of_forwarded_commands_drops_only_those_past_their_deadli
         .map(|(id, remaining_ms)| ForwardItem { shard, remaining_ms, command: Command::Check(check(id)) });
     let (sender, mut parts) = mpsc::unbounded_channel();
     let request = InboundRequest {
-        from: Peer { hello: PeerPort::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
+        from: Peer { hello: PeerRequestHandler::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
         class: TrafficClass::Data,
         method: Method::ForwardBatch.code(),
         shard: ShardId::SYSTEM,
@@ -367,7 +373,7 @@ async fn delayed_bundle_of_forwarded_commands_drops_only_those_past_their_deadli
         deadline: Instant::now() + WAIT_MAX - Duration::from_secs(3),
         caller: Arc::new(PartCollector(sender)),
     };
-    let last = peer_port::commands::execute(&router, request).await.unwrap();
+    let last = peer_port::commands::execute_forwarded_batch(&router, request).await.unwrap();
     let outcomes = |part: Bytes| wire::decode::<ForwardResponse>(&part).unwrap().outcomes;
     assert_eq!(
         parts.try_recv().map(outcomes),
@@ -459,9 +465,9 @@ async fn five_nodes_all_serve_checks_and_a_learner_of_the_system_shard_can_be_re
 
     cluster.lose_disk(4).await;
     assert!(!cluster.nodes[&4].readiness().ready);
-    cluster.nodes[&2].replace(NodeId(4), deadline()).await.unwrap().unwrap();
+    cluster.nodes[&2].replace_node(NodeId(4), deadline()).await.unwrap().unwrap();
     cluster.wait_ready().await;
-    let serving = cluster.nodes[&4].serving().unwrap();
+    let serving = cluster.nodes[&4].serving_node().unwrap();
     let MemberContext { me, manifest, .. } = serving.router.context.as_ref();
     for shard in serving.router.local_shards() {
         assert_eq!(
@@ -474,7 +480,7 @@ async fn five_nodes_all_serve_checks_and_a_learner_of_the_system_shard_can_be_re
     drop(serving);
     let finished = || {
         cluster.nodes.values().all(|node| {
-            let records = replacement::registry(&node.serving().unwrap().router);
+            let records = replacement::read_node_registry(&node.serving_node().unwrap().router);
             let record = records.iter().find(|record| record.entry.id == NodeId(4));
             record.is_some_and(|record| (record.replace, record.entry.generation) == (ReplaceState::No, Generation(1)))
         })
@@ -490,9 +496,9 @@ async fn five_nodes_all_serve_checks_and_a_learner_of_the_system_shard_can_be_re
 async fn replacement_node_that_becomes_leader_removes_its_predecessor_itself() {
     let mut cluster = TestCluster::start(3).await;
     cluster.lose_disk(3).await;
-    cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap().unwrap();
+    cluster.nodes[&1].replace_node(NodeId(3), deadline()).await.unwrap().unwrap();
     cluster.wait_ready().await;
-    let shard = |node| cluster.nodes[&node].serving().unwrap().router.local(ShardId(1)).unwrap();
+    let shard = |node| cluster.nodes[&node].serving_node().unwrap().router.local_replica(ShardId(1)).unwrap();
     let (predecessor, by) = (MemberId::new(NodeId(3), Generation(0)), Instant::now() + WAIT_MAX);
     // An election in the middle of a replacement leaves the predecessor as a voter. The test uses a learner, which is
     // easier to set up.
@@ -515,7 +521,7 @@ async fn node_without_a_replica_notices_when_a_shard_regains_its_quorum() {
     put_policy(&cluster.nodes[&5]).await;
     let shard = ShardId(1);
     let key = {
-        let serving = cluster.nodes[&5].serving().unwrap();
+        let serving = cluster.nodes[&5].serving_node().unwrap();
         let manifest = &serving.router.context.manifest;
         assert_eq!(manifest.voters(shard), [2, 3, 4].map(NodeId));
         (0..).map(|n| n.to_string()).find(|key| Placement::Key.shard("p", key, manifest.data_shards) == shard).unwrap()
@@ -527,7 +533,7 @@ async fn node_without_a_replica_notices_when_a_shard_regains_its_quorum() {
     for _ in 0..10 {
         assert_eq!(check(&cluster.nodes[&5], &key).await.degraded, [Some(Degraded::Local)]);
     }
-    let lost = || cluster.nodes[&5].serving().unwrap().router.quorum_is_lost(shard);
+    let lost = || cluster.nodes[&5].serving_node().unwrap().router.quorum_is_lost(shard);
     wait_until(lost).await.expect("the shard is given up");
 
     cluster.start_node(3).await;
@@ -545,9 +551,13 @@ async fn node_with_a_replica_detects_a_lost_quorum_without_any_request() {
     let mut cluster = TestCluster::start(3).await;
     cluster.stop_node(2).await;
     cluster.stop_node(3).await;
-    wait_until(|| cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is lost");
+    wait_until(|| cluster.nodes[&1].serving_node().unwrap().router.quorum_is_lost(ShardId(1)))
+        .await
+        .expect("it is lost");
     cluster.start_node(2).await;
-    wait_until(|| !cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is back");
+    wait_until(|| !cluster.nodes[&1].serving_node().unwrap().router.quorum_is_lost(ShardId(1)))
+        .await
+        .expect("it is back");
     cluster.stop().await;
 }
 
@@ -596,7 +606,7 @@ fn publish(app: AppRef, event_id: Option<&str>) -> WebhookWrite {
 }
 
 async fn app(node: &Node, call: WebhookWrite) -> AppView {
-    match node.webhook(call, deadline()).await.unwrap() {
+    match node.webhook_write(call, deadline()).await.unwrap() {
         WebhookReply::App { app, created: true } => app,
         other => panic!("{other:?}"),
     }
@@ -616,20 +626,20 @@ async fn application_list_merges_all_shards_and_its_iterator_survives_a_restart(
     expected.sort_by_key(|app| app.id);
 
     let mut page = PageRequest { cursor: None, backwards: false, descending: false, limit: 5 };
-    let first = cluster.nodes[&1].apps(page, deadline()).await.unwrap();
+    let first = cluster.nodes[&1].list_apps(page, deadline()).await.unwrap();
     assert_eq!((first.items.as_slice(), first.done), (&expected[..5], false));
     cluster.stop_node(1).await;
     cluster.start_node(1).await;
     cluster.wait_ready().await;
     page.cursor = Some(expected[4].id.0);
-    let second = cluster.nodes[&1].apps(page, deadline()).await.unwrap();
+    let second = cluster.nodes[&1].list_apps(page, deadline()).await.unwrap();
     assert_eq!((second.items.as_slice(), second.done), (&expected[5..10], false));
     page.cursor = Some(expected[9].id.0);
-    let third = cluster.nodes[&1].apps(page, deadline()).await.unwrap();
+    let third = cluster.nodes[&1].list_apps(page, deadline()).await.unwrap();
     assert_eq!((third.items.as_slice(), third.done), (&expected[10..], true));
 
     page.backwards = true;
-    let back = cluster.nodes[&1].apps(page, deadline()).await.unwrap();
+    let back = cluster.nodes[&1].list_apps(page, deadline()).await.unwrap();
     assert_eq!((back.items.as_slice(), back.done), (&expected[4..9], false));
     cluster.stop().await;
 }
@@ -637,7 +647,7 @@ async fn application_list_merges_all_shards_and_its_iterator_survives_a_restart(
 #[tokio::test(flavor = "multi_thread")]
 async fn operational_endpoints_are_copied_to_all_shards_before_the_response_or_in_the_background() {
     let cluster = TestCluster::start(1).await;
-    let serving = cluster.nodes[&1].serving().unwrap();
+    let serving = cluster.nodes[&1].serving_node().unwrap();
     let copied = |shard: &Shard| {
         let query = Query::Webhook(WebhookQuery::OperationalRevision);
         shard.group.read(|rows| query::answer(shard.id, rows, &query)).unwrap()
@@ -647,12 +657,15 @@ async fn operational_endpoints_are_copied_to_all_shards_before_the_response_or_i
         serving.router.local_shards().all(|shard| copied(&shard) == expected)
     };
     assert!(all_at(0));
-    cluster.nodes[&1].webhook(create_endpoint(AppRef::Operational, "https://ops.example/1"), deadline()).await.unwrap();
+    cluster.nodes[&1]
+        .webhook_write(create_endpoint(AppRef::Operational, "https://ops.example/1"), deadline())
+        .await
+        .unwrap();
     assert!(all_at(1), "with the answer");
 
     // Simulate a node that received the call and stopped before it copied anything to the data shards.
     let PreparedCommand { shard, command, .. } =
-        serving.webhooks.prepare(create_endpoint(AppRef::Operational, "https://ops.example/2")).unwrap();
+        serving.webhooks.prepare_command(create_endpoint(AppRef::Operational, "https://ops.example/2")).unwrap();
     assert_eq!(shard, ShardId::SYSTEM);
     serving.router.submit(shard, command, deadline()).await.into_result().unwrap();
     wait_until(|| all_at(2)).await.expect("the reconciler brings it to every shard");
@@ -664,12 +677,12 @@ async fn operational_endpoints_are_copied_to_all_shards_before_the_response_or_i
 async fn resent_webhook_command_does_not_undo_later_changes() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
-    let serving = node.serving().unwrap();
+    let serving = node.serving_node().unwrap();
     let first = app(node, create_app(Some("tenant"))).await;
     let named = AppRef::Uid(first.uid.clone().unwrap());
 
     let call = WebhookWrite { action: WebhookAction::DeleteApp { app: named.clone() }, request: None };
-    let PreparedCommand { shard, command, is_idempotent: lands_once } = serving.webhooks.prepare(call).unwrap();
+    let PreparedCommand { shard, command, is_idempotent: lands_once } = serving.webhooks.prepare_command(call).unwrap();
     assert!(lands_once);
     let deleted = serving.router.submit(shard, command.clone(), deadline()).await.into_result().unwrap();
     assert_eq!(deleted, WebhookReply::Done);
@@ -678,7 +691,8 @@ async fn resent_webhook_command_does_not_undo_later_changes() {
     let found = node.webhook_query(WebhookQuery::App { app: named.clone() }, deadline()).await.unwrap();
     assert_eq!(found, WebhookAnswer::App(second));
 
-    let lands_once = |event_id| serving.webhooks.prepare(publish(named.clone(), event_id)).unwrap().is_idempotent;
+    let lands_once =
+        |event_id| serving.webhooks.prepare_command(publish(named.clone(), event_id)).unwrap().is_idempotent;
     assert!(lands_once(Some("e1")) && !lands_once(None));
     drop(serving);
     cluster.stop().await;
@@ -688,22 +702,23 @@ async fn resent_webhook_command_does_not_undo_later_changes() {
 async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
-    let ports = node.shard_ports().await;
+    let ports = node.dispatch_handles().await;
     assert_eq!(ports.iter().map(|port| port.shard().0).collect::<Vec<_>>(), [1, 2, 3]);
     let app = app(node, create_app(None)).await;
     let port = ports.iter().find(|port| port.shard() == app.id.shard()).unwrap();
     let named = AppRef::Id(app.id);
     let call = create_endpoint(named.clone(), "https://receiver.example/");
-    let WebhookReply::Endpoint { endpoint, .. } = node.webhook(call, deadline()).await.unwrap() else { panic!() };
+    let WebhookReply::Endpoint { endpoint, .. } = node.webhook_write(call, deadline()).await.unwrap() else { panic!() };
     let endpoint = EndpointKey { app: app.id, endpoint: endpoint.id };
     let touched = ChangedEndpoints::Endpoints([endpoint].into());
     assert_eq!(port.changed_endpoints().await, touched);
 
-    let WebhookReply::Published { message, .. } = node.webhook(publish(named, None), deadline()).await.unwrap() else {
+    let WebhookReply::Published { message, .. } = node.webhook_write(publish(named, None), deadline()).await.unwrap()
+    else {
         panic!()
     };
     assert_eq!(port.changed_endpoints().await, touched);
-    assert!(port.leads() && port.term().is_some() && port.catch_up().await);
+    assert!(port.is_leader() && port.leader_term().is_some() && port.read_barrier().await);
     let now = port.now().unwrap();
     let (due, _) = port.read(|rows| webhooks::due_deliveries(rows, endpoint, now, None, 9)).unwrap();
     assert_eq!(due.iter().map(|due| due.item.message).collect::<Vec<_>>(), [message.id]);
@@ -727,8 +742,12 @@ async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
         verdict: DeliveryVerdict::Succeeded,
     };
     let report = RecordOutcomes { outcomes: vec![outcome], disable_after_us: 1, retention_us: 1, wall_ms: 1 };
-    assert_eq!(port.record(report.clone(), deadline()).await, RecordOutcomesResult::Applied { changed: 1 });
-    assert_eq!(port.record(report, deadline()).await, RecordOutcomesResult::Applied { changed: 0 }, "repeated");
+    assert_eq!(port.record_outcomes(report.clone(), deadline()).await, RecordOutcomesResult::Applied { changed: 1 });
+    assert_eq!(
+        port.record_outcomes(report, deadline()).await,
+        RecordOutcomesResult::Applied { changed: 0 },
+        "repeated"
+    );
     cluster.stop().await;
 }
 
@@ -738,17 +757,17 @@ async fn create_abandoned_hold(node: &Node) -> Arc<Shard> {
     let shard = Placement::Key.shard("p", "k", 3);
     let (items, decider) = (vec![CheckItem::new("p", "k", 1)], ShardId(shard.0 % 3 + 1));
     let hold = HoldCommand { id: HoldId(1), attempt: 1, decider, items, request_id: None };
-    let router = node.serving().unwrap().router.clone();
+    let router = node.serving_node().unwrap().router.clone();
     let reply = router.submit(shard, hold, deadline()).await.into_result().unwrap();
     assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
-    router.local(shard).unwrap()
+    router.local_replica(shard).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_waits_until_existing_holds_have_ended() {
     let cluster = TestCluster::start(1).await;
     let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
-    let export = cluster.nodes[&1].export(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
+    let export = cluster.nodes[&1].export_shard(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
     assert_eq!(shard.group.read(attempts_with_holds).unwrap(), BTreeSet::new());
     drop((export, shard));
     cluster.stop().await;
@@ -787,16 +806,16 @@ async fn undecodable_row_fails_only_the_reads_of_that_row() {
     use crate::{IdempotencyCalls, protocol::outcome::NotApplied};
 
     let cluster = TestCluster::start(3).await;
-    let shard = cluster.nodes[&1].serving().unwrap().router.context.manifest.account_shard("a");
+    let shard = cluster.nodes[&1].serving_node().unwrap().router.context.manifest.account_shard("a");
     for node in cluster.nodes.values() {
-        node.serving().unwrap().router.local(shard).unwrap().group.freeze_state().unwrap();
+        node.serving_node().unwrap().router.local_replica(shard).unwrap().group.freeze_state().unwrap();
         let mut state = onceward_storage::ShardState::open(node.local.config.store.clone(), shard).unwrap();
         state.put(Table::State, onceward_core::codec::keys::record("a", "bad"), Bytes::from_static(b"nonsense"));
         state.set_applied(state.applied().unwrap().to_vec().into());
         state.flush().unwrap();
     }
     for node in cluster.nodes.values() {
-        let read = |key| node.record(Account::parse("a").unwrap(), Key::parse(key).unwrap(), deadline());
+        let read = |key| node.get_record(Account::parse("a").unwrap(), Key::parse(key).unwrap(), deadline());
         assert_eq!(read("bad").await.unwrap_err(), NotApplied::Unreadable.into());
         assert!(read("other").await.unwrap().is_none());
     }

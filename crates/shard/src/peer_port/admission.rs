@@ -10,7 +10,7 @@ use onceward_transport::{
     RefusalCode,
 };
 
-use super::{PeerPort, STOPPED};
+use super::{PeerRequestHandler, STOPPED};
 use crate::{
     background::run_blocking,
     cluster::{
@@ -21,7 +21,7 @@ use crate::{
     protocol::wire::{self, Adoption},
 };
 
-pub(super) fn hello(node: &LocalNode) -> Hello {
+pub(super) fn local_hello(node: &LocalNode) -> Hello {
     let (identity, build) = (node.identity.lock(), BuildInfo::own(node.config.tuning.max_format));
     Hello {
         version: PROTOCOL_VERSION,
@@ -33,9 +33,9 @@ pub(super) fn hello(node: &LocalNode) -> Hello {
     }
 }
 
-impl PeerAuthorizer for PeerPort {
+impl PeerAuthorizer for PeerRequestHandler {
     fn hello(&self) -> Hello {
-        self.node.upgrade().map_or(self.last_hello, |node| hello(&node))
+        self.node.upgrade().map_or(self.last_hello, |node| local_hello(&node))
     }
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
@@ -46,7 +46,7 @@ impl PeerAuthorizer for PeerPort {
             return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
         }
         check_same_cluster(&node, peer)?;
-        if node.has_left() {
+        if node.has_left_cluster() {
             return Err(known_layout::drained_message(node.config.node));
         }
         if !node.config.tuning.accepts_old_copy {
@@ -70,16 +70,18 @@ impl PeerAuthorizer for PeerPort {
         let peer = *peer;
         Box::pin(async move {
             let node = self.node.upgrade().ok_or(STOPPED)?;
-            let Some(start) = node.starts.unrecorded_start(&peer) else { return Ok(()) };
-            run_blocking(move || node.starts.remember(peer.node, start)).await.map_err(|error| error.to_string())
+            let Some(start) = node.starts.unrecorded_peer_start(&peer) else { return Ok(()) };
+            run_blocking(move || node.starts.record_peer_start(peer.node, start))
+                .await
+                .map_err(|error| error.to_string())
         })
     }
 }
 
-pub(super) async fn adopt(node: &Arc<LocalNode>, request: InboundRequest) -> Result<Bytes, CallRefusal> {
+pub(super) async fn handle_adoption(node: &Arc<LocalNode>, request: InboundRequest) -> Result<Bytes, CallRefusal> {
     let Adoption { manifest, layout } =
         wire::decode(&request.body).map_err(|error| CallRefusal::new(RefusalCode::Invalid, error))?;
-    check_adoption(&node.identity.lock(), &request.from.hello, &manifest)
+    validate_adoption(&node.identity.lock(), &request.from.hello, &manifest)
         .map_err(|why| CallRefusal::new(RefusalCode::WrongMember, why))?;
     if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
         return Err(CallRefusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
@@ -100,7 +102,7 @@ pub(super) async fn adopt(node: &Arc<LocalNode>, request: InboundRequest) -> Res
 
 /// Checks a request to adopt this node. It must come from a member of the cluster, with a manifest that names this data
 /// directory.
-fn check_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
+fn validate_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
     if from.cluster_id != Some(manifest.cluster_id) {
         return Err("the sender doesn't belong to the cluster it speaks for");
     }

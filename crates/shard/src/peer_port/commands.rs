@@ -24,10 +24,10 @@ use crate::{
 /// Executes the commands that another node has forwarded, without forwarding any of them again. The response is
 /// streamed: the first part has the checks that were answered from memory, and commands that finish together share a
 /// part. A command whose deadline has passed in transit is refused.
-pub(crate) async fn execute(router: &Router, request: InboundRequest) -> Result<Bytes, String> {
+pub(crate) async fn execute_forwarded_batch(router: &Router, request: InboundRequest) -> Result<Bytes, String> {
     let ForwardBatch { items } = wire::decode(&request.body)?;
     let now = Instant::now();
-    let sent = forward::sent_at(&items, request.deadline, now);
+    let sent = forward::latest_send_time(&items, request.deadline, now);
     let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
     for (index, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
         let deadline = sent + Duration::from_millis(remaining_ms.into());
@@ -55,7 +55,7 @@ pub(crate) async fn execute(router: &Router, request: InboundRequest) -> Result<
 
 pub(super) fn try_check_in_memory(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
     let Command::Check(CheckCommand { items, request_id: None }) = command else { return None };
-    let shard = router.local(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
+    let shard = router.local_replica(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
     Some(WireOutcome::Applied(Reply::Check(shard.try_check_in_memory(items, CheckMode::Enforce)?)))
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn execute_locally(
     command: Command,
     deadline: Instant,
 ) -> CommandOutcome<Reply> {
-    let Some(shard) = router.local(shard) else {
+    let Some(shard) = router.local_replica(shard) else {
         return CommandOutcome::NotApplied(NotApplied::NotLeader { hint: None });
     };
     if faults::active(Fault::ApplyForwardedTwice) {

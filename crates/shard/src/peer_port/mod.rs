@@ -24,8 +24,8 @@ use onceward_transport::{CallRefusal, Hello, InboundRequest, PeerAuthorizer, Ref
 use tokio::time::Instant;
 
 use self::{
-    admission::{adopt, hello},
-    commands::{execute, execute_locally, try_check_in_memory},
+    admission::{handle_adoption, local_hello},
+    commands::{execute_forwarded_batch, execute_locally, try_check_in_memory},
 };
 use crate::{
     actor::clock,
@@ -46,7 +46,7 @@ use crate::{
 
 /// The handler for connections and calls from other nodes. The links may outlive the node, so it holds only a weak
 /// reference to it.
-pub(crate) struct PeerPort {
+pub(crate) struct PeerRequestHandler {
     node: Weak<LocalNode>,
     /// The handshake to send after the node has been dropped.
     last_hello: Hello,
@@ -54,13 +54,13 @@ pub(crate) struct PeerPort {
 
 const STOPPED: &str = "the node has stopped";
 
-impl PeerPort {
-    pub(crate) fn new(node: &Arc<LocalNode>) -> PeerPort {
-        PeerPort { node: Arc::downgrade(node), last_hello: hello(node) }
+impl PeerRequestHandler {
+    pub(crate) fn new(node: &Arc<LocalNode>) -> PeerRequestHandler {
+        PeerRequestHandler { node: Arc::downgrade(node), last_hello: local_hello(node) }
     }
 }
 
-impl RequestHandler for PeerPort {
+impl RequestHandler for PeerRequestHandler {
     fn try_respond_inline(&self, method: u8, shard: ShardId, body: &Bytes) -> Option<Bytes> {
         let method = Method::from_code(method)?;
         let node = self.node.upgrade()?;
@@ -75,11 +75,11 @@ impl RequestHandler for PeerPort {
                 let others =
                     if method == Method::HoldAhead { OtherShardsStatus::Unknown } else { OtherShardsStatus::HadRoom };
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
-                Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items, others)))
+                Some(wire::encode(&router.local_replica(shard)?.try_hold_in_memory(id, &items, others)))
             }
             Method::SettleAhead => {
                 let (id, spent) = wire::decode(body).ok()?;
-                Some(wire::encode(&router.local(shard)?.settle_ahead(id, spent)))
+                Some(wire::encode(&router.local_replica(shard)?.settle_memory_hold(id, spent)))
             }
             _ => None,
         }
@@ -96,28 +96,32 @@ impl RequestHandler for PeerPort {
             let node = node.ok_or_else(|| CallRefusal::new(RefusalCode::Unavailable, STOPPED))?;
             match Method::from_code(request.method) {
                 Some(Method::Probe) => Ok(wire::encode(&node.probe_response())),
-                Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
+                Some(Method::Report) => Ok(wire::encode(&survey::local_report(&node))),
                 Some(Method::Readiness) => Ok(wire::encode(&status::readiness(&node).not_ready_reason())),
                 Some(Method::CommonSettings) => Ok(wire::encode(&node.config.tuning.common)),
                 Some(Method::MarkFormat) => {
                     let invalid = |why| CallRefusal::new(RefusalCode::Invalid, why);
-                    format_upgrade::mark_directory(&node, wire::decode(&request.body).map_err(invalid)?)
+                    format_upgrade::write_format_marker(&node, wire::decode(&request.body).map_err(invalid)?)
                         .await
                         .map_err(invalid)?;
                     Ok(Bytes::new())
                 }
                 Some(Method::Witness) => match wire::decode(&request.body) {
-                    Ok(witness_request) => Ok(wire::encode(&witnesses::respond(&node, &witness_request))),
+                    Ok(witness_request) => {
+                        Ok(wire::encode(&witnesses::handle_witness_request(&node, &witness_request)))
+                    }
                     Err(why) => Err(CallRefusal::new(RefusalCode::Invalid, why)),
                 },
                 Some(Method::Quarantine) => quarantine::handle_order(node, request).await,
-                Some(Method::Adoption) => adopt(&node, request).await,
+                Some(Method::Adoption) => handle_adoption(&node, request).await,
                 Some(Method::Broadcast) => match node.broadcast_handler.get() {
                     Some(answer) => Ok(answer(&request.body)),
                     None => Err(CallRefusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },
                 method => match node.serving.load_full() {
-                    Some(_) if method == Some(Method::Relay) => relays::relay(node.direct_links(), request).await,
+                    Some(_) if method == Some(Method::Relay) => {
+                        relays::forward_as_relay(node.direct_links(), request).await
+                    }
                     Some(serving) => handle(&serving, request, method).await,
                     None => Err(CallRefusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
                 },
@@ -126,7 +130,7 @@ impl RequestHandler for PeerPort {
     }
 }
 
-impl PeerPort {
+impl PeerRequestHandler {
     /// Unwraps a [`TracedCall`], and handles the call inside it in a span of the caller's trace.
     fn handle_traced(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         let TracedCall { parent, method, body } = match wire::decode(&request.body) {
@@ -147,7 +151,9 @@ impl PeerPort {
             true => Ok(request),
             false => self.admit(&request.from.hello).map(|()| request),
         };
-        relays::unwrap(request).and_then(admit).map_or_else(refuse, |request| self.handle_unwrapped(request))
+        relays::unpack_relayed_call(request)
+            .and_then(admit)
+            .map_or_else(refuse, |request| self.handle_unwrapped(request))
     }
 
     /// Returns whether the peer's data directory is in the layout. Unlike the full admission check, this reads no rows.
@@ -177,15 +183,19 @@ async fn handle(serving: &ServingNode, request: InboundRequest, method: Option<M
     let router = &serving.router;
     let invalid = |error: String| CallRefusal::new(RefusalCode::Invalid, error);
     if method == Some(Method::ForwardBatch) {
-        return execute(router, request).await.map_err(invalid);
+        return execute_forwarded_batch(router, request).await.map_err(invalid);
     }
     if method == Some(Method::Export) {
-        let exported =
-            export::response(router, &serving.exports, request.shard, wire::decode(&request.body).map_err(invalid)?)
-                .await;
+        let exported = export::handle_export_request(
+            router,
+            &serving.exports,
+            request.shard,
+            wire::decode(&request.body).map_err(invalid)?,
+        )
+        .await;
         return exported.map(|it| wire::encode(&it)).map_err(|why| CallRefusal::new(RefusalCode::Unavailable, why));
     }
-    let Some(shard) = router.local(request.shard) else {
+    let Some(shard) = router.local_replica(request.shard) else {
         return Err(CallRefusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
     };
     match method {
@@ -229,11 +239,13 @@ async fn handle(serving: &ServingNode, request: InboundRequest, method: Option<M
         }
         Some(Method::Gossip) => {
             let wanted: Vec<NodeId> = wire::decode(&request.body).map_err(invalid)?;
-            Ok(wire::encode(&router.context.mesh.gossip.respond(request.from.hello.node, &wanted)))
+            Ok(wire::encode(&router.context.mesh.gossip.build_response(request.from.hello.node, &wanted)))
         }
-        Some(Method::Notices) => Ok(wire::encode(&status::own_notices(router))),
-        Some(Method::Clock) => Ok(clock::response(clock::reading(&shard.group), &request.body)),
-        Some(Method::ShardMembers) => Ok(wire::encode(&replacement::local_members(&shard))),
+        Some(Method::Notices) => Ok(wire::encode(&status::local_stall_and_backup_notices(router))),
+        Some(Method::Clock) => {
+            Ok(clock::encode_clock_response(clock::local_clock_reading(&shard.group), &request.body))
+        }
+        Some(Method::ShardMembers) => Ok(wire::encode(&replacement::local_shard_members(&shard))),
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;
             let handed = shard.hand_over_to(&[to].into()).await;

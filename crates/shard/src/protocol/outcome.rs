@@ -95,8 +95,8 @@ impl From<NotApplied> for ServiceError {
 
 impl CommandOutcome<Reply> {
     /// Converts the untyped reply to the reply type of the operation `O`.
-    pub(crate) fn reply_to<O: Operation>(self) -> CommandOutcome<O::Reply> {
-        self.take(O::reply)
+    pub(crate) fn into_typed_reply<O: Operation>(self) -> CommandOutcome<O::Reply> {
+        self.try_map_reply(O::reply)
     }
 }
 
@@ -104,12 +104,12 @@ impl<T> CommandOutcome<T> {
     /// Converts the reply to the expected type `R`. A reply of another type is logged as an error, and makes the
     /// outcome unknown.
     pub(crate) fn downcast<R: TryFrom<T>>(self) -> CommandOutcome<R> {
-        self.take(R::try_from)
+        self.try_map_reply(R::try_from)
     }
 
-    fn take<R, E>(self, take: impl FnOnce(T) -> Result<R, E>) -> CommandOutcome<R> {
+    fn try_map_reply<R, E>(self, try_map_reply: impl FnOnce(T) -> Result<R, E>) -> CommandOutcome<R> {
         match self {
-            CommandOutcome::Applied(reply) => take(reply).map_or_else(
+            CommandOutcome::Applied(reply) => try_map_reply(reply).map_or_else(
                 |_| {
                     // Log only the expected type, because the reply itself may contain secrets.
                     error!(expected = type_name::<R>(), "{UnexpectedReply}");
@@ -123,7 +123,7 @@ impl<T> CommandOutcome<T> {
     }
 
     /// Returns the reply if the command was applied.
-    pub(crate) fn applied(self) -> Option<T> {
+    pub(crate) fn into_reply(self) -> Option<T> {
         match self {
             CommandOutcome::Applied(reply) => Some(reply),
             CommandOutcome::NotApplied(_) | CommandOutcome::Unknown => None,
@@ -152,17 +152,17 @@ pub(crate) struct CancelTicket(Arc<AtomicU8>);
 impl CancelTicket {
     /// Claims the command just before it goes to a log or to another node. Returns false if the caller has already
     /// timed out, in which case the command must be dropped.
-    pub(crate) fn hand_over(&self) -> bool {
-        self.leave_queue(HANDED_OVER)
+    pub(crate) fn try_claim(&self) -> bool {
+        self.transition_from_queued(HANDED_OVER)
     }
 
     /// Cancels the command because its caller has timed out. Returns true if it was still queued, so that it is
     /// certainly never applied.
-    pub(crate) fn abandon(&self) -> bool {
-        self.leave_queue(ABANDONED) || faults::active(Fault::RefuseAfterHandOver)
+    pub(crate) fn try_cancel(&self) -> bool {
+        self.transition_from_queued(ABANDONED) || faults::active(Fault::RefuseAfterHandOver)
     }
 
-    fn leave_queue(&self, to: u8) -> bool {
+    fn transition_from_queued(&self, to: u8) -> bool {
         self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
@@ -174,14 +174,14 @@ mod tests {
     #[test]
     fn command_cannot_be_abandoned_after_it_was_handed_over() {
         let ticket = CancelTicket::default();
-        assert!(ticket.hand_over());
-        assert!(!ticket.abandon());
+        assert!(ticket.try_claim());
+        assert!(!ticket.try_cancel());
     }
 
     #[test]
     fn an_abandoned_command_is_never_handed_over() {
         let ticket = CancelTicket::default();
-        assert!(ticket.abandon());
-        assert!(!ticket.hand_over());
+        assert!(ticket.try_cancel());
+        assert!(!ticket.try_claim());
     }
 }

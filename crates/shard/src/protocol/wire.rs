@@ -253,7 +253,7 @@ pub(crate) struct ProbeResponse {
 
 impl ProbeResponse {
     /// Builds the manifest entry for the node that sent this response.
-    pub(crate) fn entry(&self, id: NodeId, generation: Generation) -> NodeEntry {
+    pub(crate) fn to_node_entry(&self, id: NodeId, generation: Generation) -> NodeEntry {
         NodeEntry {
             id,
             generation,
@@ -291,19 +291,19 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 
 /// Fetches a node's identity and state, or returns `None` if it doesn't respond.
 pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<ProbeResponse> {
-    fetch(links, node, Method::Probe).await
+    call_and_decode(links, node, Method::Probe).await
 }
 
 /// Calls a method that takes no body, and decodes the response. Returns `None` if the call fails.
-pub(crate) async fn fetch<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
+pub(crate) async fn call_and_decode<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
     decode(&call(links, node, method).await.ok()?).ok()
 }
 
 pub(crate) async fn call(links: &dyn Links, node: NodeId, method: Method) -> Result<bytes::Bytes, CallError> {
-    call_with(links, node, method, bytes::Bytes::new()).await
+    call_with_body(links, node, method, bytes::Bytes::new()).await
 }
 
-pub(crate) async fn call_with(
+pub(crate) async fn call_with_body(
     links: &dyn Links,
     node: NodeId,
     method: Method,
@@ -502,8 +502,8 @@ mod tests {
         };
         let bodies = [
             (Method::Gossip, encode(&vec![GossipEntry { node, hops: 2, health }])),
-            (Method::Relay, encode(&Relay { to: node, method: 9, body: "body".into() })),
-            (Method::Relayed, encode(&Relayed { from, introduction: None, method: 9, body: "body".into() })),
+            (Method::Relay, encode(&RelayRequest { to: node, method: 9, body: "body".into() })),
+            (Method::Relayed, encode(&RelayedCall { from, introduction: None, method: 9, body: "body".into() })),
         ];
         assert_golden(
             "golden/format-6/mesh.txt",

@@ -56,7 +56,7 @@ const BUNDLE_BYTES_MAX: usize = 1 << 20;
 /// caller has to report "unknown". If little time is left, the margin is a quarter of it.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(20);
 /// How long a call with forwarded commands stays open after the last of their deadlines has passed. Receivers rely
-/// on it in [`sent_at`], so it must not shrink.
+/// on it in [`latest_send_time`], so it must not shrink.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Sends commands to other nodes. It keeps one queue and one task for each destination.
@@ -92,7 +92,7 @@ impl Forwarder {
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
-            tokio::spawn(abort_on_panic(forward_to(node, jobs, bytes.clone(), self.context.clone())));
+            tokio::spawn(abort_on_panic(run_forward_queue(node, jobs, bytes.clone(), self.context.clone())));
             ForwardQueue { jobs: queue, bytes }
         };
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
@@ -111,10 +111,10 @@ impl Forwarder {
         let ticket = CancelTicket::default();
         let size = command.size_estimate();
         let job = PendingCommand { command, size, deadline, ticket: ticket.clone(), reply };
-        let span = span_to(node);
+        let span = forward_span(node);
         if span.is_traced() {
             // A traced command is sent in a message of its own, because a message can carry only one trace context.
-            let bundle = Bundle::fill(&mut std::iter::once((shard, job)).peekable());
+            let bundle = OutgoingBatch::take_from_queue(&mut std::iter::once((shard, job)).peekable());
             if !bundle.replies.is_empty() {
                 self.context.stats.commands_forwarded.add(1);
                 tokio::spawn(bundle.send(node, self.context.clone(), span));
@@ -124,7 +124,7 @@ impl Forwarder {
         }
         match timeout_at(deadline, &mut answer).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) if ticket.abandon() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
+            Ok(Err(_)) | Err(_) if ticket.try_cancel() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
             _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
         }
     }
@@ -132,7 +132,7 @@ impl Forwarder {
 
 /// Sends the commands queued for one node until the queue closes. Commands that are waiting at the same time share a
 /// message.
-async fn forward_to(
+async fn run_forward_queue(
     node: NodeId,
     mut jobs: mpsc::Receiver<(ShardId, PendingCommand)>,
     bytes: Arc<AtomicUsize>,
@@ -143,7 +143,7 @@ async fn forward_to(
         bytes.fetch_sub(waiting.iter().map(|(_, job)| job.size).sum(), Ordering::Relaxed);
         let mut rest = waiting.drain(..).peekable();
         while rest.peek().is_some() {
-            let bundle = Bundle::fill(&mut rest);
+            let bundle = OutgoingBatch::take_from_queue(&mut rest);
             if !bundle.replies.is_empty() {
                 context.stats.commands_forwarded.add(bundle.replies.len() as u64);
                 tokio::spawn(bundle.send(node, context.clone(), Span::default()));
@@ -152,24 +152,26 @@ async fn forward_to(
     }
 }
 
-struct Bundle {
+struct OutgoingBatch {
     items: Vec<ForwardItem>,
     replies: Vec<oneshot::Sender<CommandOutcome<Reply>>>,
     last_deadline: Instant,
 }
 
-impl Bundle {
+impl OutgoingBatch {
     /// Takes commands for one message until it is full. It drops those whose deadline has passed or whose callers have
     /// stopped waiting.
-    fn fill(jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, PendingCommand)>>) -> Bundle {
+    fn take_from_queue(
+        jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, PendingCommand)>>,
+    ) -> OutgoingBatch {
         let now = Instant::now();
-        let mut bundle = Bundle { items: Vec::new(), replies: Vec::new(), last_deadline: now };
+        let mut bundle = OutgoingBatch { items: Vec::new(), replies: Vec::new(), last_deadline: now };
         let mut bytes = 0;
         while let Some((shard, job)) = jobs.next_if(|(_, job)| bytes == 0 || bytes + job.size <= BUNDLE_BYTES_MAX) {
             let remaining_ms = leader_time_budget_ms(job.deadline, now);
             if remaining_ms == 0 {
                 job.refuse(NotApplied::DeadlinePassed);
-            } else if job.ticket.hand_over() {
+            } else if job.ticket.try_claim() {
                 bytes += job.size;
                 bundle.last_deadline = bundle.last_deadline.max(job.deadline);
                 bundle.items.push(ForwardItem { shard, remaining_ms, command: job.command });
@@ -180,7 +182,7 @@ impl Bundle {
     }
 
     async fn send(self, node: NodeId, context: Arc<MemberContext>, span: Span) {
-        let request = TracedCall::wrap(&span, bundle_request(self.items, self.last_deadline));
+        let request = TracedCall::wrap(&span, batch_request(self.items, self.last_deadline));
         let callers = Arc::new(ReplySenders::new(self.replies));
         let part_callers = callers.clone();
         let on_part = Arc::new(move |part: Bytes| part_callers.deliver_part(&part));
@@ -197,7 +199,7 @@ impl Bundle {
     }
 }
 
-fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
+fn batch_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     let timeout = last_deadline.saturating_duration_since(Instant::now()) + RESPONSE_GRACE;
     // The request's own shard is a placeholder, because each of its commands names its shard.
     let (shard, body) = (ShardId::SYSTEM, wire::encode(&ForwardBatch { items }));
@@ -206,7 +208,7 @@ fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
 
 /// Returns the latest time at which a bundle can have been sent, computed from the deadline of its call. Delays in
 /// transit, even before a relay, are deducted from that deadline, but not from the commands' `remaining_ms`.
-pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instant) -> Instant {
+pub(crate) fn latest_send_time(items: &[ForwardItem], call_deadline: Instant, now: Instant) -> Instant {
     let longest = Duration::from_millis(items.iter().map(|item| item.remaining_ms).max().unwrap_or(0).into());
     let timeout = (longest + RESPONSE_GRACE).min(CALL_TIMEOUT_MAX);
     call_deadline.checked_sub(timeout).map_or(now, |sent| sent.min(now))
@@ -215,7 +217,7 @@ pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instan
 /// The outcomes of some forwarded commands, each with the command's index in its message.
 type IndexedOutcomes = Vec<(usize, CommandOutcome<Reply>)>;
 
-fn outcomes_in(part: &[u8]) -> IndexedOutcomes {
+fn decode_outcomes(part: &[u8]) -> IndexedOutcomes {
     let forwarded = wire::decode::<ForwardResponse>(part);
     let outcomes = forwarded.inspect_err(|error| debug!(error, "a part of a bundle's answer can't be read"));
     outcomes
@@ -236,7 +238,7 @@ impl ReplySenders {
 
     /// Decodes one part of the leader's streamed response, and passes each outcome in it to its caller.
     fn deliver_part(&self, part: &[u8]) {
-        let outcomes = outcomes_in(part);
+        let outcomes = decode_outcomes(part);
         let mut callers = self.0.lock();
         for (position, outcome) in outcomes {
             if let Some(reply) = callers.get_mut(position).and_then(Option::take) {
@@ -284,7 +286,7 @@ pub(crate) async fn forward_check(
         body: wire::encode(&check),
         timeout: deadline.saturating_duration_since(Instant::now()),
     };
-    let span = span_to(node);
+    let span = forward_span(node);
     match context.links.call(node, TracedCall::wrap(&span, request)).await {
         Ok(body) => match wire::decode::<WireOutcome>(&body) {
             Ok(outcome) => outcome.into(),
@@ -297,9 +299,9 @@ pub(crate) async fn forward_check(
     }
 }
 
-/// A running call that carries all checks of one batch request for one leader. [`ForwardedChecks::next`] yields their
+/// A running call that carries all checks of one batch request for one leader. [`ForwardedChecksCall::next`] yields their
 /// outcomes.
-pub(crate) struct ForwardedChecks {
+pub(crate) struct ForwardedChecksCall {
     count: usize,
     parts: mpsc::UnboundedReceiver<Bytes>,
     call: Fuse<BoxFuture<'static, Result<Bytes, CallError>>>,
@@ -308,14 +310,14 @@ pub(crate) struct ForwardedChecks {
     _span: Span,
 }
 
-impl ForwardedChecks {
+impl ForwardedChecksCall {
     /// Sends the checks to `node` immediately, before the caller first waits for them. Each comes with its shard and
     /// its deadline.
     pub(crate) fn send<'c>(
         context: &MemberContext,
         node: NodeId,
         checks: impl Iterator<Item = (ShardId, BorrowedCheck<'c>, Instant)>,
-    ) -> ForwardedChecks {
+    ) -> ForwardedChecksCall {
         let now = Instant::now();
         let mut last_deadline = now;
         let item = |(shard, check, deadline): (ShardId, BorrowedCheck<'_>, Instant)| {
@@ -323,15 +325,15 @@ impl ForwardedChecks {
             ForwardItem { shard, remaining_ms: leader_time_budget_ms(deadline, now), command: check.to_command() }
         };
         let items: Vec<ForwardItem> = checks.map(item).collect();
-        let (count, span) = (items.len(), span_to(node));
+        let (count, span) = (items.len(), forward_span(node));
         context.stats.commands_forwarded.add(count as u64);
         let (sender, parts) = mpsc::unbounded_channel();
-        let request = TracedCall::wrap(&span, bundle_request(items, last_deadline));
+        let request = TracedCall::wrap(&span, batch_request(items, last_deadline));
         let on_part = Arc::new(move |part| drop(sender.send(part)));
         let mut call = context.links.call_in_parts(node, request, on_part).fuse();
         // Futures are lazy, so poll the call once to get the request sent.
         let end = (&mut call).now_or_never();
-        ForwardedChecks { count, parts, call, end, _span: span }
+        ForwardedChecksCall { count, parts, call, end, _span: span }
     }
 
     /// Waits for the next outcomes from the leader. After the call has ended, it returns "unknown" or "not applied" for
@@ -340,15 +342,15 @@ impl ForwardedChecks {
         if !self.call.is_terminated() {
             tokio::select! {
                 biased;
-                Some(part) = self.parts.recv() => return outcomes_in(&part),
+                Some(part) = self.parts.recv() => return decode_outcomes(&part),
                 end = &mut self.call => self.end = Some(end),
             }
         }
         if let Ok(part) = self.parts.try_recv() {
-            return outcomes_in(&part);
+            return decode_outcomes(&part);
         }
         let why_not = match self.end.take() {
-            Some(Ok(last_part)) => return outcomes_in(&last_part),
+            Some(Ok(last_part)) => return decode_outcomes(&last_part),
             Some(Err(error)) => not_applied_reason(&error),
             None => None,
         };
@@ -359,7 +361,7 @@ impl ForwardedChecks {
 }
 
 /// Starts a tracing span for a call to the leader on `node`, as a child of the current span.
-pub(crate) fn span_to(node: NodeId) -> Span {
+pub(crate) fn forward_span(node: NodeId) -> Span {
     let span = Span::child("forward", SpanKind::Client);
     span.set("onceward.node", i64::from(node.0));
     span

@@ -26,14 +26,14 @@ impl LeaderGuess {
         voters.get(self.round_robin.load(Relaxed).wrapping_add(attempt as usize) % voters.len().max(1)).copied()
     }
 
-    pub(super) fn served_by(&self, node: NodeId) {
+    pub(super) fn record_served_by(&self, node: NodeId) {
         if self.leader().is_none() {
             self.leader.store(Arc::new(Some(node)));
         }
     }
 
     /// Records that `node` has failed to respond, so that the next call tries another voter.
-    pub(super) fn suspect(&self, node: NodeId) {
+    pub(super) fn record_failure(&self, node: NodeId) {
         if self.leader() == Some(node) {
             self.leader.store(Arc::new(None));
         }
@@ -42,7 +42,7 @@ impl LeaderGuess {
 
     /// Adopts the leader that a replica has named in its refusal, unless another node than that replica is believed to
     /// lead. `asked` is the refusing node, or `None` for this node's own replica, which is always trusted.
-    pub(super) fn take_hint(&self, asked: Option<NodeId>, hint: Option<NodeId>) {
+    pub(super) fn apply_hint(&self, asked: Option<NodeId>, hint: Option<NodeId>) {
         if asked.zip(self.leader()).is_none_or(|(asked, known)| asked == known) {
             self.leader.store(Arc::new(hint));
         }
@@ -59,15 +59,15 @@ mod tests {
     fn responses_from_other_nodes_do_not_replace_the_believed_leader() {
         let [previous, leader, next] = VOTERS;
         let guess = LeaderGuess::default();
-        guess.served_by(leader);
-        guess.suspect(previous);
-        guess.take_hint(Some(previous), None);
-        guess.take_hint(Some(previous), Some(next));
-        guess.served_by(previous);
+        guess.record_served_by(leader);
+        guess.record_failure(previous);
+        guess.apply_hint(Some(previous), None);
+        guess.apply_hint(Some(previous), Some(next));
+        guess.record_served_by(previous);
         assert_eq!(guess.leader(), Some(leader));
-        guess.take_hint(Some(leader), Some(next));
+        guess.apply_hint(Some(leader), Some(next));
         assert_eq!(guess.leader(), Some(next));
-        guess.suspect(next);
+        guess.record_failure(next);
         assert_eq!(guess.leader(), None);
     }
 
@@ -76,7 +76,7 @@ mod tests {
         let guess = LeaderGuess::default();
         for voter in VOTERS {
             assert_eq!(guess.next_voter(&VOTERS, 0), Some(voter));
-            guess.suspect(voter);
+            guess.record_failure(voter);
         }
         assert_eq!(guess.next_voter(&[], 1), None);
     }

@@ -18,7 +18,7 @@ pub fn track_serving_leader<T>(work: impl Future<Output = T>) -> impl Future<Out
 
 /// Records, for the request that the current task is handling, that the leader on `node` has served one of its
 /// commands.
-pub(crate) fn record(node: NodeId) {
+pub(crate) fn record_serving_leader(node: NodeId) {
     // Background commands run outside of any request, so there may be nowhere to record the leader.
     let _ = LEADER.try_with(|leader| leader.set(Some(node)));
 }
@@ -29,12 +29,12 @@ mod tests {
 
     #[tokio::test]
     async fn last_node_that_served_a_request_is_reported_as_its_leader() {
-        record(NodeId(1));
+        record_serving_leader(NodeId(1));
         assert_eq!(track_serving_leader(async {}).await, ((), None));
         let call = track_serving_leader(async {
-            record(NodeId(2));
+            record_serving_leader(NodeId(2));
             tokio::task::yield_now().await;
-            record(NodeId(3));
+            record_serving_leader(NodeId(3));
         });
         assert_eq!(call.await, ((), Some(NodeId(3))));
     }

@@ -29,7 +29,7 @@ const ROUND_TRIP_TASKS: u32 = 8;
 const GRACE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Estimates how much this node's own overload adds to a round trip, given how late one of its timers has fired.
-pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
+pub(crate) fn estimate_overload_delay(lateness: Duration) -> Duration {
     if lateness > LATENESS_MIN { ROUND_TRIP_TASKS * lateness } else { Duration::ZERO }
 }
 
@@ -90,7 +90,7 @@ impl Liveness {
 
     /// Records how late a timer has fired, and returns how much extra silence to tolerate from the leader because this
     /// node itself is overloaded.
-    fn grace(&self, lateness: Duration, now: Instant) -> Duration {
+    fn overload_grace_period(&self, lateness: Duration, now: Instant) -> Duration {
         let late = &mut self.0.lock().late;
         let recent = late.filter(|(_, at)| now < *at + GRACE_MAX);
         *late = recent.max((lateness > LATENESS_MIN).then_some((lateness, now)));
@@ -109,15 +109,15 @@ impl Liveness {
 }
 
 impl Router {
-    /// Records which node a check for the shard will go to, just before it is sent. [`Router::is_busy`] needs that if
+    /// Records which node a check for the shard will go to, just before it is sent. [`Router::is_shard_overloaded`] needs that if
     /// the check times out.
     pub(crate) fn begin_call(&self, shard: ShardId, wait: CallDeadlines) -> PendingCall {
-        PendingCall { shard, leader: self.first_to_try(shard), wait }
+        PendingCall { shard, leader: self.first_node_to_try(shard), wait }
     }
 
     /// Returns true if a shard that hasn't replied is overloaded, and false if it is down. If that isn't clear yet, it
     /// waits for the leader's next heartbeat.
-    pub(crate) async fn is_busy(&self, PendingCall { shard, leader, wait }: PendingCall) -> bool {
+    pub(crate) async fn is_shard_overloaded(&self, PendingCall { shard, leader, wait }: PendingCall) -> bool {
         let (Some(leader), Some(liveness)) = (leader, self.liveness(shard)) else { return false };
         let (timing, began) = (&self.context.tuning.timing, Instant::now());
         // Only a sign of life from the second half of the wait counts. An earlier one may have been the leader's last.
@@ -127,7 +127,7 @@ impl Router {
         let mut due = wait.reply_by;
         loop {
             let (local, now) = (self.settled_replica(shard), Instant::now());
-            let grace = liveness.grace(now.saturating_duration_since(due), now);
+            let grace = liveness.overload_grace_period(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.time_since_leader_contact()?));
@@ -159,7 +159,7 @@ mod tests {
     fn local_overload_temporarily_extends_the_tolerated_silence_of_a_leader() {
         let (liveness, began, ms) = (Liveness::default(), Instant::now(), Duration::from_millis);
         for (at, lateness, grace) in [(0, 5, 0), (0, 50, 400), (900, 20, 400), (1_500, 0, 0), (1_600, 9_000, 1_500)] {
-            assert_eq!(liveness.grace(ms(lateness), began + ms(at)), ms(grace), "at {at} ms");
+            assert_eq!(liveness.overload_grace_period(ms(lateness), began + ms(at)), ms(grace), "at {at} ms");
         }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct Router {
     /// This node's replicas, indexed by shard id.
     slots: Vec<Arc<ReplicaSlot>>,
     forwarder: Forwarder,
-    remote: BTreeMap<ShardId, ObservedShard>,
+    remote: BTreeMap<ShardId, ShardObservations>,
     /// A cached lower bound for the cluster's storage format, which saves most commands from reading it from the system
     /// shard.
     known_format: AtomicU16,
@@ -70,7 +70,7 @@ pub(crate) struct Router {
 
 /// What this node has learnt about a shard's leader and health from the outcomes of its own calls.
 #[derive(Default)]
-struct ObservedShard {
+struct ShardObservations {
     guess: LeaderGuess,
     leaderless: Mutex<Option<LeaderlessPeriod>>,
     liveness: Liveness,
@@ -96,7 +96,7 @@ enum RoutedCommand<'a> {
 }
 
 impl RoutedCommand<'_> {
-    fn needs(self) -> Format {
+    fn required_format(self) -> Format {
         match self {
             RoutedCommand::Command(command) => command.required_format(),
             RoutedCommand::Check(check) => CheckItem::required_format_for_all(check.items),
@@ -122,17 +122,17 @@ enum Route {
 impl Router {
     pub(crate) fn new(context: Arc<MemberContext>, slots: Vec<Arc<ReplicaSlot>>) -> Router {
         let forwarder = Forwarder::new(context.clone());
-        let remote = context.manifest.shards().map(|shard| (shard, ObservedShard::default())).collect();
+        let remote = context.manifest.shards().map(|shard| (shard, ShardObservations::default())).collect();
         Router { context, slots, forwarder, remote, known_format: AtomicU16::new(Format::TWO.0) }
     }
 
-    pub(crate) fn local(&self, shard: ShardId) -> Option<Arc<Shard>> {
+    pub(crate) fn local_replica(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.slots.get(usize::from(shard.0))?.get()
     }
 
     /// Returns this node's replica of the shard, unless it is still moving in or already moving out.
     pub(crate) fn settled_replica(&self, shard: ShardId) -> Option<Arc<Shard>> {
-        self.local(shard).filter(|local| local.is_settled())
+        self.local_replica(shard).filter(|local| local.is_settled())
     }
 
     /// Returns this node's replica of the shard if a call can wait for its changes, instead of polling the leader. That
@@ -148,7 +148,7 @@ impl Router {
     /// Returns the cluster's storage format as far as this node knows. During an upgrade, some data shards may not have
     /// it yet.
     pub(crate) fn cluster_format(&self) -> Format {
-        let upgraded = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
+        let upgraded = self.local_replica(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
         upgraded.max(Some(self.context.manifest.format)).unwrap_or_default()
     }
 
@@ -172,7 +172,7 @@ impl Router {
             return Ok(());
         }
         let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.catch_up.is_reached(&it.group.status());
-        Err(match self.local(ShardId::SYSTEM).is_some_and(is_up_to_date) {
+        Err(match self.local_replica(ShardId::SYSTEM).is_some_and(is_up_to_date) {
             true => NotApplied::NeedsUpgrade { needed, format: self.cluster_format() },
             false => NotApplied::NoQuorum,
         })
@@ -181,7 +181,7 @@ impl Router {
     /// Returns the node that probably leads `shard`, or `None` if no leader is known.
     pub(crate) fn believed_leader(&self, shard: ShardId) -> Option<NodeId> {
         let me = self.context.me.node;
-        match self.local(shard) {
+        match self.local_replica(shard) {
             Some(local) if local.is_settled() => local.live_leader(),
             Some(local) if local.check_leader().is_ok() => Some(me),
             _ => self.remote.get(&shard)?.guess.leader().filter(|node| *node != me),
@@ -190,7 +190,7 @@ impl Router {
 
     /// Returns the node that a command for `shard` would be sent to now. Without a known leader, that may be just one
     /// of the shard's voters.
-    pub(crate) fn first_to_try(&self, shard: ShardId) -> Option<NodeId> {
+    pub(crate) fn first_node_to_try(&self, shard: ShardId) -> Option<NodeId> {
         match self.route(shard, 0) {
             Route::Local(_) => Some(self.context.me.node),
             Route::Remote(node) => Some(node),
@@ -206,17 +206,17 @@ impl Router {
         operation: O,
         deadline: Instant,
     ) -> CommandOutcome<O::Reply> {
-        self.submit_command(shard, RoutedCommand::Command(&operation.into()), deadline).await.reply_to::<O>()
+        self.route_and_submit(shard, RoutedCommand::Command(&operation.into()), deadline).await.into_typed_reply::<O>()
     }
 
     /// Works like [`Router::submit`] for a command of any kind, and returns the untyped reply.
-    pub(crate) async fn submit_any(
+    pub(crate) async fn submit_untyped(
         &self,
         shard: ShardId,
         command: &Command,
         deadline: Instant,
     ) -> CommandOutcome<Reply> {
-        self.submit_command(shard, RoutedCommand::Command(command), deadline).await
+        self.route_and_submit(shard, RoutedCommand::Command(command), deadline).await
     }
 
     /// Works like [`Router::submit`] for a rate-limit check. A remote leader may answer it from memory. If this node
@@ -227,16 +227,16 @@ impl Router {
         check: BorrowedCheck<'_>,
         deadline: Instant,
     ) -> CommandOutcome<CheckReply> {
-        self.submit_command(shard, RoutedCommand::Check(check), deadline).await.reply_to::<CheckCommand>()
+        self.route_and_submit(shard, RoutedCommand::Check(check), deadline).await.into_typed_reply::<CheckCommand>()
     }
 
-    async fn submit_command(
+    async fn route_and_submit(
         &self,
         shard: ShardId,
         sent: RoutedCommand<'_>,
         deadline: Instant,
     ) -> CommandOutcome<Reply> {
-        if let Err(why) = self.check_format(sent.needs()) {
+        if let Err(why) = self.check_format(sent.required_format()) {
             return CommandOutcome::NotApplied(why);
         }
         let mut backoff = Backoff::new(deadline);
@@ -262,7 +262,7 @@ impl Router {
                 }
                 (CommandOutcome::Unknown, route) => {
                     if let Route::Remote(node) = route {
-                        self.suspect(shard, node);
+                        self.record_node_failure(shard, node);
                     }
                     return CommandOutcome::Unknown;
                 }
@@ -279,7 +279,7 @@ impl Router {
 
     /// Works like [`Router::submit`] for an idempotent command, which it also sends again after an unknown outcome. The
     /// second result tells whether it did, in which case an earlier copy may have been applied or may still be.
-    pub(crate) async fn submit_until_known<O: Operation>(
+    pub(crate) async fn submit_idempotent<O: Operation>(
         &self,
         shard: ShardId,
         operation: O,
@@ -288,7 +288,7 @@ impl Router {
         let command = operation.into();
         let mut resent = WasResent(false);
         loop {
-            match self.submit_command(shard, RoutedCommand::Command(&command), deadline).await {
+            match self.route_and_submit(shard, RoutedCommand::Command(&command), deadline).await {
                 CommandOutcome::Unknown if Instant::now() + BACKOFF_MIN < deadline => {
                     resent = WasResent(true);
                     sleep(BACKOFF_MIN).await;
@@ -296,7 +296,7 @@ impl Router {
                 // This copy was refused, but an earlier one may have been applied. So the overall outcome is still
                 // unknown.
                 CommandOutcome::NotApplied(_) if resent.0 => return (CommandOutcome::Unknown, resent),
-                outcome => return (outcome.reply_to::<O>(), resent),
+                outcome => return (outcome.into_typed_reply::<O>(), resent),
             }
         }
     }
@@ -309,18 +309,23 @@ impl Router {
         query: Query,
         deadline: Instant,
     ) -> CommandOutcome<A> {
-        self.query_any(shard, query, deadline).await.downcast()
+        self.query_untyped(shard, query, deadline).await.downcast()
     }
 
     /// Works like [`Router::query`], and returns the untyped answer.
-    pub(crate) async fn query_any(&self, shard: ShardId, query: Query, deadline: Instant) -> CommandOutcome<Answer> {
+    pub(crate) async fn query_untyped(
+        &self,
+        shard: ShardId,
+        query: Query,
+        deadline: Instant,
+    ) -> CommandOutcome<Answer> {
         if let Err(why) = self.check_format(query.required_format()) {
             return CommandOutcome::NotApplied(why);
         }
         if faults::active(Fault::ReadWithoutReadIndex)
-            && let Some(local) = self.local(shard)
+            && let Some(local) = self.local_replica(shard)
         {
-            return read_local(&local, &query).await;
+            return query_local_stale(&local, &query).await;
         }
         let mut backoff = Backoff::new(deadline);
         loop {
@@ -359,13 +364,13 @@ impl Router {
         view.leaderless
             .lock()
             .as_mut()
-            .is_some_and(|leaderless| leaderless.is_lost(Instant::now(), lost_after, local.is_none()))
+            .is_some_and(|leaderless| leaderless.should_fail_fast(Instant::now(), lost_after, local.is_none()))
     }
 
     fn route(&self, shard: ShardId, attempt: u32) -> Route {
         let me = self.context.me.node;
         match self.believed_leader(shard) {
-            Some(node) if node == me => self.local(shard).map_or(Route::NoLeader, Route::Local),
+            Some(node) if node == me => self.local_replica(shard).map_or(Route::NoLeader, Route::Local),
             Some(node) => Route::Remote(node),
             None if self.settled_replica(shard).is_some() => Route::NoLeader,
             // This node has no replica that could know the leader, so try the shard's voters round-robin until one
@@ -397,7 +402,7 @@ impl Router {
             body: wire::encode(&QueryRequest { query: query.clone() }),
             timeout: deadline.saturating_duration_since(Instant::now()).min(try_max),
         };
-        let span = forward::span_to(node);
+        let span = forward::forward_span(node);
         let (mut call, mut wait) = (self.context.links.call(node, TracedCall::wrap(&span, request)), QUERY_TRY_MAX);
         let called = loop {
             match timeout(wait, &mut call).await {
@@ -414,7 +419,7 @@ impl Router {
             Err(error) => {
                 debug!(%node, %shard, %error, "query not answered");
                 if matches!(error, CallError::TimedOut | CallError::Lost(_)) {
-                    self.suspect(shard, node);
+                    self.record_node_failure(shard, node);
                 }
                 let why = not_applied_reason(&error).unwrap_or(NotApplied::NotLeader { hint: None });
                 return CommandOutcome::NotApplied(why);
@@ -439,7 +444,7 @@ impl Router {
     pub(crate) fn record_outcome<R>(&self, asked: PendingCall, outcome: &CommandOutcome<R>) {
         match (outcome, asked.leader) {
             (CommandOutcome::Applied(_), _) => self.record_success(asked.shard),
-            (CommandOutcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
+            (CommandOutcome::Unknown, Some(node)) => self.record_node_failure(asked.shard, node),
             _ => {}
         }
     }
@@ -455,15 +460,15 @@ impl Router {
     }
 
     fn record_leader(&self, shard: ShardId, node: NodeId) {
-        leader_hint::record(node);
+        leader_hint::record_serving_leader(node);
         if let Some(view) = self.remote.get(&shard) {
-            view.guess.served_by(node);
+            view.guess.record_served_by(node);
         }
     }
 
-    fn suspect(&self, shard: ShardId, node: NodeId) {
+    fn record_node_failure(&self, shard: ShardId, node: NodeId) {
         if let Some(view) = self.remote.get(&shard) {
-            view.guess.suspect(node);
+            view.guess.record_failure(node);
         }
     }
 
@@ -486,7 +491,7 @@ impl Router {
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.record_leaderless(view),
             NotApplied::NotLeader { hint } => {
-                view.guess.take_hint(if let Route::Remote(asked) = route { Some(*asked) } else { None }, hint);
+                view.guess.apply_hint(if let Route::Remote(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
                     // Follow the hint without a backoff, but only for the first three tries, in case nodes with stale
                     // hints point at each other.
@@ -500,7 +505,7 @@ impl Router {
         match self.settled_replica(shard) {
             // Wake up early if a new leader is elected. It may need a moment to become ready, so reset the backoff too.
             Some(local) => {
-                if timeout(delay, local.leadership_change()).await.is_ok() {
+                if timeout(delay, local.wait_for_leadership_change()).await.is_ok() {
                     backoff.delay = BACKOFF_MIN;
                 }
             }
@@ -509,7 +514,7 @@ impl Router {
         Ok(())
     }
 
-    fn record_leaderless(&self, view: &ObservedShard) {
+    fn record_leaderless(&self, view: &ShardObservations) {
         let now = Instant::now();
         view.leaderless.lock().get_or_insert(LeaderlessPeriod { since: now, probe_at: now });
     }
@@ -518,7 +523,7 @@ impl Router {
 impl LeaderlessPeriod {
     /// Returns whether the shard has had no leader for longer than `lost_after`. With `probed`, it returns false a few
     /// times a second anyway, so that one request tests whether the shard is back.
-    fn is_lost(&mut self, now: Instant, lost_after: Duration, probed: bool) -> bool {
+    fn should_fail_fast(&mut self, now: Instant, lost_after: Duration, probed: bool) -> bool {
         if now - self.since <= lost_after {
             return false;
         }
@@ -565,12 +570,12 @@ pub(crate) async fn query_local(shard: &Shard, query: &Query) -> CommandOutcome<
         debug!(shard = %shard.id, %error, "no read index");
         return CommandOutcome::NotApplied(NotApplied::NoQuorum);
     }
-    read_local(shard, query).await
+    query_local_stale(shard, query).await
 }
 
 /// Runs a query on this replica's current rows. The result may be stale unless the caller has confirmed the leadership,
 /// as [`query_local`] does.
-async fn read_local(shard: &Shard, query: &Query) -> CommandOutcome<Answer> {
+async fn query_local_stale(shard: &Shard, query: &Query) -> CommandOutcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
         let Some(now) = shard.clock_now() else { return CommandOutcome::NotApplied(NotApplied::NoQuorum) };
         let mut policies = shard.policies.lock();
@@ -619,11 +624,11 @@ mod tests {
         let mut leaderless = LeaderlessPeriod { since, probe_at: since };
         let after = Duration::from_secs(2);
         let later = since + after + Duration::from_millis(1);
-        assert!(!leaderless.is_lost(since + after, after, true), "an election may be under way");
-        assert!(leaderless.is_lost(later, after, false));
-        assert!(!leaderless.is_lost(later, after, true), "the probe");
-        assert!(leaderless.is_lost(later, after, true));
-        assert!(!leaderless.is_lost(later + PROBE_EVERY, after, true));
+        assert!(!leaderless.should_fail_fast(since + after, after, true), "an election may be under way");
+        assert!(leaderless.should_fail_fast(later, after, false));
+        assert!(!leaderless.should_fail_fast(later, after, true), "the probe");
+        assert!(leaderless.should_fail_fast(later, after, true));
+        assert!(!leaderless.should_fail_fast(later + PROBE_EVERY, after, true));
     }
 
     #[test]

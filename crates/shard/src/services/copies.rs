@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
 /// A kind of data that is copied from the system shard to all data shards, such as the policies.
-pub(crate) trait CopiedData {
+pub(crate) trait CopiedFromSystemShard {
     /// Returns the newest revision on this node's replica of the system shard.
     fn newest_revision(system: &Shard) -> Option<u64>;
 
     /// Brings one data shard to `revision` or later. Copying twice does no harm, so an unknown outcome is retried.
     /// Returns the revision that the shard is known to have, or `None` if that isn't known by `deadline`.
-    fn copy(
+    fn copy_to_shard(
         router: &Router,
         shard: ShardId,
         revision: u64,
@@ -26,10 +26,14 @@ pub(crate) trait CopiedData {
 }
 
 /// Brings every data shard to `revision` or later. Returns the shards for which that failed.
-pub(crate) async fn copy_to_all<C: CopiedData>(router: &Router, revision: u64, deadline: Instant) -> Vec<ShardId> {
+pub(crate) async fn copy_to_all<C: CopiedFromSystemShard>(
+    router: &Router,
+    revision: u64,
+    deadline: Instant,
+) -> Vec<ShardId> {
     let copied =
         join_all(router.context.manifest.shards().filter(|shard| !shard.is_system()).map(|shard| async move {
-            let reached = C::copy(router, shard, revision, deadline).await;
+            let reached = C::copy_to_shard(router, shard, revision, deadline).await;
             (shard, reached.is_some_and(|reached| reached >= revision))
         }))
         .await;

@@ -25,7 +25,7 @@ impl ExhaustedBuckets {
     }
 
     /// Removes a bucket from the table, and returns when it was last reported as empty, in microseconds.
-    pub(super) fn take(&self, hash: u64) -> Option<u64> {
+    pub(super) fn take_exhausted_at(&self, hash: u64) -> Option<u64> {
         let slot = self.slot(hash);
         let stored = slot.load(Ordering::Relaxed);
         let is_own = stored != 0 && stored & !TIME_BITS == hash & !TIME_BITS;

@@ -93,7 +93,7 @@ type ChunkRequest = oneshot::Sender<Result<ExportResponse, String>>;
 #[derive(Default)]
 pub(crate) struct RunningExports(Mutex<BTreeMap<u128, mpsc::Sender<ChunkRequest>>>);
 
-pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
+pub(crate) async fn backup_status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
     let BackupState { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
     let manifest = &router.context.manifest;
     Ok(BackupStatus { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, last })
@@ -113,7 +113,7 @@ pub(crate) async fn begin(
         return Ok(None);
     }
     // Find the shard's leader by running a query, which only the leader serves.
-    let (answer, leader) = track_serving_leader(router.query_any(shard, Query::Clock, deadline)).await;
+    let (answer, leader) = track_serving_leader(router.query_untyped(shard, Query::Clock, deadline)).await;
     answer.into_result()?;
     let id = context.entropy.nonce();
     let reader = ExportGuard(ExportClient { router, exports, node: leader.unwrap_or(context.me.node), shard }, id);
@@ -145,7 +145,7 @@ impl ExportClient {
         let ExportClient { router, exports, node, shard } = self;
         let context = &router.context;
         if *node == context.me.node {
-            return response(router, exports, *shard, call).await;
+            return handle_export_request(router, exports, *shard, call).await;
         }
         let (method, body) = (Method::Export.code(), wire::encode(&call));
         let request = Request { class: TrafficClass::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
@@ -166,7 +166,7 @@ impl Drop for ExportGuard {
 }
 
 /// Handles one step of an export that runs on this node.
-pub(crate) async fn response(
+pub(crate) async fn handle_export_request(
     router: &Router,
     exports: &Arc<RunningExports>,
     shard: ShardId,
@@ -174,7 +174,7 @@ pub(crate) async fn response(
 ) -> Result<ExportResponse, String> {
     let id = match call {
         ExportRequest::Begin { id, bytes_per_s } => {
-            let local = router.local(shard).ok_or(MOVED)?;
+            let local = router.local_replica(shard).ok_or(MOVED)?;
             local.group.read_index().await.map_err(|error| error.to_string())?;
             wait_for_current_holds(&local.group).await?;
             exports.start(id, local.group.clone(), bytes_per_s)?;
@@ -215,9 +215,9 @@ impl RunningExports {
         }
         let ((sender, chunk_requests), exports) = (mpsc::channel(), Arc::downgrade(self));
         let run = move || {
-            let ended = export(&group, bytes_per_s, &chunk_requests).map(|()| ExportResponse::Ended);
+            let ended = serve_chunks(&group, bytes_per_s, &chunk_requests).map(|()| ExportResponse::Ended);
             debug!(shard = %group.shard(), ?ended, "an export has ended");
-            let _ = send_next(&chunk_requests, ended);
+            let _ = respond_to_next_request(&chunk_requests, ended);
             if let Some(exports) = exports.upgrade() {
                 exports.0.lock().remove(&id);
             }
@@ -228,7 +228,7 @@ impl RunningExports {
     }
 }
 
-fn export(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<ChunkRequest>) -> Result<(), String> {
+fn serve_chunks(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<ChunkRequest>) -> Result<(), String> {
     let applied = *group.applied_index().borrow();
     let (term, index, frozen) = group.freeze_state().map_err(|error| error.to_string())?;
     // A replica that was deleted in the meantime looks like an empty shard.
@@ -237,20 +237,21 @@ fn export(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<Chunk
     }
     // Lower the thread's priority only now, because freezing takes a lock that other threads wait for.
     onceward_tasks::os::lower_thread_priority();
-    send_next(chunk_requests, Ok(ExportResponse::Begun { term, index })).map_err(|error| error.to_string())?;
+    respond_to_next_request(chunk_requests, Ok(ExportResponse::Begun { term, index }))
+        .map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
     let paced = frozen.chunks().try_for_each(|chunk| {
         let (chunk, row_bytes) = chunk?;
         let takes = Duration::from_secs_f64(row_bytes as f64 / bytes_per_s.max(1) as f64);
         thread::sleep(takes.min(CALL_TIMEOUT).saturating_sub(begun.elapsed()));
         begun = Instant::now();
-        send_next(chunk_requests, Ok(ExportResponse::Piece(chunk.into())))
+        respond_to_next_request(chunk_requests, Ok(ExportResponse::Piece(chunk.into())))
     });
     paced.map_err(|error| error.to_string())
 }
 
 /// Waits for the next chunk request, and responds to it. Fails if the reader has disconnected.
-fn send_next(
+fn respond_to_next_request(
     chunk_requests: &mpsc::Receiver<ChunkRequest>,
     answer: Result<ExportResponse, String>,
 ) -> Result<(), StorageError> {

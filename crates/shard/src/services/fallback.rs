@@ -34,15 +34,15 @@ pub(crate) struct FallbackBuckets {
     clock: Arc<dyn Clock>,
     buckets: Mutex<BucketTable>,
     exhausted: ExhaustedBuckets,
-    seed: Seed,
+    seed: HashSeed,
 }
 
 /// The secret seed for hashing bucket keys. Callers choose the keys, so without it they could craft a collision with
 /// another caller's key.
 #[derive(Clone, Copy, Default)]
-struct Seed(u128);
+struct HashSeed(u128);
 
-impl Seed {
+impl HashSeed {
     fn hash(self, policy: &str, key: &str) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.0, policy, key).hash(&mut hasher);
@@ -52,7 +52,7 @@ impl Seed {
 
 /// A working copy of one of a check's buckets, with this node's share of its limit and the total cost of the check's
 /// items on it.
-struct BucketInCheck {
+struct WorkingBucket {
     bucket: LocalBucket,
     share: EffectiveLimit,
     cost: u64,
@@ -64,7 +64,7 @@ struct BucketTable {
     by_age: VecDeque<BucketKey>,
     /// The summaries of evicted buckets, keyed by the hash of a bucket's key modulo [`SUMMARY_SLOTS`].
     summaries: HashMap<u64, EvictionSummary>,
-    seed: Seed,
+    seed: HashSeed,
 }
 
 /// The tokens that evicted buckets were missing, kept so that their keys gain nothing from the eviction. Buckets with
@@ -80,7 +80,7 @@ struct EvictionSummary {
 impl FallbackBuckets {
     /// Creates an empty set of fallback buckets. `seed` is a random number that is generated once per process.
     pub(crate) fn new(clock: Arc<dyn Clock>, seed: u128) -> FallbackBuckets {
-        let seed = Seed(seed);
+        let seed = HashSeed(seed);
         let buckets = Mutex::new(BucketTable { seed, ..BucketTable::default() });
         FallbackBuckets { clock, buckets, exhausted: ExhaustedBuckets::default(), seed }
     }
@@ -89,7 +89,7 @@ impl FallbackBuckets {
     pub(crate) fn record_result(&self, item: &CheckItem, result: &ItemResult) {
         let hash = self.seed.hash(&item.policy, &item.key);
         if result.remaining > 0 {
-            self.exhausted.take(hash);
+            self.exhausted.take_exhausted_at(hash);
         } else if !result.allowed {
             self.exhausted.record(hash, self.clock.monotonic_us());
         }
@@ -110,7 +110,7 @@ impl FallbackBuckets {
     ) -> Vec<ItemResult> {
         let now_us = self.clock.monotonic_us();
         let mut buckets = self.buckets.lock();
-        let mut drafts: HashMap<BucketKey, BucketInCheck> = HashMap::new();
+        let mut drafts: HashMap<BucketKey, WorkingBucket> = HashMap::new();
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
             results.push(
@@ -138,23 +138,25 @@ impl FallbackBuckets {
                     (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) => {
                         let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
                             let share = effective_limit.per_node_share(nodes);
-                            if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
+                            if let Some(at_us) =
+                                self.exhausted.take_exhausted_at(self.seed.hash(&item.policy, &item.key))
+                            {
                                 buckets.store(key, LocalBucket::new(&share, at_us), now_us);
                             }
-                            BucketInCheck {
-                                bucket: buckets.find(key, &share, now_us),
+                            WorkingBucket {
+                                bucket: buckets.get_or_create(key, &share, now_us),
                                 share,
                                 cost: item.total_cost_on_counter(items),
                             }
                         });
-                        with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
+                        cap_wait_times(draft.bucket.peek(&draft.share, draft.cost, now_us))
                     }
                 },
             );
         }
         if take && results.iter().all(|result| result.allowed) {
-            let take = |(key, BucketInCheck { mut bucket, share, cost }): (BucketKey, BucketInCheck)| {
-                let result = with_short_waits(bucket.take(&share, cost, now_us));
+            let take = |(key, WorkingBucket { mut bucket, share, cost }): (BucketKey, WorkingBucket)| {
+                let result = cap_wait_times(bucket.take(&share, cost, now_us));
                 buckets.store(&key, bucket, now_us);
                 (key, result)
             };
@@ -171,7 +173,7 @@ impl FallbackBuckets {
 
 /// Caps the wait times in a fallback result. A local bucket's times say nothing about the shard's bucket, which may
 /// also admit a cost above this node's share.
-fn with_short_waits(result: ItemResult) -> ItemResult {
+fn cap_wait_times(result: ItemResult) -> ItemResult {
     let short = |us: u64| us.min(RETRY_AFTER_US);
     ItemResult {
         retry_after_us: Some(result.retry_after_us.map_or(RETRY_AFTER_US, short)),
@@ -188,12 +190,13 @@ fn bucket_key(item: &CheckItem) -> BucketKey {
 impl BucketTable {
     /// Returns a copy of the key's bucket. If there is none, it creates one, less the tokens that its eviction summary
     /// says are missing.
-    fn find(&self, key: &BucketKey, share: &EffectiveLimit, now_us: u64) -> LocalBucket {
+    fn get_or_create(&self, key: &BucketKey, share: &EffectiveLimit, now_us: u64) -> LocalBucket {
         if let Some(mut bucket) = self.by_key.get(key).cloned() {
             bucket.switch_limit(share, now_us);
             return bucket;
         }
-        let Some(summary) = self.summaries.get(&self.slot(key)).filter(|summary| summary.ends_us > now_us) else {
+        let Some(summary) = self.summaries.get(&self.summary_slot(key)).filter(|summary| summary.ends_us > now_us)
+        else {
             return LocalBucket::full_minus(share, 0, now_us);
         };
         let missing = (summary.missing_parts * u128::from(share.burst())).div_ceil(FRACTION_SCALE);
@@ -217,7 +220,7 @@ impl BucketTable {
             return;
         }
         let missing_parts = u128::from(level.limit - level.remaining) * FRACTION_SCALE / u128::from(level.limit);
-        let summary = self.summaries.entry(self.slot(key)).or_default();
+        let summary = self.summaries.entry(self.summary_slot(key)).or_default();
         let earlier = Some(*summary).filter(|summary| summary.ends_us > now_us).unwrap_or_default();
         *summary = EvictionSummary {
             missing_parts: missing_parts.max(earlier.missing_parts),
@@ -226,7 +229,7 @@ impl BucketTable {
         };
     }
 
-    fn slot(&self, key: &BucketKey) -> u64 {
+    fn summary_slot(&self, key: &BucketKey) -> u64 {
         self.seed.hash(&key.0, &key.1) % SUMMARY_SLOTS
     }
 }

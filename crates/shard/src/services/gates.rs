@@ -89,7 +89,7 @@ impl GateTable {
         })
     }
 
-    pub fn named(&self, name: &str) -> Option<&Arc<Gate>> {
+    pub fn get_by_name(&self, name: &str) -> Option<&Arc<Gate>> {
         self.by_name.get(name)
     }
 
@@ -117,7 +117,7 @@ impl GateCache {
     }
 
     /// Creates or replaces a gate.
-    pub(crate) async fn put(
+    pub(crate) async fn put_gate(
         &self,
         router: &Router,
         name: GateName,
@@ -125,7 +125,7 @@ impl GateCache {
         deadline: Instant,
     ) -> Result<PutGateOutcome, ServiceError> {
         let (spec, secret) = (Box::new(spec), random_secret(router.context.entropy.as_ref()));
-        match write(router, SystemCommand::PutGate { name, spec, secret }, deadline).await? {
+        match submit_gate_command(router, SystemCommand::PutGate { name, spec, secret }, deadline).await? {
             GateReply::Stored { gate, created } => {
                 let pending_nodes = self.wait_for_all_nodes(router, gate.revision, deadline).await;
                 Ok(PutGateOutcome::Stored { gate, created, pending_nodes })
@@ -147,7 +147,7 @@ impl GateCache {
         deadline: Instant,
     ) -> Result<PutDomainOutcome, ServiceError> {
         let secret = random_secret(router.context.entropy.as_ref());
-        match write(router, SystemCommand::PutDomain { name, text, secret }, deadline).await? {
+        match submit_gate_command(router, SystemCommand::PutDomain { name, text, secret }, deadline).await? {
             GateReply::DomainStored { revision, created } => {
                 let pending_nodes = self.wait_for_all_nodes(router, revision, deadline).await;
                 Ok(PutDomainOutcome::Stored { created, pending_nodes })
@@ -158,13 +158,13 @@ impl GateCache {
     }
 
     /// Deletes a gate or a domain. Returns the nodes that still use it, or `None` if it didn't exist.
-    pub(crate) async fn delete(
+    pub(crate) async fn delete_gate_or_domain(
         &self,
         router: &Router,
         command: SystemCommand,
         deadline: Instant,
     ) -> Result<Option<Vec<NodeId>>, ServiceError> {
-        match write(router, command, deadline).await? {
+        match submit_gate_command(router, command, deadline).await? {
             GateReply::Deleted { revision } => Ok(Some(self.wait_for_all_nodes(router, revision, deadline).await)),
             GateReply::NotFound => Ok(None),
             _ => Err(ServiceError::Unknown),
@@ -194,7 +194,7 @@ impl GateCache {
     }
 
     /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.
-    pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
+    pub(crate) async fn sync_from_replica(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
         while !system.catch_up.has_usable_data(&system.group.status()) {
             sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -215,7 +215,11 @@ impl GateCache {
     }
 }
 
-async fn write(router: &Router, command: SystemCommand, deadline: Instant) -> Result<GateReply, ServiceError> {
+async fn submit_gate_command(
+    router: &Router,
+    command: SystemCommand,
+    deadline: Instant,
+) -> Result<GateReply, ServiceError> {
     router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 

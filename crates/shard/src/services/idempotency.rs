@@ -99,7 +99,7 @@ enum WaitOutcome {
 }
 
 /// The result of one try to begin: either a final answer, or the lease of the attempt that holds the key.
-enum BeginTry {
+enum TryBeginOutcome {
     Answered(BeginOutcome),
     Held { token: u64, lease_remaining_us: u64 },
 }
@@ -126,7 +126,7 @@ impl IdempotencyService {
     }
 
     /// Ends the wait of all calls that wait for another attempt. Later calls don't wait at all.
-    pub(crate) fn stop_waiting(&self) {
+    pub(crate) fn cancel_waiting_calls(&self) {
         self.stopping.cancel();
     }
 
@@ -134,7 +134,7 @@ impl IdempotencyService {
         let now = Instant::now();
         let wait_max = request.deadline.saturating_duration_since(now);
         let wait_until = now + Duration::from_millis(request.wait_ms);
-        let shard = self.shard(&request.account);
+        let shard = self.shard_for_account(&request.account);
         let mut command = BeginCommand {
             account: request.account,
             key: request.key,
@@ -171,11 +171,11 @@ impl IdempotencyService {
             command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
                 match self.try_begin(shard, command, Instant::now() + wait_max, resent).await? {
-                    BeginTry::Answered(answer) => return Ok(answer),
-                    BeginTry::Held { token, lease_remaining_us } => (token, lease_remaining_us),
+                    TryBeginOutcome::Answered(answer) => return Ok(answer),
+                    TryBeginOutcome::Held { token, lease_remaining_us } => (token, lease_remaining_us),
                 };
             let began = Instant::now();
-            let waited = self.wait(shard, command, token, wait_until.min(began + WAIT_SLICE)).await;
+            let waited = self.wait_for_attempt_end(shard, command, token, wait_until.min(began + WAIT_SLICE)).await;
             if waited == WaitOutcome::AttemptEnded || (waited == WaitOutcome::StillHeld && Instant::now() < wait_until)
             {
                 continue;
@@ -199,38 +199,38 @@ impl IdempotencyService {
         command: &BeginCommand,
         deadline: Instant,
         resent: &mut WasResent,
-    ) -> Result<BeginTry, ServiceError> {
-        let bytes = self.local_response_size(shard, &command.account, &command.key);
+    ) -> Result<TryBeginOutcome, ServiceError> {
+        let bytes = self.stored_response_size(shard, &command.account, &command.key);
         if bytes.is_some()
-            && let Some(replay) = self.replay(shard, command, bytes, deadline).await?
+            && let Some(replay) = self.fetch_stored_response(shard, command, bytes, deadline).await?
         {
-            return Ok(BeginTry::Answered(BeginOutcome::Completed(replay)));
+            return Ok(TryBeginOutcome::Answered(BeginOutcome::Completed(replay)));
         }
         loop {
-            let (outcome, again) = self.router.submit_until_known(shard, command.clone(), deadline).await;
+            let (outcome, again) = self.router.submit_idempotent(shard, command.clone(), deadline).await;
             resent.0 |= again.0;
             let answer = match outcome.into_result()? {
                 BeginReply::Started { token, lease } => BeginOutcome::Started { token, lease },
                 BeginReply::InProgress { token, lease_remaining_us } => {
-                    return Ok(BeginTry::Held { token, lease_remaining_us });
+                    return Ok(TryBeginOutcome::Held { token, lease_remaining_us });
                 }
                 BeginReply::Indeterminate => BeginOutcome::Indeterminate,
                 BeginReply::FingerprintMismatch => BeginOutcome::FingerprintMismatch,
                 BeginReply::Retired => BeginOutcome::Retired,
-                BeginReply::Completed => match self.replay(shard, command, None, deadline).await? {
+                BeginReply::Completed => match self.fetch_stored_response(shard, command, None, deadline).await? {
                     Some(replay) => BeginOutcome::Completed(replay),
                     // The record expired or was deleted in between, so the next `begin` will not find it.
                     None if Instant::now() < deadline => continue,
                     None => return Err(NotApplied::DeadlinePassed.into()),
                 },
             };
-            return Ok(BeginTry::Answered(answer));
+            return Ok(TryBeginOutcome::Answered(answer));
         }
     }
 
     /// Returns the size of the stored response, if this node's replica has the record as completed. The replica may
     /// lag.
-    fn local_response_size(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
+    fn stored_response_size(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
         let replica = self.router.settled_replica(shard)?;
         replica.group.read(|rows| completed_response_size(rows, account, key)).unwrap_or_else(|error| {
             error!(%shard, %error, "a record cannot be read");
@@ -239,7 +239,7 @@ impl IdempotencyService {
     }
 
     /// Fetches the stored response of a completed record from the leader. `bytes` is its size, if known.
-    async fn replay(
+    async fn fetch_stored_response(
         &self,
         shard: ShardId,
         command: &BeginCommand,
@@ -248,10 +248,10 @@ impl IdempotencyService {
     ) -> Result<Option<Replay>, ServiceError> {
         let (account, key, fingerprint) = (command.account.clone(), command.key.clone(), command.fingerprint.clone());
         let query = Query::Replay { account, key, fingerprint };
-        self.query_response(shard, &command.account, query, bytes, deadline).await
+        self.query_with_size_permit(shard, &command.account, query, bytes, deadline).await
     }
 
-    async fn query_response<A: TryFrom<Answer>>(
+    async fn query_with_size_permit<A: TryFrom<Answer>>(
         &self,
         shard: ShardId,
         account: &Account,
@@ -267,7 +267,13 @@ impl IdempotencyService {
     }
 
     /// Waits until the attempt with `token` seems to have ended.
-    async fn wait(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> WaitOutcome {
+    async fn wait_for_attempt_end(
+        &self,
+        shard: ShardId,
+        command: &BeginCommand,
+        token: u64,
+        until: Instant,
+    ) -> WaitOutcome {
         if Instant::now() >= until {
             return WaitOutcome::StillHeld;
         }
@@ -317,7 +323,7 @@ impl IdempotencyService {
         mut command: CompleteCommand,
         deadline: Instant,
     ) -> Result<CompleteReply, ServiceError> {
-        let shard = self.shard(&command.account);
+        let shard = self.shard_for_account(&command.account);
         command.wall_ms = self.context.clock.wall_ms();
         command.publishing.nonce = random_nonce(&self.context);
         command.trace = onceward_trace::current();
@@ -328,7 +334,7 @@ impl IdempotencyService {
         } else if format.supports(Capability::CompressedResponses) {
             command.response.compress_and_hash();
         }
-        let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
+        let (outcome, resent) = self.router.submit_idempotent(shard, command, deadline).await;
         match outcome.into_result()? {
             // An earlier copy may have been applied, and the record deleted or expired since.
             CompleteReply::Fenced if resent.0 => Err(ServiceError::Unknown),
@@ -343,7 +349,7 @@ impl IdempotencyService {
         command: AbandonCommand,
         deadline: Instant,
     ) -> Result<AbandonReply, ServiceError> {
-        let shard = self.shard(&command.account);
+        let shard = self.shard_for_account(&command.account);
         self.router.submit(shard, command, deadline).await.into_result()
     }
 
@@ -352,9 +358,9 @@ impl IdempotencyService {
         mut command: ExtendCommand,
         deadline: Instant,
     ) -> Result<ExtendReply, ServiceError> {
-        let shard = self.shard(&command.account);
+        let shard = self.shard_for_account(&command.account);
         command.wall_ms = self.context.clock.wall_ms();
-        let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
+        let (outcome, resent) = self.router.submit_idempotent(shard, command, deadline).await;
         match outcome.into_result()? {
             ExtendReply::Fenced if resent.0 => Err(ServiceError::Unknown),
             reply => Ok(reply),
@@ -368,7 +374,7 @@ impl IdempotencyService {
         command: DeleteRecordCommand,
         deadline: Instant,
     ) -> Result<DeleteRecordReply, ServiceError> {
-        let shard = self.shard(&command.account);
+        let shard = self.shard_for_account(&command.account);
         self.router.submit(shard, command, deadline).await.into_result()
     }
 
@@ -379,29 +385,29 @@ impl IdempotencyService {
         mut command: SettleRecordCommand,
         deadline: Instant,
     ) -> Result<SettleRecordReply, ServiceError> {
-        let shard = self.shard(&command.account);
+        let shard = self.shard_for_account(&command.account);
         command.publishing.nonce = random_nonce(&self.context);
         command.wall_ms = self.context.clock.wall_ms();
         self.router.submit(shard, command, deadline).await.into_result()
     }
 
-    pub(crate) async fn record(
+    pub(crate) async fn get_record(
         &self,
         account: Account,
         key: Key,
         deadline: Instant,
     ) -> Result<Option<RecordView>, ServiceError> {
-        let shard = self.shard(&account);
+        let shard = self.shard_for_account(&account);
         // A record that isn't completed has no response.
         let bytes = self
             .router
             .settled_replica(shard)
-            .map(|_| self.local_response_size(shard, &account, &key).unwrap_or_default());
+            .map(|_| self.stored_response_size(shard, &account, &key).unwrap_or_default());
         let query = Query::Record { account: account.clone(), key };
-        self.query_response(shard, &account, query, bytes, deadline).await
+        self.query_with_size_permit(shard, &account, query, bytes, deadline).await
     }
 
-    pub(crate) async fn records(
+    pub(crate) async fn list_records(
         &self,
         account: Account,
         state: Option<RecordState>,
@@ -409,13 +415,17 @@ impl IdempotencyService {
         limit: u32,
         deadline: Instant,
     ) -> Result<RecordPage, ServiceError> {
-        let shard = self.shard(&account);
+        let shard = self.shard_for_account(&account);
         let query = Query::Records { account: account.clone(), state, after, limit };
-        self.query_response(shard, &account, query, None, deadline).await
+        self.query_with_size_permit(shard, &account, query, None, deadline).await
     }
 
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
-    pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<UnsettledRecord>, ServiceError> {
+    pub(crate) async fn list_indeterminate(
+        &self,
+        limit: u32,
+        deadline: Instant,
+    ) -> Result<Vec<UnsettledRecord>, ServiceError> {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let query_shard = |shard| async move {
             let found: CommandOutcome<Vec<UnsettledRecord>> =
@@ -425,7 +435,7 @@ impl IdempotencyService {
         Ok(try_join_all(shards.map(query_shard)).await?.into_iter().flatten().collect())
     }
 
-    fn shard(&self, account: &Account) -> ShardId {
+    fn shard_for_account(&self, account: &Account) -> ShardId {
         self.context.manifest.account_shard(account.as_str())
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     actor::shard_actor::Shard,
     protocol::outcome::CommandOutcome,
     routing::router::Router,
-    services::copies::{self, CopiedData},
+    services::copies::{self, CopiedFromSystemShard},
 };
 
 pub(crate) struct OperationalEndpoints;
@@ -25,18 +25,18 @@ pub(crate) async fn copy_to_all(router: &Router, deadline: Instant) {
     }
 }
 
-impl CopiedData for OperationalEndpoints {
+impl CopiedFromSystemShard for OperationalEndpoints {
     fn newest_revision(system: &Shard) -> Option<u64> {
         let query = Query::Webhook(WebhookQuery::OperationalRevision);
         let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &query)).ok()?;
         WebhookAnswer::try_from(answer).ok()?.try_into().ok()
     }
 
-    async fn copy(router: &Router, shard: ShardId, revision: u64, deadline: Instant) -> Option<u64> {
+    async fn copy_to_shard(router: &Router, shard: ShardId, revision: u64, deadline: Instant) -> Option<u64> {
         let mut reached = revision_of(router, shard, deadline).await?;
         while reached < revision {
             let Some(copy) = read_endpoints(router, deadline).await else { break };
-            match router.submit_until_known(shard, copy, deadline).await {
+            match router.submit_idempotent(shard, copy, deadline).await {
                 (CommandOutcome::Applied(revision), _) if revision > reached => reached = revision,
                 _ => break,
             }
@@ -59,5 +59,5 @@ async fn query_shard<A: TryFrom<WebhookAnswer>>(
     query: WebhookQuery,
     deadline: Instant,
 ) -> Option<A> {
-    router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.downcast().applied()
+    router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.downcast().into_reply()
 }

@@ -22,11 +22,11 @@ pub(crate) struct FairSemaphore<Account: Eq + Hash + Clone> {
     all: Semaphore,
     /// The most permits that one account may hold at once.
     per_account: usize,
-    accounts: Mutex<HashMap<Account, AccountCalls>>,
+    accounts: Mutex<HashMap<Account, AccountSemaphore>>,
 }
 
 /// One account's own semaphore, and the number of its calls that hold or wait for a permit.
-struct AccountCalls {
+struct AccountSemaphore {
     permits: Arc<Semaphore>,
     number: usize,
 }
@@ -65,7 +65,7 @@ impl<Account: Eq + Hash + Clone> FairSemaphore<Account> {
 
     fn register_call(&self, account: Account) -> Result<(CallGuard<'_, Account>, Arc<Semaphore>), NotApplied> {
         let mut accounts = self.accounts.lock();
-        let new = || AccountCalls { permits: Arc::new(Semaphore::new(self.per_account)), number: 0 };
+        let new = || AccountSemaphore { permits: Arc::new(Semaphore::new(self.per_account)), number: 0 };
         let calls = accounts.entry(account.clone()).or_insert_with(new);
         if calls.number >= CALLS_MAX {
             return Err(NotApplied::Overloaded);

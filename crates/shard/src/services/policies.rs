@@ -19,7 +19,7 @@ use crate::{
     protocol::outcome::{CommandOutcome, ServiceError},
     routing::router::Router,
     services::{
-        copies::{CopiedData, copy_to_all},
+        copies::{CopiedFromSystemShard, copy_to_all},
         limits::date,
     },
 };
@@ -60,12 +60,12 @@ pub enum PolicyRemoval {
 }
 
 /// Writes or restores a policy, and copies it to the data shards. Returns `None` if there is no policy to restore.
-pub(crate) async fn store(
+pub(crate) async fn write_and_distribute(
     router: &Router,
     command: SystemCommand,
     deadline: Instant,
 ) -> Result<Option<PutPolicyOutcome>, ServiceError> {
-    Ok(match write(router, command, deadline).await? {
+    Ok(match submit_policy_command(router, command, deadline).await? {
         PolicyReply::Stored { policy, created } => {
             let pending_shards = copy_to_all::<Policies>(router, policy.revision, deadline).await;
             Some(PutPolicyOutcome::Stored { policy, created, pending_shards })
@@ -78,14 +78,14 @@ pub(crate) async fn store(
 }
 
 /// Queries all data shards for whether any key has stored state under a policy, and which plans are in use.
-pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Instant) -> PolicyDataSummary {
+pub(crate) async fn policy_data_summary(router: &Router, policy: &PolicyName, deadline: Instant) -> PolicyDataSummary {
     let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
     let query_shard =
         |shard| router.query::<PolicyDataSummary>(shard, Query::Holdings { policy: policy.clone() }, deadline);
     join_all(shards.map(query_shard))
         .await
         .into_iter()
-        .map(CommandOutcome::applied)
+        .map(CommandOutcome::into_reply)
         .fold(PolicyDataSummary::default(), PolicyDataSummary::merge)
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn delete(
     let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
     let can_restore = router.cluster_format().supports(Capability::DeletedPolicies);
     let command = match removal {
-        PolicyRemoval::Restorable if can_restore && holdings(router, &name, soon).await.has_data => {
+        PolicyRemoval::Restorable if can_restore && policy_data_summary(router, &name, soon).await.has_data => {
             SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
         }
         PolicyRemoval::Restorable | PolicyRemoval::Purge => SystemCommand::DeletePolicy { name },
@@ -108,7 +108,7 @@ pub(crate) async fn delete(
             SystemCommand::Deletion(PolicyDeletionCommand::Purge { name, created_revision })
         }
     };
-    match write(router, command, deadline).await? {
+    match submit_policy_command(router, command, deadline).await? {
         PolicyReply::Deleted { revision } => Ok(Some(copy_to_all::<Policies>(router, revision, deadline).await)),
         PolicyReply::NotFound => Ok(None),
         PolicyReply::Stored { .. }
@@ -118,7 +118,11 @@ pub(crate) async fn delete(
     }
 }
 
-async fn write(router: &Router, command: SystemCommand, deadline: Instant) -> Result<PolicyReply, ServiceError> {
+async fn submit_policy_command(
+    router: &Router,
+    command: SystemCommand,
+    deadline: Instant,
+) -> Result<PolicyReply, ServiceError> {
     router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
@@ -145,7 +149,7 @@ pub(crate) async fn list(router: &Router, deadline: Instant) -> Result<Vec<Polic
 
 pub(crate) struct Policies;
 
-impl CopiedData for Policies {
+impl CopiedFromSystemShard for Policies {
     fn newest_revision(system: &Shard) -> Option<u64> {
         let query = Query::PolicyChanges { since: u64::MAX, bytes_max: 0 };
         match system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &query)) {
@@ -154,15 +158,15 @@ impl CopiedData for Policies {
         }
     }
 
-    async fn copy(router: &Router, shard: ShardId, revision: u64, deadline: Instant) -> Option<u64> {
-        let mut reached: u64 = router.query(shard, Query::SyncedRevision, deadline).await.applied()?;
+    async fn copy_to_shard(router: &Router, shard: ShardId, revision: u64, deadline: Instant) -> Option<u64> {
+        let mut reached: u64 = router.query(shard, Query::SyncedRevision, deadline).await.into_reply()?;
         while reached < revision {
             let query = Query::PolicyChanges { since: reached, bytes_max: COPY_BYTES_MAX };
             let CommandOutcome::Applied(copy) = router.query::<CopyPolicies>(ShardId::SYSTEM, query, deadline).await
             else {
                 return Some(reached);
             };
-            if !date::set_for_edits(router, shard, &copy, deadline).await {
+            if !date::set_before_policy_change(router, shard, &copy, deadline).await {
                 return Some(reached);
             }
             match router.submit(shard, copy, deadline).await {
@@ -186,7 +190,7 @@ impl CopiedData for Policies {
 impl Policies {
     /// Deletes the tombstones of policies up to revision `through`, which every data shard has seen. Returns false if
     /// that must be retried.
-    pub(crate) async fn forget_deleted(router: &Router, through: u64, deadline: Instant) -> bool {
+    pub(crate) async fn delete_tombstones(router: &Router, through: u64, deadline: Instant) -> bool {
         let command = SystemCommand::ForgetDeletedPolicies { through };
         let done = matches!(router.submit(ShardId::SYSTEM, command, deadline).await, CommandOutcome::Applied(_));
         if done {
@@ -206,7 +210,7 @@ impl PolicySnapshot {
     }
 
     /// Returns a stored policy. Unlike `get`, it doesn't make one from a name that is itself a rate.
-    pub(crate) fn stored(&self, name: &str) -> Option<&Policy> {
+    pub(crate) fn get_stored(&self, name: &str) -> Option<&Policy> {
         self.0.get(name).map(Arc::as_ref)
     }
 }
@@ -227,7 +231,7 @@ impl PolicyCache {
     }
 
     /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.
-    pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
+    pub(crate) async fn sync_from_replica(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
         let mut seen = None;
         loop {

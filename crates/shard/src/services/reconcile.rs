@@ -9,7 +9,7 @@ use tokio::time::{Instant, interval};
 use crate::{
     actor::shard_actor::Shard,
     routing::router::Router,
-    services::{copies::CopiedData, operational::OperationalEndpoints, policies::Policies},
+    services::{copies::CopiedFromSystemShard, operational::OperationalEndpoints, policies::Policies},
 };
 
 /// How often the leader of the system shard checks whether a data shard lags. It sends nothing while none does.
@@ -20,7 +20,7 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// While this node leads the system shard, brings lagging data shards to the newest revisions, and drops tombstones
 /// that every data shard has seen.
 pub(crate) async fn reconcile(router: Arc<Router>) {
-    let Some(system) = router.local(ShardId::SYSTEM) else { return };
+    let Some(system) = router.local_replica(ShardId::SYSTEM) else { return };
     let (mut policies, mut operational) = (ShardRevisions::default(), ShardRevisions::default());
     let mut forgotten = 0;
     let mut ticks = interval(RECONCILE_INTERVAL);
@@ -34,7 +34,7 @@ pub(crate) async fn reconcile(router: Arc<Router>) {
             policies.update_lagging_shards::<Policies>(&router, &system, deadline),
             operational.update_lagging_shards::<OperationalEndpoints>(&router, &system, deadline),
         );
-        if through > forgotten && Policies::forget_deleted(&router, through, deadline).await {
+        if through > forgotten && Policies::delete_tombstones(&router, through, deadline).await {
             forgotten = through;
         }
     }
@@ -48,7 +48,7 @@ struct ShardRevisions(BTreeMap<ShardId, u64>);
 impl ShardRevisions {
     /// Copies the newest revision to the data shards that lag. Returns the revision that all of them are then known to
     /// have.
-    async fn update_lagging_shards<C: CopiedData>(
+    async fn update_lagging_shards<C: CopiedFromSystemShard>(
         &mut self,
         router: &Router,
         system: &Shard,
@@ -58,7 +58,7 @@ impl ShardRevisions {
             let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
             let lagging: Vec<_> =
                 shards.filter(|shard| self.0.get(shard).is_none_or(|revision| *revision < head)).collect();
-            let copied = join_all(lagging.iter().map(|shard| C::copy(router, *shard, head, deadline))).await;
+            let copied = join_all(lagging.iter().map(|shard| C::copy_to_shard(router, *shard, head, deadline))).await;
             let known = lagging.into_iter().zip(copied).filter_map(|(shard, reached)| Some((shard, reached?)));
             self.0.extend(known);
         }

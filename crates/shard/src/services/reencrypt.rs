@@ -28,7 +28,7 @@ pub struct ReencryptProgress {
     pub next: Option<ReencryptCursor>,
 }
 
-pub(crate) async fn page(
+pub(crate) async fn reencrypt_page(
     router: &Router,
     ReencryptCursor { shard, after }: ReencryptCursor,
     encrypt: ReencryptFn<'_>,
@@ -57,7 +57,7 @@ pub(crate) async fn page(
     }
     let mut replaced = 0;
     for command in commands.into_iter().filter(|it| !it.endpoints.is_empty() || it.gate.is_some()) {
-        let count = router.submit_until_known(shard, command, deadline).await.0.into_result()?;
+        let count = router.submit_idempotent(shard, command, deadline).await.0.into_result()?;
         let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
         replaced += count.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
     }

@@ -86,12 +86,12 @@ impl WebhookService {
     }
 
     /// Ends all long polls that are waiting for messages. Later ones don't wait at all.
-    pub(crate) fn stop_waiting(&self) {
+    pub(crate) fn cancel_long_polls(&self) {
         self.stopping.cancel();
     }
 
     /// Runs a [`WebhookQuery::Poll`]. If there are no messages, it waits for some until `until`.
-    pub(crate) async fn poll(
+    pub(crate) async fn poll_messages(
         &self,
         query: WebhookQuery,
         until: Instant,
@@ -127,19 +127,23 @@ impl WebhookService {
         }
     }
 
-    pub(crate) async fn call(&self, call: WebhookWrite, deadline: Instant) -> Result<WebhookReply, ServiceError> {
-        let not_found_reply = match call.action {
+    pub(crate) async fn submit_write(
+        &self,
+        submit_write: WebhookWrite,
+        deadline: Instant,
+    ) -> Result<WebhookReply, ServiceError> {
+        let not_found_reply = match submit_write.action {
             WebhookAction::ChangeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
             WebhookAction::DeletePortalToken { .. } => WebhookReply::Done,
             _ => WebhookReply::Refused(WebhookRefusal::NoApp),
         };
-        let Some(PreparedCommand { shard, command, is_idempotent }) = self.prepare(call) else {
+        let Some(PreparedCommand { shard, command, is_idempotent }) = self.prepare_command(submit_write) else {
             return Ok(not_found_reply);
         };
         let keyed = command.request.is_some();
         let operational = command.action.app() == Some(&AppRef::Operational);
         let (outcome, resent) = match is_idempotent {
-            true => self.router.submit_until_known(shard, command, deadline).await,
+            true => self.router.submit_idempotent(shard, command, deadline).await,
             false => (self.router.submit(shard, command, deadline).await, WasResent(false)),
         };
         let reply = outcome.into_result()?;
@@ -156,7 +160,7 @@ impl WebhookService {
 
     /// Builds the command for a call, and chooses its shard. Returns `None` if the call names a job or token whose id
     /// is not from this cluster.
-    pub(crate) fn prepare(&self, call: WebhookWrite) -> Option<PreparedCommand> {
+    pub(crate) fn prepare_command(&self, call: WebhookWrite) -> Option<PreparedCommand> {
         let WebhookWrite { mut action, request } = call;
         if self.router.cluster_format().supports(Capability::CompressedPayloads) {
             action.compress();
@@ -217,7 +221,7 @@ impl WebhookService {
     pub(crate) async fn query(&self, query: WebhookQuery, deadline: Instant) -> Result<WebhookAnswer, ServiceError> {
         let manifest = &self.context.manifest;
         let (shard, missing) = match &query {
-            WebhookQuery::Apps { page } => return Ok(WebhookAnswer::Apps(self.apps(*page, deadline).await?)),
+            WebhookQuery::Apps { page } => return Ok(WebhookAnswer::Apps(self.list_apps(*page, deadline).await?)),
             WebhookQuery::Jobs { page } => {
                 let query = |page| WebhookQuery::Jobs { page };
                 return Ok(WebhookAnswer::Jobs(
@@ -245,7 +249,7 @@ impl WebhookService {
         query: WebhookQuery,
         deadline: Instant,
     ) -> Result<A, ServiceError> {
-        let _permit = match is_large(&query) {
+        let _permit = match may_have_large_response(&query) {
             true => Some(self.large_fetches.acquire((shard, query.app().cloned()), deadline).await?),
             false => None,
         };
@@ -253,7 +257,11 @@ impl WebhookService {
     }
 
     /// Returns a page of all applications, ordered by creation time.
-    pub(crate) async fn apps(&self, page: PageRequest, deadline: Instant) -> Result<ListPage<AppView>, ServiceError> {
+    pub(crate) async fn list_apps(
+        &self,
+        page: PageRequest,
+        deadline: Instant,
+    ) -> Result<ListPage<AppView>, ServiceError> {
         self.query_all_shards(|page| WebhookQuery::Apps { page }, page, |app: &AppView| app.id.0, deadline).await
     }
 
@@ -271,18 +279,18 @@ impl WebhookService {
     {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let pages = shards.map(|shard| self.query_shard::<ListPage<T>>(shard, query(page), deadline));
-        Ok(merge(try_join_all(pages).await?, page, id))
+        Ok(merge_pages(try_join_all(pages).await?, page, id))
     }
 }
 
 /// Returns whether the query's response may exceed some tens of kilobytes.
-fn is_large(query: &WebhookQuery) -> bool {
+fn may_have_large_response(query: &WebhookQuery) -> bool {
     query.is_list() || matches!(query, WebhookQuery::Message { with_payload: true, .. })
 }
 
 /// Merges one page from each shard. If a shard has more items than its page, the merged page ends where that page does,
 /// because the next items may come from that shard.
-fn merge<T>(pages: Vec<ListPage<T>>, asked: PageRequest, id: impl Fn(&T) -> Id) -> ListPage<T> {
+fn merge_pages<T>(pages: Vec<ListPage<T>>, asked: PageRequest, id: impl Fn(&T) -> Id) -> ListPage<T> {
     // Whether ids fall in the order of reading. Paging backwards reverses the list's order.
     let falling = asked.descending != asked.backwards;
     let order = |one: &Id, other: &Id| if falling { other.cmp(one) } else { one.cmp(other) };
@@ -348,7 +356,7 @@ mod tests {
             }
             let mut asked = PageRequest { cursor: None, backwards: false, descending, limit: LIMIT as u32 };
             let read =
-                |asked| merge(shards.iter().map(|shard| page_of(shard, asked, short)).collect(), asked, |id| *id);
+                |asked| merge_pages(shards.iter().map(|shard| page_of(shard, asked, short)).collect(), asked, |id| *id);
             let mut seen = Vec::new();
             loop {
                 let page = read(asked);

@@ -86,7 +86,7 @@ pub async fn search(
     let goes_on = |found: usize| !text.is_empty() && found <= APPLICATIONS_SHOWN && Instant::now() < half_time;
     for pages in 1..=PAGES_SEARCHED {
         let page = PageRequest { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
-        let found = app.service.apps(page, deadline).await?;
+        let found = app.service.list_apps(page, deadline).await?;
         older = found.cursor.map(AppId).or(found.items.last().map(|last| last.id)).filter(|_| !found.done);
         items.extend(found.items.into_iter().filter(matches));
         if older.is_none() || (pages >= PAGES_READ && !goes_on(items.len())) {

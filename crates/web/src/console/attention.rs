@@ -72,14 +72,19 @@ fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
 
 async fn indeterminate_keys_finding(console: &Console, session: &ConsoleSession) -> Option<AttentionItem> {
     session.check(Permission::Keys).ok()?;
-    let text =
-        match console.api.service.unsettled(UNSETTLED_MAX, Instant::now() + KEYS_TIMEOUT).await.map(|all| all.len()) {
-            Ok(0) => return None,
-            Ok(1) => "1 idempotency key waits for a decision.".to_owned(),
-            Ok(keys) if keys < UNSETTLED_MAX as usize => format!("{keys} idempotency keys wait for a decision."),
-            Ok(keys) => format!("At least {keys} idempotency keys wait for a decision."),
-            Err(_) => "A shard doesn't answer, so idempotency keys may wait for a decision.".to_owned(),
-        };
+    let text = match console
+        .api
+        .service
+        .list_indeterminate(UNSETTLED_MAX, Instant::now() + KEYS_TIMEOUT)
+        .await
+        .map(|all| all.len())
+    {
+        Ok(0) => return None,
+        Ok(1) => "1 idempotency key waits for a decision.".to_owned(),
+        Ok(keys) if keys < UNSETTLED_MAX as usize => format!("{keys} idempotency keys wait for a decision."),
+        Ok(keys) => format!("At least {keys} idempotency keys wait for a decision."),
+        Err(_) => "A shard doesn't answer, so idempotency keys may wait for a decision.".to_owned(),
+    };
     Some(AttentionItem { tone: Tone::Warning, text, link: Some((pages::KEYS.address.into(), "Review keys")) })
 }
 

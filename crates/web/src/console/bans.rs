@@ -47,7 +47,7 @@ pub async fn list(
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();
     let parameters = given.filter(|(_, value)| !value.is_empty()).map(|(name, it)| (name.to_owned(), it.to_owned()));
     let found = ban_list::handle_list_request(&console.api, parameters.collect(), deadline).await?;
-    let policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     let bannable = Vec::from_iter(policies.iter().filter(|it| session.may_ban(it)).map(|it| it.name.as_str()));
     Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }

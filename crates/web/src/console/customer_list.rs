@@ -67,7 +67,7 @@ pub async fn list(
     session.check(OrSupport(Permission::Limits))?;
     let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());
     let sees_names = session.may(Permission::Webhooks) || session.may(Permission::Support);
-    let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;
+    let mut policies = app.service.list_policies(deadline).await.map_err(Problem::from)?;
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
     let CustomerListPage { mut by_key, mut more_after } =

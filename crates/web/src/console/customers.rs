@@ -83,7 +83,7 @@ pub struct CustomerUsage {
 }
 
 pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
-    let mut policies = app.service.policies(deadline).await?;
+    let mut policies = app.service.list_policies(deadline).await?;
     policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
     let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
     policies.truncate(POLICIES_SHOWN);
@@ -97,7 +97,7 @@ pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<CustomerU
 /// Returns some idempotency keys of an account, and whether there are more. Indeterminate keys come first.
 async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<RecordSummary>, bool), Problem> {
     let Ok(account) = Account::parse(account) else { return Ok((Vec::new(), false)) };
-    let read = |state| app.service.records(account.clone(), state, None, KEYS_SHOWN, deadline);
+    let read = |state| app.service.list_records(account.clone(), state, None, KEYS_SHOWN, deadline);
     let (waiting, all) = tokio::try_join!(read(Some(RecordState::Indeterminate)), read(None))?;
     let mut records = waiting.records;
     let others: Vec<_> =
@@ -120,7 +120,7 @@ pub async fn assign(
             audit::add_event_detail(name, value);
         }
     }
-    let policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     let chosen = policies.iter().filter(|policy| only.is_empty() || policy.name.as_str() == only);
     let mut changes: Vec<_> = chosen.map(|policy| (policy, change(policy, plan, anchor))).collect();
     changes.retain(|(_, change)| !change.is_empty());

@@ -75,7 +75,7 @@ pub async fn show(
     session.check(Unbound(Permission::Webhooks))?;
     let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
     let gates = api.service.local_gates().unwrap_or_default();
-    let route = gates.named(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
+    let route = gates.get_by_name(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
     let events = match &stored {
         Some(InboxView { endpoint: EndpointKey { app, endpoint }, .. }) => {
             let query = WebhookQuery::Endpoint { app: AppRef::Id(*app), endpoint: EndpointRef::Id(*endpoint) };

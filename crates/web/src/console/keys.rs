@@ -34,7 +34,7 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(OrSupport(Permission::Keys))?;
-    let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
+    let found = console.api.service.list_indeterminate(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Permission::Policies))))
 }
 

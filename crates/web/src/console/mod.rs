@@ -171,7 +171,7 @@ async fn overview_part(State(console): State<Arc<Console>>, session: ConsoleSess
 
 async fn overview_now(console: &Console, session: &ConsoleSession) -> Markup {
     let (status, checks, activity) = tokio::join!(
-        console.api.service.cluster(false),
+        console.api.service.cluster_status(false),
         session.if_permitted(Permission::Limits, nodes::now(console)),
         session.if_permitted(Permission::Webhooks, nodes::activity(console)),
     );
@@ -195,7 +195,7 @@ async fn gates_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Gates))?;
-    let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
+    let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &Form::default(), None)))
 }
 
@@ -206,7 +206,7 @@ async fn explain_request(
     form: Form,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Gates))?;
-    let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
+    let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
     let headers = form.one("headers").lines().filter_map(|line| line.split_once(':'));
     let headers: serde_json::Map<String, Value> =
         headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
@@ -251,6 +251,6 @@ async fn cluster_part(State(console): State<Arc<Console>>, session: ConsoleSessi
 
 async fn cluster_now(console: &Console) -> Markup {
     let (status, reports, activity) =
-        tokio::join!(console.api.service.cluster(false), nodes::reports(console), nodes::activity(console));
+        tokio::join!(console.api.service.cluster_status(false), nodes::reports(console), nodes::activity(console));
     pages::cluster::now(&status, &reports, &activity)
 }

@@ -112,7 +112,7 @@ pub fn response(console: &Console, query: &[u8]) -> Bytes {
 
 fn report(console: &Console) -> NodeReport {
     let stats = console.api.service.stats();
-    let replicas = console.api.service.shards().into_iter().filter(|shard| shard.term.is_some());
+    let replicas = console.api.service.shard_statuses().into_iter().filter(|shard| shard.term.is_some());
     NodeReport {
         disk_free_bytes: stats.disk_free_bytes,
         disk_is_low: stats.disk_is_low,

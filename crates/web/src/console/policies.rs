@@ -50,7 +50,7 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
-    let mut found = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    let mut found = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
     let (checks, may_create) = (nodes::policies(&console).await, session.may(Permission::Policies));
     Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))

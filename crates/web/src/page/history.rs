@@ -30,7 +30,7 @@ pub fn cards<'m>(meters: impl IntoIterator<Item = &'m UsageMeter>) -> Markup {
 
 fn table(meter: &UsageMeter, periods: &[KeyPeriodBody]) -> Markup {
     let local = |instant: String| {
-        let text = time_zones::local(&instant, &meter.zone).unwrap_or(instant);
+        let text = time_zones::format_local_time(&instant, &meter.zone).unwrap_or(instant);
         text.trim_end_matches(" 00:00:00").to_owned()
     };
     let has = |units: fn(&KeyPeriodBody) -> u64| meter.periods.iter().any(|period| units(period) > 0);

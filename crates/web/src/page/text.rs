@@ -39,7 +39,7 @@ pub fn instant_in(at: Instant, zone: &str) -> Markup {
 
 fn local_time_text(at: Instant, zone: &str) -> String {
     let text = at.to_string();
-    onceward_shard::time_zones::local(&text, zone).map_or(text, |local| format!("{local} {zone}"))
+    onceward_shard::time_zones::format_local_time(&text, zone).map_or(text, |local| format!("{local} {zone}"))
 }
 
 fn relative_time_text(wall_ms: u64, now_ms: u64) -> String {

@@ -28,11 +28,12 @@ fn may_be_sold(Policy { spec, .. }: &Policy) -> bool {
 /// Returns whether the portal has a usage page. It doesn't if the cluster sells no limits, and is then only about
 /// webhooks.
 pub async fn is_offered(app: &App) -> bool {
-    app.service.policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
+    app.service.list_policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
 }
 
 pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<UsageMeter>, Problem> {
-    let (mut policies, gates) = tokio::try_join!(app.service.policies(deadline), app.service.gates(deadline))?;
+    let (mut policies, gates) =
+        tokio::try_join!(app.service.list_policies(deadline), app.service.list_gates(deadline))?;
     policies.retain(may_be_sold);
     let mut by_account = BTreeSet::new();
     for limit in gates.iter().flat_map(|gate| &gate.spec.routes).flat_map(|route| &route.limits) {

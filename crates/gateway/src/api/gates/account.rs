@@ -84,7 +84,7 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
         return Err(is_wrong());
     }
     let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
-    let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
+    let gate = gates.get_by_name(gate).ok_or_else(|| not_found(gate))?;
     let no_accounts = || Problem::new(Code::Conflict, "this gate has neither account nor identify");
     let part = gate.spec.credential_part().ok_or_else(no_accounts)?;
     let head = request_head_with_credential(part, credential).ok_or_else(is_wrong)?;

@@ -89,7 +89,7 @@ pub async fn auth(
     let peer = request_context(request.extensions()).peer;
     let head = original_request_head(request.into_parts().0, proxy)?;
     let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
-    let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;
+    let gate = gates.get_by_name(&gate).ok_or_else(|| not_found(&gate))?;
     let context = RequestContext {
         gateway: &gateway,
         gates: &gates,

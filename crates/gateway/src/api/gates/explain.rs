@@ -151,7 +151,7 @@ pub async fn explain_request(
     parse_gate_name(gate)?;
     let (head, body, client) = parse(body)?;
     let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
-    let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
+    let gate = gates.get_by_name(gate).ok_or_else(|| not_found(gate))?;
     let sender = RequestAddresses::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.api, gate);
@@ -286,7 +286,7 @@ impl DryRun<'_> {
         let Some(key) = idempotency::key_of(gate, &head.headers, is_required)? else {
             return Ok(format!("the API gets the request, which has no {header}"));
         };
-        let record = self.gateway.api.service.record(account, key, self.deadline).await?;
+        let record = self.gateway.api.service.get_record(account, key, self.deadline).await?;
         match record.map(|record| record.state) {
             None => Ok(format!("the API gets the request, once for this {header}")),
             Some(RecordState::Completed) => {

@@ -68,7 +68,7 @@ pub async fn list_inboxes(
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<InboxesBody>, Problem> {
     let name = parse_gate_name(&gate)?;
-    let found = gateway.api.service.gates(deadline).await?.into_iter().find(|gate| gate.name == name);
+    let found = gateway.api.service.list_gates(deadline).await?.into_iter().find(|gate| gate.name == name);
     let mut all = BTreeMap::<String, InboxOut>::new();
     for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving_routes()) {
         all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());

@@ -148,9 +148,9 @@ pub async fn put_gate(
 ) -> Result<Response, Problem> {
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
-    let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
+    let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
     let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
-    let all_policies = gateway.api.service.policies(deadline).await?;
+    let all_policies = gateway.api.service.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;
@@ -196,7 +196,7 @@ pub async fn get_gate(
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<GateAnswerBody>, Problem> {
     let name = parse_gate_name(&gate)?;
-    let gates = gateway.api.service.gates(deadline).await?;
+    let gates = gateway.api.service.list_gates(deadline).await?;
     let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
     Ok(Json(GateAnswerBody::new(found, secret_masker(gateway.api.service.local_gates().as_deref()), Vec::new())))
 }
@@ -213,7 +213,7 @@ pub async fn list_gates(
     State(gateway): State<Arc<Gateway>>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<GatesAnswerBody>, Problem> {
-    let gates = gateway.api.service.gates(deadline).await?;
+    let gates = gateway.api.service.list_gates(deadline).await?;
     let here = gateway.api.service.local_gates();
     Ok(Json(GatesAnswerBody {
         gates: gates.iter().map(|gate| GateAnswerBody::new(gate, secret_masker(here.as_deref()), Vec::new())).collect(),

@@ -83,7 +83,7 @@ impl IdentityCache {
         if let Some(directory) = all.get(&context.gate.name).filter(|directory| directory.url == url) {
             return directory.clone();
         }
-        all.retain(|name, _| context.gates.named(name.as_str()).is_some());
+        all.retain(|name, _| context.gates.get_by_name(name.as_str()).is_some());
         let (known, unknown) =
             (GenerationalCache::new(IDENTITIES_MAX), GenerationalCache::new(UNKNOWN_CREDENTIALS_MAX));
         let memory = Mutex::new(IdentityCacheState {

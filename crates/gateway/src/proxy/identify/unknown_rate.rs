@@ -69,6 +69,6 @@ impl UnknownKeyReservation {
         let items = vec![LeaseItem { policy: self.item.policy, key: self.item.key, action }];
         let command = LeaseCommand { request_id: self.request_id, items, by_tenant: false };
         // If this fails, the reservation expires and is charged as an unknown credential.
-        let _ = gateway.api.service.lease(command, Instant::now() + IDENTIFY_TIMEOUT).await;
+        let _ = gateway.api.service.extend_or_settle_lease(command, Instant::now() + IDENTIFY_TIMEOUT).await;
     }
 }

@@ -57,7 +57,7 @@ impl QuotaCharges {
                 service.refund(refund, deadline).await.is_ok_and(|reply| reply != RefundReply::AwaitsHold)
             }
             None => matches!(
-                service.give_back(GiveBackCommand { policy, key, cost }, Instant::now() + REFUND_DEADLINE).await,
+                service.give_back_tokens(GiveBackCommand { policy, key, cost }, Instant::now() + REFUND_DEADLINE).await,
                 Ok(_) | Err(ServiceError::Unknown)
             ),
         }

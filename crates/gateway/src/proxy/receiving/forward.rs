@@ -44,7 +44,7 @@ impl GateForwarder {
 impl InboxForwarder for GateForwarder {
     fn limits(&self, inbox: &QualifiedInboxName) -> Option<InboxLimits> {
         let (gates, (gate, name)) = (self.0.upgrade()?.api.service.local_gates()?, inbox.gate_and_inbox_names());
-        let gate = gates.named(gate)?;
+        let gate = gates.get_by_name(gate)?;
         // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
         let specs =
@@ -76,7 +76,7 @@ async fn forward(
 ) -> Result<Response<Bytes>, ForwardError> {
     let (gates, (gate, name)) = (gateway.api.service.local_gates(), inbox.gate_and_inbox_names());
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
-    let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
+    let gate = gates.get_by_name(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =
         EventDestination::resolve(&event, (&gate.spec, name), &gateway.api.vault, &gates)
             .map_err(ForwardError::unsent)?;

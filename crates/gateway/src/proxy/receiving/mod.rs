@@ -238,7 +238,7 @@ impl IncomingWebhook<'_> {
         let (api, action) = (&self.context.gateway.api, WebhookAction::Receive(event));
         if faults::active(Fault::AnswerUnstored) {
             let call = WebhookWrite { action, request: None };
-            return Ok(match api.service.webhook(call, Instant::now() + STORE_RETRY_BACKOFF).await {
+            return Ok(match api.service.webhook_write(call, Instant::now() + STORE_RETRY_BACKOFF).await {
                 Ok(WebhookReply::Published { message, repeated }) => {
                     AcceptedWebhook::Event { message: message.id, is_duplicate: repeated }
                 }
@@ -248,7 +248,8 @@ impl IncomingWebhook<'_> {
         let (deadline, mut unknown) = (Instant::now() + STORE_WAIT, None);
         loop {
             let problem =
-                match api.service.webhook(WebhookWrite { action: action.clone(), request: None }, deadline).await {
+                match api.service.webhook_write(WebhookWrite { action: action.clone(), request: None }, deadline).await
+                {
                     Ok(WebhookReply::Published { message, repeated }) => {
                         return Ok(AcceptedWebhook::Event { message: message.id, is_duplicate: repeated });
                     }

@@ -181,7 +181,7 @@ impl LimitCalls for FakeService {
         self.call(format!("{command:?}"), deadline, |script| script.refund.clone())
     }
 
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
+    fn give_back_tokens(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         let reply = self.0.lock().unwrap().shards.give_back(command);
         self.call("credit".to_owned(), deadline, |_| Ok(reply))
     }
@@ -190,7 +190,7 @@ impl LimitCalls for FakeService {
         self.call(format!("{command:?}"), deadline, |script| script.reset.clone())
     }
 
-    fn lease(
+    fn extend_or_settle_lease(
         &self,
         command: onceward_core::limits::LeaseCommand,
         deadline: Instant,
@@ -198,7 +198,7 @@ impl LimitCalls for FakeService {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
-    fn assign(
+    fn assign_plans(
         &self,
         _: onceward_core::cluster::ShardId,
         command: onceward_core::limits::AssignCommand,
@@ -249,7 +249,7 @@ impl LimitCalls for FakeService {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    fn holdings(&self, _: PolicyName, _: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
+    fn policy_data_summary(&self, _: PolicyName, _: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
         Box::pin(std::future::ready(Ok(PolicyDataSummary::default())))
     }
 
@@ -284,14 +284,14 @@ impl LimitCalls for FakeService {
         })
     }
 
-    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
+    fn list_policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
         self.call("list".to_owned(), deadline, |script| {
             script.policies.clone()?;
             Ok(vec![policy("a"), policy("b")])
         })
     }
 
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
+    fn set_quota_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
         self.call(format!("set date {said_ms}"), deadline, move |script| {
             script.policies.clone()?;
             Ok(Ok(said_ms))
@@ -342,12 +342,12 @@ impl IdempotencyCalls for FakeService {
         self.call(what, deadline, |script| script.extend.clone())
     }
 
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
+    fn get_record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
         let what = format!("read {:?} {:?}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.record.clone())
     }
 
-    fn records(
+    fn list_records(
         &self,
         account: Account,
         state: Option<RecordState>,
@@ -360,7 +360,7 @@ impl IdempotencyCalls for FakeService {
         self.call(what, deadline, |script| script.records.clone())
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
+    fn list_indeterminate(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
         self.call(format!("unsettled {limit}"), deadline, |_| Ok(Vec::new()))
     }
 
@@ -404,7 +404,7 @@ impl GateCalls for FakeService {
         self.call(format!("delete gate {name}"), deadline, |_| Ok(exists.then(Vec::new)))
     }
 
-    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
+    fn list_gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
         self.call("list gates".to_owned(), deadline, |script| Ok(script.gates.clone()))
     }
 
@@ -440,7 +440,7 @@ impl GateCalls for FakeService {
 }
 
 impl WebhookCalls for FakeService {
-    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
+    fn webhook_write(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
     }
 
@@ -448,15 +448,15 @@ impl WebhookCalls for FakeService {
         self.webhooks(format!("{query:?}"), deadline, |shards| shards.query(query))
     }
 
-    fn poll(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
+    fn poll_messages(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
         self.webhook_query(query, deadline)
     }
 
-    fn validated_types(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
+    fn event_types_with_schemas(&self, known: Option<u64>) -> Option<EventTypesWithSchema> {
         self.0.lock().unwrap().shards.validated_types(known)
     }
 
-    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
+    fn list_apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
         self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
     }
 
@@ -474,7 +474,7 @@ impl WebhookCalls for FakeService {
 }
 
 impl ClusterCalls for FakeService {
-    fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
+    fn cluster_status(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(ready(ClusterStatus {
             cluster_id: Some(0xabc),
             node: NodeId(1),
@@ -509,7 +509,7 @@ impl ClusterCalls for FakeService {
         }))
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
+    fn replace_node(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
         self.call(format!("replace {node}"), deadline, |script| {
             script.policies.clone()?;
             let entry = NodeEntry {
@@ -577,7 +577,7 @@ impl ClusterCalls for FakeService {
         })
     }
 
-    fn export(
+    fn export_shard(
         &self,
         shard: ShardId,
         _: u64,
@@ -586,7 +586,7 @@ impl ClusterCalls for FakeService {
         self.call(format!("export {shard}"), deadline, |script| script.policies.clone().map(|_| None))
     }
 
-    fn shards(&self) -> Vec<ShardStatus> {
+    fn shard_statuses(&self) -> Vec<ShardStatus> {
         Vec::new()
     }
 

@@ -42,7 +42,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
                 warn!(%error, "the damaged files are no longer needed, but could not be deleted");
             }
         }
-        if router.local(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok()) {
+        if router.local_replica(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok()) {
             permit_grant::run_round(&node, &router).await;
         }
     }
@@ -51,18 +51,18 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
 /// Returns whether this generation of the node has replaced its predecessor in all shards.
 fn is_replacement_complete(router: &Router) -> bool {
     let me = router.context.me;
-    let mut records = replacement::registry(router).into_iter();
+    let mut records = replacement::read_node_registry(router).into_iter();
     records.any(|it| (it.entry.id, it.entry.generation, it.replace) == (me.node, me.generation, ReplaceState::No))
 }
 
 /// Returns the nodes that have healed themselves within the last day.
 pub(crate) fn recently_healed_nodes(router: &Router) -> Vec<NodeId> {
-    let (records, now) = (replacement::member_records(router), now(router));
+    let (records, now) = (replacement::member_records(router), system_shard_time(router));
     records.iter().filter(|it| it.healing.was_used_within(HEALING_REPORTED_FOR_US, now)).map(|it| it.entry.id).collect()
 }
 
 /// Returns the time of the system shard, against which healing permits expire.
-fn now(router: &Router) -> ShardTime {
-    let system = router.local(ShardId::SYSTEM);
+fn system_shard_time(router: &Router) -> ShardTime {
+    let system = router.local_replica(ShardId::SYSTEM);
     system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.estimate_shard_time()))
 }

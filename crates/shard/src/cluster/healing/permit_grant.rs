@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
-    now,
     quarantine::{self, QuarantineOrder, UNOPENED_INCARNATION},
+    system_shard_time,
     witnesses::{self, WitnessRequest},
 };
 use crate::{
@@ -43,14 +43,14 @@ pub(super) async fn run_round(node: &LocalNode, router: &Router) {
     let (context, members) = (&router.context, replacement::member_records(router));
     for record in &members {
         let id = record.entry.id;
-        if record.healing.permit.is_some_and(|permit| permit.until <= now(router)) {
+        if record.healing.permit.is_some_and(|permit| permit.until <= system_shard_time(router)) {
             let cancelled = replacement::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
             warn!(node = %id, is_ended = cancelled.is_ok(), "the permit to heal has lapsed");
         } else if let Some(every) = context.tuning.min_heal_interval
             && let Some((hello, cause)) = cause(node, router, record)
         {
             let candidate = HealingCandidate { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
-            if let Err(why) = candidate.advance(&members).await {
+            if let Err(why) = candidate.take_next_healing_step(&members).await {
                 context.stats.stalls.record(id, format!("Node {id} can't heal itself yet: {why}."));
             }
         }
@@ -84,12 +84,12 @@ struct HealingCandidate<'a> {
 impl HealingCandidate<'_> {
     /// Grants the healing permit, and orders a damaged node to quarantine its files. The error describes the
     /// precondition that isn't met yet.
-    async fn advance(&self, members: &[NodeRecord]) -> Result<(), String> {
+    async fn take_next_healing_step(&self, members: &[NodeRecord]) -> Result<(), String> {
         let (router, id) = (self.router, self.hello.node);
         if !router.cluster_format().supports(Capability::SelfHealing) {
             return Err("that needs `onceward upgrade finish`".to_owned());
         }
-        match PermitRefusal::find_reason(self.record, members, self.every_us, now(router)) {
+        match PermitRefusal::find_reason(self.record, members, self.every_us, system_shard_time(router)) {
             // An operator is already replacing this node, and the status reports that.
             Some(PermitRefusal::BeingReplaced(other)) if other == id => return Ok(()),
             Some(PermitRefusal::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),
@@ -100,7 +100,7 @@ impl HealingCandidate<'_> {
         }
         let live = replacement::live_nodes(router, members, id).await;
         replacement::check_majorities_without(router, id, &live)?;
-        let builds = live.iter().filter_map(|other| format_upgrade::build_of(&router.context, *other));
+        let builds = live.iter().filter_map(|other| format_upgrade::member_build_info(&router.context, *other));
         if builds.chain([self.hello.build()]).any(|build| build != BuildInfo::own(router.context.tuning.max_format)) {
             return Err("the nodes run different versions".to_owned());
         }
@@ -108,7 +108,7 @@ impl HealingCandidate<'_> {
             self.order_quarantine(true).await?;
         }
         self.check_with_witnesses(&live).await?;
-        self.grant().await?;
+        self.grant_permit().await?;
         if self.cause == HealingCause::Empty { Ok(()) } else { self.order_quarantine(false).await }
     }
 
@@ -117,7 +117,7 @@ impl HealingCandidate<'_> {
     async fn check_with_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
         let (id, has_files) = (self.hello.node, self.cause != HealingCause::Empty);
         let question = WitnessRequest { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
-        let ask = async |other: &NodeId| Some((*other, witnesses::query(self.node, *other, &question).await?));
+        let ask = async |other: &NodeId| Some((*other, witnesses::query_witness(self.node, *other, &question).await?));
         let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
         let nodes_where = |has: fn(&witnesses::WitnessResponse) -> bool| {
             answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect()
@@ -142,9 +142,9 @@ impl HealingCandidate<'_> {
         }
     }
 
-    async fn grant(&self) -> Result<(), String> {
+    async fn grant_permit(&self) -> Result<(), String> {
         let (router, Hello { node: id, incarnation, .. }) = (self.router, self.hello);
-        if self.record.healing.permit.is_some_and(|permit| permit.allows(incarnation, now(router))) {
+        if self.record.healing.permit.is_some_and(|permit| permit.allows(incarnation, system_shard_time(router))) {
             return Ok(());
         }
         let cause = match &self.cause {
@@ -181,6 +181,6 @@ impl HealingCandidate<'_> {
 
     async fn order_quarantine(&self, is_dry_run: bool) -> Result<(), String> {
         let order = QuarantineOrder { incarnation: self.hello.incarnation, is_dry_run };
-        quarantine::order(self.router.context.links.as_ref(), self.hello.node, &order).await
+        quarantine::send_order(self.router.context.links.as_ref(), self.hello.node, &order).await
     }
 }

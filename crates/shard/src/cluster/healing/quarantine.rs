@@ -35,8 +35,8 @@ pub(crate) struct QuarantineOrder {
 }
 
 /// Orders a node to quarantine its files. If the node refuses, the error is its reason.
-pub(super) async fn order(links: &dyn Links, to: NodeId, order: &QuarantineOrder) -> Result<(), String> {
-    match wire::call_with(links, to, Method::Quarantine, wire::encode(order)).await {
+pub(super) async fn send_order(links: &dyn Links, to: NodeId, send_order: &QuarantineOrder) -> Result<(), String> {
+    match wire::call_with_body(links, to, Method::Quarantine, wire::encode(send_order)).await {
         Ok(_) => Ok(()),
         Err(CallError::Refused { message, .. }) => Err(message),
         Err(_) => Err("it doesn't answer".to_owned()),
@@ -50,13 +50,13 @@ fn decode_order(request: &InboundRequest, incarnation: u128) -> Result<Quarantin
     is_for_this_directory.then_some(order).ok_or_else(|| "it has another data directory by now".to_owned())
 }
 
-fn refusal(why: String) -> CallRefusal {
+fn call_refusal(why: String) -> CallRefusal {
     CallRefusal::new(RefusalCode::Unavailable, why)
 }
 
 /// Handles a quarantine order on a node that is serving. Its process then restarts.
 pub(crate) async fn handle_order(node: Arc<LocalNode>, request: InboundRequest) -> Result<Bytes, CallRefusal> {
-    let order = decode_order(&request, node.identity.lock().incarnation).map_err(refusal)?;
+    let order = decode_order(&request, node.identity.lock().incarnation).map_err(call_refusal)?;
     // A caller that disconnects doesn't cancel this task, so once the decision is on disk, the restart always follows.
     let handled = run_blocking(move || {
         let integrity = node.config.store.integrity();
@@ -71,7 +71,7 @@ pub(crate) async fn handle_order(node: Arc<LocalNode>, request: InboundRequest) 
         }
         Ok(Bytes::new())
     });
-    handled.await.map_err(refusal)
+    handled.await.map_err(call_refusal)
 }
 
 /// Opens only the peer port of a node that hasn't opened its damaged data directory, and rejects every request but the
@@ -91,7 +91,7 @@ pub async fn await_quarantine_order(
         incarnation: UNOPENED_INCARNATION,
         introduction,
     };
-    let port = Arc::new(DamagedNodePort { hello, ordered: SetOnce::new() });
+    let port = Arc::new(QuarantineOrderHandler { hello, ordered: SetOnce::new() });
     let links = network.open(port.clone(), port.clone()).await?;
     tokio::select! {
         _ = port.ordered.wait() => {}
@@ -101,18 +101,18 @@ pub async fn await_quarantine_order(
     Ok(port.ordered.initialized())
 }
 
-struct DamagedNodePort {
+struct QuarantineOrderHandler {
     hello: Hello,
     ordered: SetOnce<()>,
 }
 
-impl DamagedNodePort {
+impl QuarantineOrderHandler {
     fn waiting_message(&self) -> String {
         format!("node {} has a damaged data directory, and waits for the permit to heal itself", self.hello.node)
     }
 }
 
-impl PeerAuthorizer for DamagedNodePort {
+impl PeerAuthorizer for QuarantineOrderHandler {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -122,7 +122,7 @@ impl PeerAuthorizer for DamagedNodePort {
     }
 }
 
-impl RequestHandler for DamagedNodePort {
+impl RequestHandler for QuarantineOrderHandler {
     fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         let order = if request.method == Method::Quarantine.code() {
             decode_order(&request, UNOPENED_INCARNATION)
@@ -133,6 +133,6 @@ impl RequestHandler for DamagedNodePort {
             // The order may arrive twice.
             let _ = self.ordered.set(());
         }
-        Box::pin(ready(order.map(|_| Bytes::new()).map_err(refusal)))
+        Box::pin(ready(order.map(|_| Bytes::new()).map_err(call_refusal)))
     }
 }

@@ -26,17 +26,23 @@ pub(crate) struct WitnessResponse {
     pub has_verified: bool,
 }
 
-pub(super) async fn query(node: &LocalNode, witness: NodeId, request: &WitnessRequest) -> Option<WitnessResponse> {
+pub(super) async fn query_witness(
+    node: &LocalNode,
+    witness: NodeId,
+    request: &WitnessRequest,
+) -> Option<WitnessResponse> {
     if witness == node.config.node {
-        return Some(respond(node, request));
+        return Some(handle_witness_request(node, request));
     }
-    wire::decode(&wire::call_with(node.links().as_ref(), witness, Method::Witness, wire::encode(request)).await.ok()?)
-        .ok()
+    wire::decode(
+        &wire::call_with_body(node.links().as_ref(), witness, Method::Witness, wire::encode(request)).await.ok()?,
+    )
+    .ok()
 }
 
-pub(crate) fn respond(node: &LocalNode, request: &WitnessRequest) -> WitnessResponse {
+pub(crate) fn handle_witness_request(node: &LocalNode, request: &WitnessRequest) -> WitnessResponse {
     let integrity = node.config.store.integrity();
-    let has_ended = request.verify_for.is_some_and(|damaged| node.verifications.has_ended(damaged, integrity));
+    let has_ended = request.verify_for.is_some_and(|damaged| node.verifications.start_or_poll(damaged, integrity));
     let is_damaged = integrity.damaged_file().is_some();
     WitnessResponse {
         hears_it: node.mesh.gossip.recent_requesters().contains(&request.about),

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::{
-        layout::{put, read, survey},
+        layout::{compare_and_swap, read_from_leader, survey},
         membership::{local_node::LocalNode, replacement},
     },
     protocol::outcome::ServiceError,
@@ -26,25 +26,25 @@ pub(crate) async fn submit(
     if !router.cluster_format().supports(Capability::MovingReplicas) {
         return Ok(Err(LayoutChangeError::FormatTooOld));
     }
-    let layout = read(router, deadline).await?;
+    let layout = read_from_leader(router, deadline).await?;
     let healthy =
-        survey::summarize(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
+        survey::summarize_reports(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
     loop {
-        let before = read(router, deadline).await?;
+        let before = read_from_leader(router, deadline).await?;
         let mut layout = before.clone();
         if !layout.is_stored() {
             layout.replicas = node.config.tuning.replicas;
         }
         match layout.apply_change(order, &healthy) {
             Err(LayoutChangeError::NoSuchNode(id))
-                if replacement::registry(router).iter().any(|it| it.entry.id == id) =>
+                if replacement::read_node_registry(router).iter().any(|it| it.entry.id == id) =>
             {
                 return Ok(Err(LayoutChangeError::WasDrained(id)));
             }
             Err(refusal) => return Ok(Err(refusal)),
             Ok(()) => {}
         }
-        if layout == before || put(router, layout.clone(), deadline).await? {
+        if layout == before || compare_and_swap(router, layout.clone(), deadline).await? {
             return Ok(Ok(layout));
         }
     }

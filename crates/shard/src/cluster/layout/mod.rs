@@ -77,7 +77,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the current layout from the leader of the system shard.
-async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError> {
+async fn read_from_leader(router: &Router, deadline: Instant) -> Result<Layout, ServiceError> {
     let (stored, records): (Option<Box<Layout>>, Vec<NodeRecord>) =
         router.query(ShardId::SYSTEM, Query::Layout, deadline).await.into_result()?;
     Ok(stored
@@ -86,7 +86,7 @@ async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError
 }
 
 /// Stores a changed layout by compare-and-swap. Returns false if another change came first.
-async fn put(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
+async fn compare_and_swap(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
     if !changed.is_stored() {
         // Once a layout is stored, no node bootstraps a shard any more. So make sure that all shards exist.
         format_upgrade::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use crate::{
     cluster::{
         layout::{
-            IDLE_INTERVAL, STEP_TIMEOUT, put,
+            IDLE_INTERVAL, STEP_TIMEOUT, compare_and_swap,
             survey::{self, NodeReport},
         },
         membership::{local_node::LocalNode, replacement},
@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
     loop {
         let layout = changes.borrow_and_update().clone();
-        let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok());
+        let leads = router.local_replica(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok());
         let is_busy = leads && planner.run_round(&layout).await;
         if !leads {
             planner.stalled.clear();
@@ -57,7 +57,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Returns whether the planner may change the layout. A cluster keeps its initial layout until an operator requests
     /// a change, or the settings name a zone or a different number of replicas.
-    fn may_change(&self, layout: &Layout) -> bool {
+    fn may_change_layout(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
         layout.is_stored() || (is_asked_for && self.router.cluster_format().supports(Capability::MovingReplicas))
@@ -68,12 +68,12 @@ impl Planner<'_> {
         let mut reports =
             survey::collect_reports(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
         for id in layout.awaited.keys() {
-            if reports.contains_key(id) && self.node.check_keys_of(*id).await.is_err() {
+            if reports.contains_key(id) && self.node.check_peer_encryption_keys(*id).await.is_err() {
                 reports.remove(id);
             }
         }
-        let survey = survey::summarize(layout, &reports);
-        if !self.may_change(layout) {
+        let survey = survey::summarize_reports(layout, &reports);
+        if !self.may_change_layout(layout) {
             return self.balance_leaders(layout, survey).await;
         }
         let mut next = layout.clone();
@@ -82,8 +82,8 @@ impl Planner<'_> {
         }
         self.apply_reports(&mut next, &reports);
         let drained = next.remove_drained_nodes();
-        self.reverse_stalled(&mut next, &survey);
-        let awaits_leader = self.awaits_leader(&next, &survey);
+        self.reverse_stalled_moves(&mut next, &survey);
+        let awaits_leader = self.should_wait_for_leader(&next, &survey);
         // The restore's rate limit applies to all copies together, so shards are copied in parallel only if there is
         // none.
         let is_unthrottled = self.node.config.tuning.restore_bytes_per_s.is_none();
@@ -94,7 +94,7 @@ impl Planner<'_> {
             self.record_full_disk_stall(layout, &survey);
             return !layout.is_stable() || self.balance_leaders(layout, survey).await;
         }
-        match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
+        match compare_and_swap(self.router, next, Instant::now() + STEP_TIMEOUT).await {
             Ok(true) => {
                 drained.iter().for_each(|node| info!(%node, "the node is drained, and no longer a member"));
                 if let Some(begun) = begun {
@@ -112,11 +112,12 @@ impl Planner<'_> {
     fn apply_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, NodeReport>) {
         for (id, report @ NodeReport { probed, zone, .. }) in reports {
             if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
-                let previous = replacement::registry(self.router).into_iter().find(|record| record.entry.id == *id);
+                let previous =
+                    replacement::read_node_registry(self.router).into_iter().find(|record| record.entry.id == *id);
                 // Generation 0 is reserved for the nodes that bootstrap the cluster.
                 let generation =
                     Generation(previous.map_or(0, |previous| previous.entry.generation.0).saturating_add(1));
-                let mut entry = probed.entry(*id, generation);
+                let mut entry = probed.to_node_entry(*id, generation);
                 entry.peer_address.clone_from(address);
                 layout.admit_node(entry, zone.clone());
             } else if survey::is_from_member(layout, *id, report)
@@ -146,7 +147,7 @@ impl Planner<'_> {
         }
     }
 
-    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &ClusterHealthSnapshot) {
+    fn reverse_stalled_moves(&mut self, layout: &mut Layout, survey: &ClusterHealthSnapshot) {
         for shard in layout.shard_ids() {
             if layout.shard(shard).nodes_with_role(ReplicaRole::Joining).all(|node| survey.healthy.contains(&node)) {
                 self.stalled.remove(&shard);
@@ -160,7 +161,7 @@ impl Planner<'_> {
 
     /// Returns whether to postpone new moves because a moving shard has no leader. That is normal during a handover, so
     /// other shards move first only if it lasts longer than [`STALL_TIMEOUT`].
-    fn awaits_leader(&mut self, layout: &Layout, survey: &ClusterHealthSnapshot) -> bool {
+    fn should_wait_for_leader(&mut self, layout: &Layout, survey: &ClusterHealthSnapshot) -> bool {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
         self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
@@ -170,9 +171,9 @@ impl Planner<'_> {
     /// Requests one handover from a node that leads too many shards, and returns whether it succeeded.
     async fn balance_leaders(&self, layout: &Layout, mut survey: ClusterHealthSnapshot) -> bool {
         let map = self.router.context.mesh.map.load_full();
-        survey
-            .on_probation
-            .extend(layout.nodes.keys().filter(|node| !map.node_reports(**node, |health| !health.is_on_probation)));
+        survey.on_probation.extend(
+            layout.nodes.keys().filter(|node| !map.node_health_matches(**node, |health| !health.is_on_probation)),
+        );
         let Some((shard, to)) = layout.next_handover(&survey) else { return false };
         request_handover(self.router, shard, survey.leaders[&shard], to).await
     }
@@ -181,7 +182,7 @@ impl Planner<'_> {
 /// Requests that the leader of a shard hand it over to the node `to`, and returns whether that succeeded.
 async fn request_handover(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
     if leader == router.context.me.node {
-        let Some(shard) = router.local(shard) else { return false };
+        let Some(shard) = router.local_replica(shard) else { return false };
         return shard.hand_over_to(&[to].into()).await.is_ok();
     }
     let (method, body) = (Method::HandOver.code(), wire::encode(&to));

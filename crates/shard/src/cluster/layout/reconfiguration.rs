@@ -13,7 +13,7 @@ use tracing::{debug, info};
 
 use crate::{
     actor::shard_actor::Shard,
-    cluster::layout::{IDLE_INTERVAL, STEP_TIMEOUT, put, read},
+    cluster::layout::{IDLE_INTERVAL, STEP_TIMEOUT, compare_and_swap, read_from_leader},
     routing::router::Router,
 };
 
@@ -36,10 +36,9 @@ pub(crate) async fn run(router: Arc<Router>) {
         if here.iter().any(|shard| layout.shard(shard.id).is_moving()) {
             interval = CATCH_UP_POLL_INTERVAL;
         }
-        for (shard, stepped) in led
-            .iter()
-            .zip(join_all(led.iter().map(|shard| timeout(MEMBERSHIP_STEP_TIMEOUT, step(&router, shard)))).await)
-        {
+        for (shard, stepped) in led.iter().zip(
+            join_all(led.iter().map(|shard| timeout(MEMBERSHIP_STEP_TIMEOUT, reconfigure_shard(&router, shard)))).await,
+        ) {
             match stepped.unwrap_or_else(|late| Err(late.into())) {
                 Ok(()) => interval = CATCH_UP_POLL_INTERVAL,
                 Err(error) => debug!(shard = %shard.id, %error, "the shard doesn't have its members yet"),
@@ -50,30 +49,32 @@ pub(crate) async fn run(router: Arc<Router>) {
     }
 }
 
-fn members(layout: &Layout, shard: ShardId) -> (BTreeSet<MemberId>, BTreeSet<MemberId>) {
+fn target_members(layout: &Layout, shard: ShardId) -> (BTreeSet<MemberId>, BTreeSet<MemberId>) {
     let (voters, learners) = layout.target_members(shard);
     (voters.into_iter().collect(), learners.into_iter().collect())
 }
 
 fn needs_reconfiguration(layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
-    layout.shard(shard.id).is_moving() || status.joint || (status.voters, status.learners) != members(layout, shard.id)
+    layout.shard(shard.id).is_moving()
+        || status.joint
+        || (status.voters, status.learners) != target_members(layout, shard.id)
 }
 
 /// Moves the shard's Raft membership one step toward the layout. This node's copy of the layout may be stale, and could
 /// bring back deleted replicas. So it reads the layout from the system shard's leader, and confirms that it led in the
 /// same term before and after.
-async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn reconfigure_shard(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (group, me) = (&shard.group, shard.group.me());
     let term = group.status().term;
-    let mut layout = read(router, Instant::now() + STEP_TIMEOUT).await?;
+    let mut layout = read_from_leader(router, Instant::now() + STEP_TIMEOUT).await?;
     group.read_index().await?;
     let tuning = &router.context.tuning;
     group.set_move_rate_limit(match layout.is_forming {
         true => tuning.restore_bytes_per_s.unwrap_or(u64::MAX),
         false => tuning.timing.move_bytes_per_s,
     });
-    let (mut voters, mut learners) = members(&layout, shard.id);
+    let (mut voters, mut learners) = target_members(&layout, shard.id);
     let stays = voters.contains(&me);
     if !stays {
         let successors: BTreeSet<_> = voters.intersection(&group.status().voters).map(|voter| voter.node).collect();
@@ -86,7 +87,7 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
     }
     if group.reconcile_members(term, &voters, &learners).await? && stays && layout.shard(shard.id).is_moving() {
         layout.finish_move(shard.id);
-        if put(router, layout, Instant::now() + STEP_TIMEOUT).await? {
+        if compare_and_swap(router, layout, Instant::now() + STEP_TIMEOUT).await? {
             info!(shard = %shard.id, "a replica has moved");
         }
     }

@@ -30,7 +30,7 @@ pub(crate) struct NodeReport {
     pub leads: Vec<(ShardId, u64)>,
 }
 
-pub(crate) fn report(node: &LocalNode) -> NodeReport {
+pub(crate) fn local_report(node: &LocalNode) -> NodeReport {
     let serving = node.serving.load_full().filter(|_| !node.is_stopping());
     let led =
         serving.iter().flat_map(|serving| serving.router.local_shards()).filter(|shard| shard.check_leader().is_ok());
@@ -49,14 +49,17 @@ pub(super) async fn collect_reports(
 ) -> BTreeMap<NodeId, NodeReport> {
     let ask = async |id| {
         if id == node.config.node {
-            return Some((id, report(node)));
+            return Some((id, local_report(node)));
         }
-        Some((id, timeout(REPORT_TIMEOUT, wire::fetch(node.links().as_ref(), id, Method::Report)).await.ok()??))
+        Some((
+            id,
+            timeout(REPORT_TIMEOUT, wire::call_and_decode(node.links().as_ref(), id, Method::Report)).await.ok()??,
+        ))
     };
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }
 
-pub(super) fn summarize(layout: &Layout, reports: &BTreeMap<NodeId, NodeReport>) -> ClusterHealthSnapshot {
+pub(super) fn summarize_reports(layout: &Layout, reports: &BTreeMap<NodeId, NodeReport>) -> ClusterHealthSnapshot {
     let mut survey = ClusterHealthSnapshot::default();
     for (id, report) in reports.iter().filter(|(id, report)| is_from_member(layout, **id, report)) {
         if report.serves {

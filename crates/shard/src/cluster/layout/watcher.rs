@@ -41,19 +41,20 @@ pub(crate) fn update_peers(node: &LocalNode, before: Option<&Layout>, layout: &L
 
 /// Applies each new layout until the node stops or is drained.
 pub(crate) async fn run(node: Arc<LocalNode>, serving: Arc<ServingNode>) {
-    match follow(&node, &serving).await {
+    match apply_layout_changes(&node, &serving).await {
         Ok(()) => {
             warn!("{}", drained_message(node.config.node));
-            node.leave().await;
+            node.stop_after_removal().await;
         }
         Err(error) => (node.config.on_fatal)(format!("following the layout: {error}")),
     }
 }
 
-async fn follow(node: &LocalNode, serving: &ServingNode) -> Result<(), StartError> {
+async fn apply_layout_changes(node: &LocalNode, serving: &ServingNode) -> Result<(), StartError> {
     let ServingNode { router, replicas, .. } = serving;
     let (context, me) = (&router.context, node.config.node);
-    let mut applied = router.local(ShardId::SYSTEM).expect("every member has the system shard").group.applied_index();
+    let mut applied =
+        router.local_replica(ShardId::SYSTEM).expect("every member has the system shard").group.applied_index();
     loop {
         let (before, layout) = (context.layout(), Arc::new(newest(router).map_err(corrupt_layout_error)?.0));
         if layout.revision > before.revision {
@@ -71,7 +72,7 @@ async fn follow(node: &LocalNode, serving: &ServingNode) -> Result<(), StartErro
         // rejects it.
         let reports_drained =
             |other| node.links().last_refusal(other).is_some_and(|why| why.contains(&drained_message(me)));
-        if !layout.nodes.contains_key(&me) || context.others().into_iter().any(reports_drained) {
+        if !layout.nodes.contains_key(&me) || context.other_members().into_iter().any(reports_drained) {
             return Ok(());
         }
         if let Ok(Err(_)) = timeout(IDLE_INTERVAL, applied.changed()).await {

@@ -77,7 +77,7 @@ pub fn init_cluster(
 }
 
 /// Checks the configured nodes before anything else starts.
-pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
+pub(crate) fn validate_configured_nodes(config: &NodeConfig) -> Result<(), String> {
     let count = config.peers.len();
     if !config.peers.contains_key(&config.node) {
         return Err(format!("node {} is not among the configured nodes of the cluster", config.node));
@@ -91,8 +91,8 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 /// Probes all other nodes until each has responded, and returns the manifest, with the newest format that all support.
 /// Any member that connects to them later adopts them, see [`adopt_admitted_nodes`]. Returns `None` if a member of an
 /// existing cluster has accepted this node's connection.
-pub(crate) async fn gather_manifest(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
-    let (links, own) = (node.links().as_ref(), node.probe_response().entry(node.config.node, Generation(0)));
+pub(crate) async fn probe_nodes_for_manifest(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
+    let (links, own) = (node.links().as_ref(), node.probe_response().to_node_entry(node.config.node, Generation(0)));
     let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
     loop {
         if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
@@ -117,10 +117,10 @@ pub(crate) async fn gather_manifest(node: &LocalNode, cluster_id: u128, data_sha
                     "`onceward init` has run on node {id}, too, and must run on one node only. Stop all nodes but one, delete their \
                      data directories, and start them without it"
                 )),
-                None => node.check_keys_of(id).await.err(),
+                None => node.check_peer_encryption_keys(id).await.err(),
             });
             format = format.min(build.max_format);
-            nodes.push(probed.entry(id, Generation(0)));
+            nodes.push(probed.to_node_entry(id, Generation(0)));
         }
         node.bootstrap_blocker.lock().clone_from(&obstacle);
         let Some(why) = obstacle else {

@@ -57,7 +57,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     for shard in shards {
         let mut state = ShardState::open(store.clone(), shard)?;
         store.write(&convert_log(store.as_ref(), shard, state.applied())?)?;
-        while let Some(batch) = convert_batch(&mut state).map_err(unreadable(shard))? {
+        while let Some(batch) = convert_batch(&mut state).map_err(unreadable_rows_error(shard))? {
             state.flush()?;
             done += batch.rows;
             let now_us = config.clock.monotonic_us();
@@ -79,13 +79,13 @@ fn dry_run(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<ConversionStats
     let mut all = ConversionStats::default();
     for &shard in shards {
         let state = ShardState::open(store.clone(), shard)?;
-        let rows = dry_run_conversion(&state).map_err(unreadable(shard))?;
+        let rows = dry_run_conversion(&state).map_err(unreadable_rows_error(shard))?;
         all.rows += rows.rows;
         all.bytes += rows.bytes + convert_log(store.as_ref(), shard, state.applied())?.bytes() as u64;
     }
     Ok(all)
 }
 
-fn unreadable(shard: ShardId) -> impl Fn(RowsError) -> StartError {
+fn unreadable_rows_error(shard: ShardId) -> impl Fn(RowsError) -> StartError {
     move |error| StartError::Conversion(format!("shard {shard}: {error}"))
 }

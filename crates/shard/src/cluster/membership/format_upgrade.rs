@@ -49,7 +49,7 @@ pub enum UpgradeOutcome {
 }
 
 /// Returns the build of a member, if it is connected.
-pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<BuildInfo> {
+pub(crate) fn member_build_info(context: &MemberContext, node: NodeId) -> Option<BuildInfo> {
     if node == context.me.node {
         return Some(BuildInfo::own(context.tuning.max_format));
     }
@@ -86,11 +86,11 @@ pub(crate) async fn upgrade_led_shards(router: Arc<Router>, store: Arc<dyn Store
 }
 
 async fn upgrade_shard(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> CommandOutcome<Format> {
-    router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
+    router.submit_idempotent(shard, RaiseFormat { to }, deadline).await.0
 }
 
 /// Upgrades the cluster to the newest format that all members support, provided that they are all up.
-pub(crate) async fn finish(
+pub(crate) async fn finish_upgrade(
     node: &LocalNode,
     router: &Router,
     deadline: Instant,
@@ -105,7 +105,7 @@ pub(crate) async fn finish(
     let builds = join_all(members().map(|member| async move {
         // Probe the node, because one that hangs still looks connected.
         let is_up = member == context.me.node || wire::probe(context.links.as_ref(), member).await.is_some();
-        (member, build_of(context, member).filter(|_| is_up))
+        (member, member_build_info(context, member).filter(|_| is_up))
     }));
     let mut blocking = builds.await;
     let common = blocking.iter().filter_map(|(_, build)| Some(build.as_ref()?.max_format)).min();
@@ -113,7 +113,8 @@ pub(crate) async fn finish(
     blocking.retain(|(_, build)| build.is_none_or(|build| build.max_format < to));
     if blocking.is_empty() {
         let marked =
-            join_all(members().map(|member| async move { (member, request_mark(node, member, to).await) })).await;
+            join_all(members().map(|member| async move { (member, request_format_marker(node, member, to).await) }))
+                .await;
         blocking.extend(marked.into_iter().filter(|(_, is_marked)| !is_marked).map(|(member, _)| (member, None)));
     }
     if !blocking.is_empty() {
@@ -133,9 +134,9 @@ pub(crate) async fn upgrade_data_shards(router: &Router, to: Format, deadline: I
     upgraded.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
-async fn request_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
+async fn request_format_marker(node: &LocalNode, member: NodeId, format: Format) -> bool {
     if member == node.config.node {
-        return mark_directory(node, format).await.is_ok();
+        return write_format_marker(node, format).await.is_ok();
     }
     let (method, body) = (Method::MarkFormat.code(), wire::encode(&format));
     let request = Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: STEP_TIMEOUT };
@@ -143,7 +144,7 @@ async fn request_mark(node: &LocalNode, member: NodeId, format: Format) -> bool 
 }
 
 /// Marks the node's data directory with `format`, so that builds that don't support it refuse to open the directory.
-pub(crate) async fn mark_directory(node: &LocalNode, format: Format) -> Result<(), String> {
+pub(crate) async fn write_format_marker(node: &LocalNode, format: Format) -> Result<(), String> {
     let (store, max_format) = (node.config.store.clone(), node.config.tuning.max_format);
     if format > max_format {
         return Err(format!("this node supports formats up to {max_format}, not {format}"));

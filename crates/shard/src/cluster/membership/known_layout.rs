@@ -30,7 +30,7 @@ pub(crate) fn save(store: &dyn Store, layout: &Layout) -> Result<(), StorageErro
 /// Returns the newest layout that this node has, and the registry of nodes. Both are read from the local replica of the
 /// system shard at the same log index.
 pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsError> {
-    let system = router.local(ShardId::SYSTEM).expect("every member has the system shard");
+    let system = router.local_replica(ShardId::SYSTEM).expect("every member has the system shard");
     let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Layout))?;
     let (stored, records): (Option<Box<Layout>>, Vec<NodeRecord>) = answer.try_into().unwrap_or_default();
     let followed = router.context.layout();

@@ -29,7 +29,7 @@ use crate::{
     disk::DiskWatermark,
     protocol::wire::ProbeResponse,
     state_hash::StateHasher,
-    stats::Stats,
+    stats::NodeCounters,
 };
 
 /// The part of a node's state that exists from startup, even before it is a member.
@@ -43,7 +43,7 @@ pub(crate) struct LocalNode {
     pub serving: ArcSwapOption<ServingNode>,
     /// Set once the node serves.
     pub serving_started: SetOnce<()>,
-    pub stats: Arc<Stats>,
+    pub stats: Arc<NodeCounters>,
     pub disk: Arc<DiskWatermark>,
     stopping: AtomicBool,
     /// Set once the node has been drained and has stopped serving.
@@ -119,21 +119,21 @@ impl LocalNode {
         }
     }
 
-    pub(crate) async fn check_keys_of(&self, new: NodeId) -> Result<(), String> {
-        self.config.tuning.common.check_keys_of(self.config.node, self.links().as_ref(), new).await
+    pub(crate) async fn check_peer_encryption_keys(&self, new: NodeId) -> Result<(), String> {
+        self.config.tuning.common.check_peer_encryption_keys(self.config.node, self.links().as_ref(), new).await
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    pub(crate) fn has_left(&self) -> bool {
+    pub(crate) fn has_left_cluster(&self) -> bool {
         self.left.load(Ordering::Acquire)
     }
 
     /// Returns a warning for each difference between the configured nodes and the cluster's members. There are none
     /// once a layout is stored, because that has the addresses itself.
-    pub(crate) fn warnings(&self, layout: &Layout) -> Vec<String> {
+    pub(crate) fn peer_config_warnings(&self, layout: &Layout) -> Vec<String> {
         if layout.is_stored() {
             return Vec::new();
         }
@@ -153,7 +153,7 @@ impl LocalNode {
     }
 
     pub(crate) fn standby_reason(&self) -> String {
-        if self.has_left() {
+        if self.has_left_cluster() {
             return known_layout::drained_message(self.config.node);
         }
         let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
@@ -170,7 +170,7 @@ impl LocalNode {
     }
 
     /// Resets a bootstrap node to an empty standby node, because the cluster already exists.
-    pub(crate) async fn stand_by(&self) -> Result<(), StartError> {
+    pub(crate) async fn reset_to_standby(&self) -> Result<(), StartError> {
         let _entering = self.membership_lock.lock().await;
         warn!("the other nodes have a cluster already, so this one founds none and stands by");
         let identity = Identity { membership: Membership::Empty, ..self.identity.lock().clone() };
@@ -181,13 +181,13 @@ impl LocalNode {
     }
 
     /// Stops serving because the layout no longer contains this node. From then on it rejects all requests and peers.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn stop_after_removal(&self) {
         self.left.store(true, Ordering::Release);
         let Some(serving) = self.serving.swap(None) else { return };
-        serving.idempotency.stop_waiting();
-        serving.webhooks.stop_waiting();
+        serving.idempotency.cancel_waiting_calls();
+        serving.webhooks.cancel_long_polls();
         serving.stop().await;
-        serving.router.context.others().into_iter().for_each(|node| self.links().forget_peer(node));
+        serving.router.context.other_members().into_iter().for_each(|node| self.links().forget_peer(node));
         self.background.stop();
     }
 

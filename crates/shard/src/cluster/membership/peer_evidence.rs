@@ -22,7 +22,7 @@ const VERIFICATION_TTL: Duration = Duration::from_secs(900);
 pub(crate) struct FileVerifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
 
 impl FileVerifications {
-    pub(crate) fn has_ended(&self, damaged: u128, integrity: &dyn StoreIntegrity) -> bool {
+    pub(crate) fn start_or_poll(&self, damaged: u128, integrity: &dyn StoreIntegrity) -> bool {
         let mut rounds = self.0.lock();
         rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < VERIFICATION_TTL);
         let (round, requested_at) =

@@ -41,8 +41,8 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the registry of nodes from the local replica of the system shard. It is empty until it has first been written.
-pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
-    let Some(system) = router.local(ShardId::SYSTEM) else { return Vec::new() };
+pub(crate) fn read_node_registry(router: &Router) -> Vec<NodeRecord> {
+    let Some(system) = router.local_replica(ShardId::SYSTEM) else { return Vec::new() };
     let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Nodes));
     answer.ok().and_then(|answer| answer.try_into().ok()).unwrap_or_default()
 }
@@ -50,7 +50,7 @@ pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
 /// Returns the registry's records of the current members, which excludes drained nodes.
 pub(crate) fn member_records(router: &Router) -> Vec<NodeRecord> {
     let layout = router.context.layout();
-    registry(router).into_iter().filter(|record| layout.nodes.contains_key(&record.entry.id)).collect()
+    read_node_registry(router).into_iter().filter(|record| layout.nodes.contains_key(&record.entry.id)).collect()
 }
 
 /// Returns the members other than `without` that respond from their registered data directory, and that vote in all
@@ -89,7 +89,8 @@ pub(crate) fn check_majorities_without(router: &Router, node: NodeId, live: &BTr
 /// Fails if `node` is still running, and has the only replica of some shard that is neither damaged nor down.
 fn check_other_intact_replica(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let map = router.context.mesh.map.load();
-    let intact = live.iter().copied().filter(|other| !map.node_reports(*other, |health| health.damaged_file.is_some()));
+    let intact =
+        live.iter().copied().filter(|other| !map.node_health_matches(*other, |health| health.damaged_file.is_some()));
     let shards = router.context.layout().shards_only_on(node, &intact.collect());
     if shards.is_empty() || !map.0.contains_key(&node) {
         return Ok(());
@@ -108,19 +109,19 @@ pub(crate) async fn begin(
     if !router.context.layout().nodes.contains_key(&node) {
         return Ok(Ok(NodeReply::NotFound));
     }
-    let live = timeout_at(deadline, live_nodes(router, &registry(router), node)).await;
+    let live = timeout_at(deadline, live_nodes(router, &read_node_registry(router), node)).await;
     let late = |_| ServiceError::Unavailable {
         reason: "the other nodes did not answer in time".to_owned(),
         retry_after_ms: 1_000,
     };
     let live = live.map_err(late)?;
     match check_majorities_without(router, node, &live).and_then(|()| check_other_intact_replica(router, node, &live)) {
-        Ok(()) => await_empty_directory(router, node, deadline).await.map(Ok),
+        Ok(()) => submit_begin_replace(router, node, deadline).await.map(Ok),
         Err(why) => Ok(Err(why)),
     }
 }
 
-async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
+async fn submit_begin_replace(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
     let manifest = &router.context.manifest;
     let reply = submit_node_command(router, SystemCommand::BeginReplace { node }, deadline).await?;
     if reply != NodeReply::NotFound {
@@ -178,17 +179,17 @@ pub(crate) async fn run(router: Arc<Router>) {
     // adoption of other nodes.
     let mut membership_changes = JoinSet::new();
     loop {
-        let mut records = registry(&router);
+        let mut records = read_node_registry(&router);
         let layout = router.context.layout().with_latest_generations(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
         bootstrap::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
-        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
+        let leads_system = router.local_replica(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
         if leads_system && records.is_empty() {
             let manifest = router.context.manifest.clone();
-            submit(&router, SystemCommand::RecordManifest { manifest }).await;
+            submit_system_command(&router, SystemCommand::RecordManifest { manifest }).await;
         }
         for record in records.iter().filter(|record| leads_system && record.replace == ReplaceState::Awaited) {
-            admit(&router, record).await;
+            admit_new_generation(&router, record).await;
         }
         while membership_changes.try_join_next().is_some() {}
         if membership_changes.is_empty() {
@@ -208,11 +209,11 @@ async fn reconcile_members(router: Arc<Router>, layout: Layout, records: Vec<Nod
         add_to_led_shards(&router, &layout, &node.entry).await;
     }
     for record in records.iter().filter(|record| record.replace == ReplaceState::Filling) {
-        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
+        let leads_system = router.local_replica(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
         if leads_system && has_joined_all_shards(&router, &layout, record).await {
             let (node, generation) = (record.entry.id, record.entry.generation);
             info!(%node, "the replacement votes in all its shards");
-            submit(&router, SystemCommand::FinishReplace { node, generation }).await;
+            submit_system_command(&router, SystemCommand::FinishReplace { node, generation }).await;
         }
     }
 }
@@ -225,24 +226,24 @@ fn is_connected_member(context: &MemberContext, entry: &NodeEntry) -> bool {
         || hello.is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
 }
 
-async fn submit(router: &Router, command: SystemCommand) -> CommandOutcome<SystemReply> {
+async fn submit_system_command(router: &Router, command: SystemCommand) -> CommandOutcome<SystemReply> {
     router.submit(ShardId::SYSTEM, command, Instant::now() + STEP_TIMEOUT).await
 }
 
 /// Records the node's new, empty data directory as its next generation, if the node is connected.
-async fn admit(router: &Router, record: &NodeRecord) {
+async fn admit_new_generation(router: &Router, record: &NodeRecord) {
     let node = record.entry.id;
     let Some(probed) = wire::probe(router.context.links.as_ref(), node).await else { return };
     if probed.cluster_id.is_some() {
         return;
     }
     let MemberContext { tuning, me, links, stats, .. } = router.context.as_ref();
-    if let Err(why) = tuning.common.check_keys_of(me.node, links.as_ref(), node).await {
+    if let Err(why) = tuning.common.check_peer_encryption_keys(me.node, links.as_ref(), node).await {
         return stats.stalls.record(node, format!("Node {node} is not let in: {why}."));
     }
     // The registry assigns the next generation itself, and ignores the one passed here.
-    let entry = probed.entry(node, record.entry.generation);
-    let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.downcast();
+    let entry = probed.to_node_entry(node, record.entry.generation);
+    let admitted = submit_system_command(router, SystemCommand::AdmitReplacement { entry }).await.downcast();
     if let CommandOutcome::Applied(NodeReply::Recorded(record)) = admitted {
         info!(%node, generation = record.entry.generation.0, "an empty directory becomes the node's next generation");
     }
@@ -258,7 +259,7 @@ async fn add_to_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) 
         }
         let status = shard.group.status();
         let mut present = status.voters.iter().chain(&status.learners).filter(|member| member.node == new.node);
-        let changed = match present.clone().copied().find(|member| is_older(*member, new)) {
+        let changed = match present.clone().copied().find(|member| is_older_generation(*member, new)) {
             Some(old) => shard.group.replace_member(old, new).await,
             None if present.next().is_none() => shard.group.add_learner(new).await,
             None => continue,
@@ -270,7 +271,7 @@ async fn add_to_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) 
     }
 }
 
-fn is_older(member: MemberId, new: MemberId) -> bool {
+fn is_older_generation(member: MemberId, new: MemberId) -> bool {
     member.node == new.node && member.generation < new.generation
 }
 
@@ -279,10 +280,10 @@ async fn has_joined_all_shards(router: &Router, layout: &Layout, record: &NodeRe
     for shard in layout.shard_ids() {
         let Some(replica) = layout.shard(shard).replica_on(record.entry.id) else { continue };
         let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
-        let Some(members) = members(router, shard).await else { return false };
+        let Some(members) = fetch_shard_members(router, shard).await else { return false };
         let place = if replica.role.is_voter_after_move() { &members.voters } else { &members.learners };
         let mut all = members.voters.iter().chain(&members.learners);
-        if !place.contains(&new.to_u64()) || all.any(|member| is_older(MemberId::from_u64(*member), new)) {
+        if !place.contains(&new.to_u64()) || all.any(|member| is_older_generation(MemberId::from_u64(*member), new)) {
             return false;
         }
     }
@@ -290,11 +291,11 @@ async fn has_joined_all_shards(router: &Router, layout: &Layout, record: &NodeRe
 }
 
 /// Fetches the Raft members of a shard from its leader. It tries the presumed leader first, and then every voter.
-async fn members(router: &Router, shard: ShardId) -> Option<ShardMembers> {
+async fn fetch_shard_members(router: &Router, shard: ShardId) -> Option<ShardMembers> {
     let believed = router.believed_leader(shard);
     for node in believed.into_iter().chain(router.context.layout().voters(shard)) {
         let members = if node == router.context.me.node {
-            router.local(shard).map(|shard| local_members(&shard))
+            router.local_replica(shard).map(|shard| local_shard_members(&shard))
         } else {
             query_members(router, shard, node).await
         };
@@ -316,7 +317,7 @@ pub(crate) async fn query_members(router: &Router, shard: ShardId, node: NodeId)
     wire::decode(&router.context.links.call(node, request).await.ok()?).ok()
 }
 
-pub(crate) fn local_members(shard: &Shard) -> ShardMembers {
+pub(crate) fn local_shard_members(shard: &Shard) -> ShardMembers {
     let status = shard.group.status();
     ShardMembers {
         led_here: shard.check_leader().is_ok() && !status.joint,

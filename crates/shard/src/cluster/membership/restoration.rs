@@ -104,19 +104,23 @@ impl Restoration {
         (0..=self.data_shards).map(ShardId)
     }
 
-    pub fn load(&self, shard: ShardId) -> Result<ShardLoader, RestoreError> {
-        let mut state = self.open(shard)?;
+    pub fn shard_loader(&self, shard: ShardId) -> Result<ShardLoader, RestoreError> {
+        let mut state = self.open_shard(shard)?;
         Ok(ShardLoader { install: state.begin_install(self.free_space.clone()), state })
     }
 
     /// Returns the secret values of a loaded shard's next page of endpoints, starting after `after`.
-    pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<SecretsPage, RestoreError> {
-        Ok(list_secrets(&self.open(shard)?, after)?)
+    pub fn endpoint_secrets_page(
+        &self,
+        shard: ShardId,
+        after: Option<EndpointKey>,
+    ) -> Result<SecretsPage, RestoreError> {
+        Ok(list_secrets(&self.open_shard(shard)?, after)?)
     }
 
     /// Returns the gates of the loaded system shard.
     pub fn gates(&self) -> Result<Vec<Gate>, RestoreError> {
-        Ok(gate_set_if_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
+        Ok(gate_set_if_newer(&self.open_shard(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
     }
 
     /// Rewrites the loaded rows for the new cluster, and gives the store a member's identity. A shard that was not
@@ -128,23 +132,23 @@ impl Restoration {
         entropy: &dyn Entropy,
     ) -> Result<(u128, RestoreRecord), RestoreError> {
         for shard in self.shards() {
-            let format = Format::load(&self.open(shard)?)?;
+            let format = Format::load(&self.open_shard(shard)?)?;
             cluster.check_format_supported(format)?;
             self.store.upgrade_format(format)?;
         }
-        let mut system = self.open(ShardId::SYSTEM)?;
+        let mut system = self.open_shard(ShardId::SYSTEM)?;
         inherit_earlier_restore(&mut restored, RestoreRecord::load(&system)?)?;
         let mut identity = Identity::new(cluster.node, Membership::Empty, entropy);
-        let (manifest, layout) = cluster.plan(identity.incarnation, self.data_shards, entropy.nonce());
+        let (manifest, layout) = cluster.manifest_and_layout(identity.incarnation, self.data_shards, entropy.nonce());
         let me = MemberId::new(cluster.node, Generation(0));
 
         let mut copied = CopiedRevisions::default();
         for shard in self.shards().skip(1) {
-            copied.raise_to_shard(&self.open(shard)?)?;
+            copied.raise_to_shard(&self.open_shard(shard)?)?;
         }
         let copies = rewrite_system_shard(&mut system, &manifest, &layout, copied, &restored)?;
         for shard in self.shards().skip(1) {
-            let (mut state, seat) = (self.open(shard)?, ShardIdAndCount { shard, data_shards: self.data_shards });
+            let (mut state, seat) = (self.open_shard(shard)?, ShardIdAndCount { shard, data_shards: self.data_shards });
             let mut rewrite = DataShardRewriter::begin(&mut state, seat, &restored, &copies)?;
             restored.indeterminate += loop {
                 match rewrite.next_batch(&mut state)? {
@@ -164,7 +168,7 @@ impl Restoration {
         Ok((cluster_id, restored))
     }
 
-    pub(super) fn open(&self, shard: ShardId) -> Result<ShardState, StorageError> {
+    pub(super) fn open_shard(&self, shard: ShardId) -> Result<ShardState, StorageError> {
         ShardState::open(self.store.clone(), shard)
     }
 }
@@ -180,7 +184,7 @@ impl RestoreTarget {
         Err(RestoreError::Refused(format!("a restored cluster has format {format}: {advice}")))
     }
 
-    fn plan(&self, incarnation: u128, data_shards: u16, cluster_id: u128) -> (Manifest, Layout) {
+    fn manifest_and_layout(&self, incarnation: u128, data_shards: u16, cluster_id: u128) -> (Manifest, Layout) {
         let PeerConfig { peer_address, http_address } = self.peers[&self.node].clone();
         let own = NodeEntry { id: self.node, generation: Generation(0), incarnation, http_address, peer_address };
         let manifest = Manifest { cluster_id, data_shards, nodes: vec![own], format: self.format };

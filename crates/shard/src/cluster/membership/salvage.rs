@@ -15,7 +15,7 @@ const FLUSH_BYTES: usize = 2 << 20;
 
 /// Which of a shard's rows are lost to damaged table files, ordered from the mildest loss to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LostRows {
+pub enum RowLossSeverity {
     None,
     SomeKeys,
     /// Limits and webhooks are lost. Only idempotency keys are left, and maybe not all of them.
@@ -32,44 +32,53 @@ impl<'s> Salvager<'s> {
         Salvager([base].into_iter().chain(equal).collect())
     }
 
-    pub(super) fn lost_rows(&self) -> Result<LostRows, RestoreError> {
+    pub(super) fn lost_rows(&self) -> Result<RowLossSeverity, RestoreError> {
         let cost = |RowRange { table, from, to }| match table {
             // In the system shard, the expiry index only schedules deletions, so losing it loses no data.
-            Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
-            _ if can_keep_rest_after_losing_range(table, &from, &to) => LostRows::SomeKeys,
-            _ => LostRows::LimitsAndWebhooks,
+            Table::Expiry if self.0[0].shard().is_system() => RowLossSeverity::None,
+            _ if can_keep_rest_after_losing_range(table, &from, &to) => RowLossSeverity::SomeKeys,
+            _ => RowLossSeverity::LimitsAndWebhooks,
         };
-        Ok(read(&self.0, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))
+        Ok(read_from_any_replica(&self.0, RowRange::all(), |_, _, _| Ok(()))?
+            .into_iter()
+            .map(cost)
+            .max()
+            .unwrap_or(RowLossSeverity::None))
     }
 
     /// Copies the rows that can be kept into an empty state, and returns the key ranges that no replica could read.
-    pub(super) fn copy(&self, into: &mut ShardState, lost: LostRows) -> Result<Vec<RowRange>, RestoreError> {
+    pub(super) fn copy_readable_rows(
+        &self,
+        into: &mut ShardState,
+        lost: RowLossSeverity,
+    ) -> Result<Vec<RowRange>, RestoreError> {
         if let Some(applied) = self.0[0].applied() {
             into.set_applied(Bytes::copy_from_slice(applied));
         }
         let stays = |_: &ShardState, table, key: &Bytes| {
-            lost < LostRows::LimitsAndWebhooks || is_kept_with_idempotency_keys(table, key)
+            lost < RowLossSeverity::LimitsAndWebhooks || is_kept_with_idempotency_keys(table, key)
         };
-        Ok(copy(&self.0, RowRange::all(), into, stays)?)
+        Ok(copy_readable_rows(&self.0, RowRange::all(), into, stays)?)
     }
 
     /// Replaces all rows of `into`, except its idempotency keys, with those of these replicas.
     pub(super) fn copy_limits_and_webhooks(&self, into: &mut ShardState) -> Result<(), StorageError> {
         // First delete the limit and webhook rows that replaying the log may have created.
         let own = ShardState::open_to_read(into.rows().store().clone(), into.shard())?;
-        read(&[&own], RowRange::all(), |table, key, _| {
+        read_from_any_replica(&[&own], RowRange::all(), |table, key, _| {
             if table == Table::State && !is_kept_with_idempotency_keys(table, &key) {
                 into.delete(table, key);
             }
             Ok(())
         })?;
-        copy(&self.0, RowRange::all(), into, |_, table, key| !is_kept_with_idempotency_keys(table, key)).map(drop)
+        copy_readable_rows(&self.0, RowRange::all(), into, |_, table, key| !is_kept_with_idempotency_keys(table, key))
+            .map(drop)
     }
 }
 
 /// Fills unreadable key ranges with the idempotency keys of replicas at other log positions, trying the best one first.
 /// It then repairs the remaining inconsistencies.
-pub(super) fn fill_holes(
+pub(super) fn fill_unreadable_ranges(
     from: &[&ShardState],
     holes: &[RowRange],
     into: &mut ShardState,
@@ -80,7 +89,7 @@ pub(super) fn fill_holes(
         let fits = |rows: &ShardState, table, key: &Bytes| {
             can_fill_from_other_copy(rows, *source, table, key).unwrap_or(false)
         };
-        copy(&[source], holes.to_vec(), into, fits)?;
+        copy_readable_rows(&[source], holes.to_vec(), into, fits)?;
     }
     let mut after = None;
     while let Some(last) = repair_batch(into, after.as_deref(), wall_ms)? {
@@ -90,14 +99,14 @@ pub(super) fn fill_holes(
     Ok(())
 }
 
-fn copy(
+fn copy_readable_rows(
     from: &[&ShardState],
     ranges: Vec<RowRange>,
     into: &mut ShardState,
     should_copy: impl Fn(&ShardState, Table, &Bytes) -> bool,
 ) -> Result<Vec<RowRange>, StorageError> {
     let mut unflushed = 0;
-    let holes = read(from, ranges, |table, key, value| {
+    let holes = read_from_any_replica(from, ranges, |table, key, value| {
         if should_copy(into, table, &key) {
             unflushed += key.len() + value.len();
             into.put(table, key, Bytes::copy_from_slice(value));
@@ -112,7 +121,7 @@ fn copy(
 }
 
 /// Reads each row from the first replica in which it is readable, and returns the key ranges that are readable in none.
-fn read(
+fn read_from_any_replica(
     replicas: &[&ShardState],
     mut ranges: Vec<RowRange>,
     mut visit: impl FnMut(Table, Bytes, &[u8]) -> Result<(), StorageError>,

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::{
-    actor::replicas::Replicas,
+    actor::replicas::ReplicaManager,
     cluster::membership::replacement,
     config::{NodeConfig, StartError},
     context::MemberContext,
@@ -36,13 +36,13 @@ pub(crate) struct ServingNode {
     pub webhooks: WebhookService,
     pub gates: Arc<GateCache>,
     pub exports: Arc<RunningExports>,
-    pub replicas: Replicas,
+    pub replicas: ReplicaManager,
 }
 
 impl ServingNode {
     /// Opens the shards that this node holds. Their groups run once [`ServingNode::run`] is called.
     pub(crate) async fn start(config: &NodeConfig, context: Arc<MemberContext>) -> Result<ServingNode, StartError> {
-        let replicas = Replicas::open(config, context.clone()).await?;
+        let replicas = ReplicaManager::open(config, context.clone()).await?;
         let router = Arc::new(Router::new(context.clone(), replicas.slots.clone()));
         let (policies, gates) = (Arc::new(PolicyCache::default()), Arc::new(GateCache::default()));
         let limits = Arc::new(LimitService {
@@ -51,13 +51,13 @@ impl ServingNode {
             local: FallbackBuckets::new(context.clock.clone(), context.entropy.nonce()),
             policies: policies.clone(),
         });
-        if let Some(system) = router.local(ShardId::SYSTEM) {
-            context.background.spawn(policies.follow(system.clone()));
-            context.background.spawn(gates.clone().follow(system));
+        if let Some(system) = router.local_replica(ShardId::SYSTEM) {
+            context.background.spawn(policies.sync_from_replica(system.clone()));
+            context.background.spawn(gates.clone().sync_from_replica(system));
         }
         context.background.spawn(reconcile(router.clone()));
         context.background.spawn(date::keep_in_sync(router.clone()));
-        context.background.spawn(overdue::finish(router.clone()));
+        context.background.spawn(overdue::run_recovery_loop(router.clone()));
         Ok(ServingNode {
             limits,
             idempotency: IdempotencyService::new(router.clone(), context.clone()),
@@ -93,12 +93,12 @@ impl ServingNode {
         // Also close the shards that other nodes lead, so that this node answers nothing from memory if one is handed
         // to it.
         let shards: Vec<_> = self.router.local_shards().collect();
-        let _closed = join_all(shards.iter().map(|shard| shard.close())).await;
-        let others = &self.router.context.others().into_iter().collect();
+        let _closed = join_all(shards.iter().map(|shard| shard.suspend_memory_checks())).await;
+        let others = &self.router.context.other_members().into_iter().collect();
         // A shard with a single voter can't be handed over.
         let led = shards.iter().filter(|shard| shard.check_leader().is_ok() && shard.group.status().voters.len() > 1);
         join_all(led.map(|shard| async move {
-            match timeout(HANDOVER_TIMEOUT, shard.hand_over_after_close(others)).await {
+            match timeout(HANDOVER_TIMEOUT, shard.hand_over_while_suspended(others)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(shard = %shard.id, %error, "leadership was not handed over"),
                 Err(_) => warn!(shard = %shard.id, "leadership was not handed over in {HANDOVER_TIMEOUT:?}"),

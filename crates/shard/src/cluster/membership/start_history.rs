@@ -20,7 +20,7 @@ use crate::config::StartError;
 const OWN_STARTS_MAX: usize = 10_000;
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
-struct StartsRow {
+struct StartHistoryRow {
     /// The random numbers of this directory's own starts, oldest first.
     own: Vec<u64>,
     seen: BTreeMap<NodeId, NodeStart>,
@@ -33,7 +33,7 @@ pub(crate) struct StartHistory {
     pub current: NodeStart,
     store: Arc<dyn Store>,
     /// An in-memory copy of the stored row. It is updated only after a write is on disk.
-    row: Mutex<StartsRow>,
+    row: Mutex<StartHistoryRow>,
     /// Serializes writes of the row. It is a separate lock, so that readers don't wait for the disk.
     writing: Mutex<()>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct StartHistory {
 impl StartHistory {
     /// Records this start of the node. Fails if the directory is known to be a stale copy, unless the operator accepts
     /// that.
-    pub(crate) fn begin(
+    pub(crate) fn record_own_start(
         node: NodeId,
         incarnation: u128,
         store: Arc<dyn Store>,
@@ -53,13 +53,14 @@ impl StartHistory {
             detail: error.to_string(),
         };
         let stored = store.get(Family::RaftMeta, &keys::starts())?;
-        let row: StartsRow = stored.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?.unwrap_or_default();
+        let row: StartHistoryRow =
+            stored.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?.unwrap_or_default();
         if let Some(peer) = row.old_copy_by.filter(|_| !accepts_old_copy) {
             return Err(StartError::Identity(stale_copy_message(node, peer)));
         }
         let current = NodeStart { incarnation, number: entropy.nonce() as u64 };
         let starts = StartHistory { node, current, store, row: Mutex::new(row), writing: Mutex::default() };
-        starts.change(|row| {
+        starts.update_row(|row| {
             row.old_copy_by = None;
             row.own.push(current.number);
             row.own.drain(..row.own.len().saturating_sub(OWN_STARTS_MAX));
@@ -80,29 +81,29 @@ impl StartHistory {
             return Ok(());
         }
         let why = stale_copy_message(self.node, peer.node);
-        Err(match self.change(|row| row.old_copy_by = Some(peer.node)) {
+        Err(match self.update_row(|row| row.old_copy_by = Some(peer.node)) {
             Ok(()) => why,
             Err(error) => format!("{why} ({error})"),
         })
     }
 
     /// Returns the peer's current start, unless it is already stored.
-    pub(crate) fn unrecorded_start(&self, peer: &Hello) -> Option<NodeStart> {
+    pub(crate) fn unrecorded_peer_start(&self, peer: &Hello) -> Option<NodeStart> {
         let start = NodeStart { incarnation: peer.incarnation, number: peer.introduction?.start };
         (self.seen(peer.node) != Some(start)).then_some(start)
     }
 
     /// Stores the start of a peer, and blocks until it is on disk.
-    pub(crate) fn remember(&self, node: NodeId, start: NodeStart) -> Result<(), StorageError> {
-        self.change(|row| {
+    pub(crate) fn record_peer_start(&self, node: NodeId, start: NodeStart) -> Result<(), StorageError> {
+        self.update_row(|row| {
             row.seen.insert(node, start);
         })
     }
 
-    fn change(&self, change: impl FnOnce(&mut StartsRow)) -> Result<(), StorageError> {
+    fn update_row(&self, update_row: impl FnOnce(&mut StartHistoryRow)) -> Result<(), StorageError> {
         let _writing = self.writing.lock();
         let mut row = self.row.lock().clone();
-        change(&mut row);
+        update_row(&mut row);
         if row != *self.row.lock() {
             let mut set = WriteSet::new();
             set.put(Family::RaftMeta, keys::starts(), codec::encode(&row));

@@ -18,7 +18,7 @@ use crate::cluster::membership::{
     identity::{Identity, Membership},
     known_layout,
     restoration::{Restoration, RestoreError},
-    salvage::{LostRows, Salvager, fill_holes},
+    salvage::{RowLossSeverity, Salvager, fill_unreadable_ranges},
 };
 
 /// The surviving data directories of a cluster, and what can be recovered from them.
@@ -62,7 +62,7 @@ pub struct BestReplica {
     pub wall_ms: Option<u64>,
     /// Whether some of its rows are unreadable. They are taken from other replicas that have them.
     pub is_damaged: bool,
-    pub lost_rows: LostRows,
+    pub lost_rows: RowLossSeverity,
 }
 
 struct SurvivingReplica {
@@ -74,7 +74,7 @@ struct SurvivingReplica {
 }
 
 impl SurvivingReplica {
-    fn read_rows(&self) -> Result<(), RestoreError> {
+    fn check_rows_readable(&self) -> Result<(), RestoreError> {
         Ok(self.state.rows().freeze()?.chunks().try_for_each(|chunk| chunk.map(drop))?)
     }
 }
@@ -129,7 +129,7 @@ impl Survivors {
 
     /// Loads the best replica of a shard into the new cluster, and replays its whole log. The stores in `intact_tables`
     /// may supply rows that are otherwise lost to damage.
-    pub fn load(
+    pub fn load_best_replica(
         &self,
         shard: ShardId,
         into: &Restoration,
@@ -139,7 +139,7 @@ impl Survivors {
             return Ok(());
         };
         let mut replicas: Vec<SurvivingReplica> =
-            self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
+            self.directories.iter().filter_map(|it| it.open_replica(shard).ok()?).collect();
         replicas.sort_by_key(|replica| Reverse(replica.reached.last));
         let find = |node| {
             let gone = || RestoreError::Refused(format!("the replica of node {node} can't be read again"));
@@ -148,12 +148,12 @@ impl Survivors {
         let (base, states) = (newer_keys.unwrap_or(best), replicas.iter().map(|replica| &replica.state));
         let old = find(base.node)?;
         if base.is_damaged {
-            let mut new = into.open(shard)?;
-            let holes = Salvager::new(&old.state, states.clone()).copy(&mut new, base.lost_rows)?;
+            let mut new = into.open_shard(shard)?;
+            let holes = Salvager::new(&old.state, states.clone()).copy_readable_rows(&mut new, base.lost_rows)?;
             let older: Vec<_> =
                 intact_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
-            if base.lost_rows != LostRows::None {
-                fill_holes(
+            if base.lost_rows != RowLossSeverity::None {
+                fill_unreadable_ranges(
                     &Vec::from_iter(replicas.iter().map(|it| &it.state).chain(&older)),
                     &holes,
                     &mut new,
@@ -161,7 +161,7 @@ impl Survivors {
                 )?;
             }
         } else {
-            let mut loading = into.load(shard)?;
+            let mut loading = into.shard_loader(shard)?;
             for chunk in old.state.rows().freeze()?.chunks() {
                 loading.write_chunk(&chunk?.0.into())?;
             }
@@ -169,12 +169,12 @@ impl Survivors {
         }
         restore::replay_unapplied_entries(
             old.state.rows().store(),
-            &mut into.open(shard)?,
+            &mut into.open_shard(shard)?,
             into.data_shards,
             old.log_damage.is_some(),
         )?;
         if newer_keys.is_some() {
-            Salvager::new(&find(best.node)?.state, states).copy_limits_and_webhooks(&mut into.open(shard)?)?;
+            Salvager::new(&find(best.node)?.state, states).copy_limits_and_webhooks(&mut into.open_shard(shard)?)?;
         }
         Ok(())
     }
@@ -191,48 +191,48 @@ impl ShardSurvivors {
         for directory in directories {
             let mut report_damage =
                 |error| damage.push(format!("Shard {shard} is damaged in {}: {error}.", directory.name));
-            if let Ok(Some(mut replica)) = directory.replica(shard).map_err(&mut report_damage) {
+            if let Ok(Some(mut replica)) = directory.open_replica(shard).map_err(&mut report_damage) {
                 let has_lost_writes =
                     replica.log_damage.take().map(&mut report_damage).is_some() || directory.has_lost_writes;
-                let is_damaged = replica.read_rows().map_err(report_damage).is_err();
+                let is_damaged = replica.check_rows_readable().map_err(report_damage).is_err();
                 replicas.push((replica, is_damaged, has_lost_writes));
             }
         }
         let (mut left, mut intact) = (Vec::new(), BTreeSet::new());
         for (SurvivingReplica { member, state, reached, .. }, is_damaged, has_lost_writes) in &replicas {
             let salvager = Salvager::new(state, replicas.iter().map(|(other, ..)| &other.state));
-            let Ok(lost_rows) = (if *is_damaged { salvager.lost_rows() } else { Ok(LostRows::None) }) else {
+            let Ok(lost_rows) = (if *is_damaged { salvager.lost_rows() } else { Ok(RowLossSeverity::None) }) else {
                 continue;
             };
             let (&ReplicaLogEnd { last: (term, index), wall_ms, .. }, is_damaged) = (reached, *is_damaged);
-            if lost_rows == LostRows::None || shard != ShardId::SYSTEM {
+            if lost_rows == RowLossSeverity::None || shard != ShardId::SYSTEM {
                 left.push((
                     BestReplica { node: member.node, term, index, wall_ms, is_damaged, lost_rows },
                     &reached.voters,
                 ));
             }
-            intact.extend((lost_rows == LostRows::None && !has_lost_writes).then_some(*member));
+            intact.extend((lost_rows == RowLossSeverity::None && !has_lost_writes).then_some(*member));
         }
         let is_missing = |voter: &&MemberId| !intact.contains(*voter);
         let candidates = left.into_iter().map(|(best, voters)| ShardSurvivors {
             best: Some(best),
             newer_keys: None,
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
-            is_complete: best.lost_rows == LostRows::None
+            is_complete: best.lost_rows == RowLossSeverity::None
                 && voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
         });
         let newest_with = |lost_max| {
             let fit = candidates.clone().filter(|it| it.best.is_some_and(|best| best.lost_rows <= lost_max));
             fit.max_by_key(|it| it.best.map(|it| (it.term, it.index, Reverse(it.lost_rows), !it.is_damaged)))
         };
-        newest_with(LostRows::None)
+        newest_with(RowLossSeverity::None)
             .filter(|it| it.is_complete)
             .or_else(|| {
-                let newest = newest_with(LostRows::LimitsAndWebhooks)?.best;
-                newest_with(LostRows::SomeKeys)
+                let newest = newest_with(RowLossSeverity::LimitsAndWebhooks)?.best;
+                newest_with(RowLossSeverity::SomeKeys)
                     .map(|it| ShardSurvivors { newer_keys: newest.filter(|_| newest != it.best), ..it })
             })
-            .or_else(|| newest_with(LostRows::LimitsAndWebhooks))
+            .or_else(|| newest_with(RowLossSeverity::LimitsAndWebhooks))
             .unwrap_or_else(|| ShardSurvivors {
                 best: None,
                 newer_keys: None,
@@ -277,7 +277,7 @@ impl SurvivingDirectory {
         Err(RestoreError::Refused(format!("{} and {} {why}", self.name, other.name)))
     }
 
-    fn replica(&self, shard: ShardId) -> Result<Option<SurvivingReplica>, RestoreError> {
+    fn open_replica(&self, shard: ShardId) -> Result<Option<SurvivingReplica>, RestoreError> {
         let row = self.store.get(Family::RaftMeta, &keys::replica(shard))?;
         let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row));
         let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;

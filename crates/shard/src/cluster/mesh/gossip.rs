@@ -40,14 +40,14 @@ impl Gossip {
 
     /// Returns the health of each node about which there is a recent report.
     pub(super) fn known_health(&self) -> BTreeMap<NodeId, NodeHealth> {
-        self.best_entries(|_, _| true).map(|entry| (entry.node, entry.health)).collect()
+        self.best_entry_per_node(|_, _| true).map(|entry| (entry.node, entry.health)).collect()
     }
 
     /// Builds the gossip response for `requester`: this node's health, and that of the `wanted` nodes. It omits the
     /// reports that came from `requester` itself.
-    pub(crate) fn respond(&self, requester: NodeId, wanted: &[NodeId]) -> Vec<GossipEntry> {
+    pub(crate) fn build_response(&self, requester: NodeId, wanted: &[NodeId]) -> Vec<GossipEntry> {
         self.requested_at.lock().insert(requester, Instant::now());
-        let selected = self.best_entries(|from, it| {
+        let selected = self.best_entry_per_node(|from, it| {
             it.hops == 0 || from != requester && it.hops < HOPS_MAX && wanted.contains(&it.node)
         });
         selected.map(|entry| GossipEntry { hops: entry.hops + 1, ..entry }).collect()
@@ -59,7 +59,10 @@ impl Gossip {
     }
 
     /// Returns the best report about each node: the one with the fewest hops, and among those the newest.
-    fn best_entries(&self, is_wanted: impl Fn(NodeId, &GossipEntry) -> bool) -> impl Iterator<Item = GossipEntry> {
+    fn best_entry_per_node(
+        &self,
+        is_wanted: impl Fn(NodeId, &GossipEntry) -> bool,
+    ) -> impl Iterator<Item = GossipEntry> {
         let mut found = Vec::new();
         for (from, (at, entries)) in self.responses.lock().iter().filter(|(_, (at, _))| at.elapsed() < RESPONSE_TTL) {
             found.extend(entries.iter().filter(|it| is_wanted(*from, it)).map(|it| (it.clone(), at.elapsed())));

@@ -76,13 +76,13 @@ fn is_too_slow_to_lead(ms: u16, other_ms: u16) -> bool {
 }
 
 impl LinkMap {
-    pub(crate) fn node_reports(&self, node: NodeId, what: impl Fn(&NodeHealth) -> bool) -> bool {
+    pub(crate) fn node_health_matches(&self, node: NodeId, what: impl Fn(&NodeHealth) -> bool) -> bool {
         self.0.get(&node).is_some_and(what)
     }
 
     /// Returns the node through which `from` should call `to`, or `None` if it should call it directly.
-    pub(super) fn relay(&self, from: NodeId, to: NodeId) -> Option<NodeId> {
-        let relays = |node: NodeId| self.node_reports(node, |health| !health.links.is_empty());
+    pub(super) fn choose_relay(&self, from: NodeId, to: NodeId) -> Option<NodeId> {
+        let relays = |node: NodeId| self.node_health_matches(node, |health| !health.links.is_empty());
         let third = self.0.keys().copied().filter(|via| ![from, to].contains(via) && relays(*via) && relays(to));
         let (ms, via) = third.map(|via| (self.most_ms(from, via).saturating_add(self.most_ms(via, to)), via)).min()?;
         is_far_slower(self.least_ms(from, to), RELAY_SPEEDUP_MIN, ms).then_some(via)
@@ -93,7 +93,8 @@ impl LinkMap {
     /// link.
     pub(crate) fn better_leaders(&self, leader: NodeId, voters: &[NodeId], quorum: usize) -> BTreeSet<NodeId> {
         let time = |nodes: &[NodeId], link_ms: fn(&LinkMap, NodeId, NodeId) -> u16| {
-            let slow = nodes.iter().any(|node| self.node_reports(*node, |it| it.is_slow)).then_some(SLOW_NODE_MS);
+            let slow =
+                nodes.iter().any(|node| self.node_health_matches(*node, |it| it.is_slow)).then_some(SLOW_NODE_MS);
             nodes.iter().array_combinations().map(|[a, b]| link_ms(self, *a, *b)).chain(slow).max().unwrap_or(0)
         };
         let (own, others): (Vec<_>, Vec<_>) =
@@ -103,7 +104,7 @@ impl LinkMap {
         let is_better = |ms| is_too_slow_to_lead(own_ms, ms) && !is_too_slow_to_lead(ms, best_ms);
         let better = others.into_iter().filter(|nodes| is_better(time(nodes, LinkMap::most_ms))).flatten();
         let (declining, willing): (BTreeSet<_>, BTreeSet<_>) =
-            better.partition(|it| self.node_reports(*it, |it| it.declines_shards));
+            better.partition(|it| self.node_health_matches(*it, |it| it.declines_shards));
         // A leader with a nearly full disk is worse than a slow one, but better than none.
         if willing.is_empty() && own_ms == UNREACHABLE_MS { declining } else { willing }
     }
@@ -114,7 +115,8 @@ impl LinkMap {
     }
 
     pub(crate) fn carries_only_heartbeats(&self, a: NodeId, b: NodeId) -> bool {
-        self.both_ways(a, b).any(|link| link.fault == Some(LinkFault::OnlyHeartbeats)) && !self.is_either_starting(a, b)
+        self.links_between(a, b).any(|link| link.fault == Some(LinkFault::OnlyHeartbeats))
+            && !self.is_either_starting(a, b)
     }
 
     /// Returns a message for each link that fails although both its nodes are up. The `callers` have recently called
@@ -144,7 +146,8 @@ impl LinkMap {
         let best_ms = pairs().map(|[a, b]| self.most_ms(a, b)).min().unwrap_or(0);
         let message = |[a, b]: [NodeId; 2]| {
             let ms = self.least_ms(a, b);
-            let works = self.most_ms(a, b) < UNREACHABLE_MS && self.both_ways(a, b).all(|link| link.fault.is_none());
+            let works =
+                self.most_ms(a, b) < UNREACHABLE_MS && self.links_between(a, b).all(|link| link.fault.is_none());
             (works && is_too_slow_to_lead(ms, best_ms) && !self.0[&a].is_slow && !self.0[&b].is_slow)
                 .then(|| format!("The link between node {a} and node {b} is slow: a round trip takes {ms} ms."))
         };
@@ -152,19 +155,19 @@ impl LinkMap {
     }
 
     fn least_ms(&self, a: NodeId, b: NodeId) -> u16 {
-        self.both_ways(a, b).map(|link| link.least_ms).max().filter(|_| !self.is_either_starting(a, b)).unwrap_or(0)
+        self.links_between(a, b).map(|link| link.least_ms).max().filter(|_| !self.is_either_starting(a, b)).unwrap_or(0)
     }
 
     pub(crate) fn most_ms(&self, a: NodeId, b: NodeId) -> u16 {
         let are_known = self.0.contains_key(&a) && self.0.contains_key(&b);
-        if are_known { self.both_ways(a, b).map(|link| link.most_ms).max().unwrap_or(0) } else { UNREACHABLE_MS }
+        if are_known { self.links_between(a, b).map(|link| link.most_ms).max().unwrap_or(0) } else { UNREACHABLE_MS }
     }
 
     fn is_either_starting(&self, a: NodeId, b: NodeId) -> bool {
-        [a, b].into_iter().any(|node| self.node_reports(node, |health| health.is_starting))
+        [a, b].into_iter().any(|node| self.node_health_matches(node, |health| health.is_starting))
     }
 
-    fn both_ways(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = &LinkLatency> {
+    fn links_between(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = &LinkLatency> {
         [(a, b), (b, a)].into_iter().filter_map(|(from, to)| self.0.get(&from)?.links.get(&to))
     }
 }
@@ -197,7 +200,7 @@ mod tests {
                 assert_eq!(map.better_leaders(leader, &NODES, 3), expected, "{bad:?}");
             }
             for (from, to) in sound.iter().copied().cartesian_product(sound.iter().copied()) {
-                let via = map.relay(from, to).unwrap_or(to);
+                let via = map.choose_relay(from, to).unwrap_or(to);
                 assert!(works(from, via) && works(via, to) && (via == to) == works(from, to), "{bad:?}");
             }
         }
@@ -217,7 +220,9 @@ mod tests {
     #[test]
     fn latency_that_load_explains_causes_no_relay_or_leader_change() {
         let map = map(&NODES[..3], |from, _| if from == NODES[0] { (400, 900) } else { (0, 300) });
-        assert!(map.better_leaders(NODES[0], &NODES[..3], 2).is_empty() && map.relay(NODES[0], NODES[1]).is_none());
+        assert!(
+            map.better_leaders(NODES[0], &NODES[..3], 2).is_empty() && map.choose_relay(NODES[0], NODES[1]).is_none()
+        );
     }
 
     #[test]

@@ -58,18 +58,18 @@ impl Mesh {
     }
 
     /// Records that this node is currently unfit to lead.
-    pub(crate) fn mark_unfit(&self) {
+    pub(crate) fn mark_unfit_to_lead(&self) {
         *self.unfit_at.lock() = Some(Instant::now());
     }
 
-    fn was_recently_unfit(&self) -> bool {
+    fn was_recently_unfit_to_lead(&self) -> bool {
         self.unfit_at.lock().is_some_and(|at| at.elapsed() < RECOVERY_PERIOD)
     }
 
     /// Rebuilds the link map from the latest gossip, and chooses the relays for the node `me`.
     fn rebuild_map(&self, me: NodeId) {
         let map = LinkMap(self.gossip.known_health());
-        let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));
+        let relays = map.0.keys().filter_map(|node| Some((*node, map.choose_relay(me, *node)?)));
         self.relays.store(Arc::new(relays.collect()));
         self.record_broken_links(map.broken_links(&self.gossip.recent_requesters()));
         self.map.store(Arc::new(map));

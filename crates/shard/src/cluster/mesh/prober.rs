@@ -28,7 +28,7 @@ use crate::{
     cluster::membership::local_node::LocalNode,
     context::MemberContext,
     protocol::wire::{self, Method},
-    routing::liveness::delay_by_load,
+    routing::liveness::estimate_overload_delay,
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ const PROBATION_ROUNDS: u64 = 20;
 struct Prober {
     node: Arc<LocalNode>,
     context: Arc<MemberContext>,
-    peers: BTreeMap<NodeId, PeerProbes>,
+    peers: BTreeMap<NodeId, PeerProbeState>,
     probes: FuturesUnordered<BoxFuture<'static, ProbeResult>>,
     rounds: u64,
 }
@@ -62,22 +62,22 @@ struct ProbeResult {
 }
 
 #[derive(Default)]
-struct PeerProbes {
-    classes: BTreeMap<TrafficClass, ClassProbes>,
+struct PeerProbeState {
+    classes: BTreeMap<TrafficClass, TrafficClassProbeState>,
     window: SampleWindow,
 }
 
 #[derive(Default)]
-struct ClassProbes {
+struct TrafficClassProbeState {
     /// The send times of the unanswered probes, oldest first.
     waiting: VecDeque<Instant>,
     last_ms: u16,
     work_done: u64,
 }
 
-impl ClassProbes {
+impl TrafficClassProbeState {
     /// Returns the last round-trip time, or the age of the oldest unanswered probe if that is greater.
-    fn ms(&self) -> u16 {
+    fn round_trip_ms(&self) -> u16 {
         self.last_ms.max(self.waiting.front().map_or(0, |sent| millis(sent.elapsed())))
     }
 }
@@ -95,8 +95,8 @@ pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
             biased;
             Some(probed) = prober.probes.next() => prober.record_result(probed),
             () = sleep_until(due) => {
-                prober.sample(millis(delay_by_load(due.elapsed())));
-                prober.send();
+                prober.update_local_health(millis(estimate_overload_delay(due.elapsed())));
+                prober.send_probes();
                 due = Instant::now() + SAMPLE_INTERVAL;
             }
         }
@@ -104,15 +104,15 @@ pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
 }
 
 impl Prober {
-    fn sample(&mut self, load_ms: u16) {
-        let (context, others) = (self.context.clone(), self.context.others());
+    fn update_local_health(&mut self, load_ms: u16) {
+        let (context, others) = (self.context.clone(), self.context.other_members());
         let (me, mesh) = (context.me.node, &context.mesh);
         self.rounds += 1;
         self.peers.retain(|node, _| others.contains(node));
         let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.sample_link(to, load_ms))).collect();
         let damaged_file = self.node.config.store.integrity().damaged_file();
         if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
-            mesh.mark_unfit();
+            mesh.mark_unfit_to_lead();
         }
         let health = NodeHealth {
             links,
@@ -120,7 +120,7 @@ impl Prober {
             is_starting: self.rounds <= STARTING_ROUNDS,
             is_slow: context.speeds.is_slow_now(),
             declines_shards: context.disk.is_low() || self.node.is_stopping(),
-            is_on_probation: self.rounds <= PROBATION_ROUNDS || mesh.was_recently_unfit() || context.is_slow(),
+            is_on_probation: self.rounds <= PROBATION_ROUNDS || mesh.was_recently_unfit_to_lead() || context.is_slow(),
             drops_log_lines: stderr::is_stalled(),
             damaged_file,
         };
@@ -136,10 +136,10 @@ impl Prober {
             let (probes, work_done) = (peer.classes.entry(class).or_default(), links.bytes_completed(to, class));
             let is_busy = work_done >= std::mem::replace(&mut probes.work_done, work_done) + BUSY_BYTES;
             if class == TrafficClass::Control {
-                look.control_ms = probes.ms();
+                look.control_ms = probes.round_trip_ms();
             }
             if class == TrafficClass::Control || !is_busy {
-                look.slowest_ms = look.slowest_ms.max(probes.ms());
+                look.slowest_ms = look.slowest_ms.max(probes.round_trip_ms());
             }
             if probes.waiting.len() >= UNANSWERED_MAX {
                 links.drop_connections_of(to);
@@ -150,9 +150,11 @@ impl Prober {
 
     /// Sends this round's probes. The control class is probed every round, and the other classes every second round
     /// unless they were slow.
-    fn send(&mut self) {
-        let unheard =
-            self.peers.iter().filter(|(_, peer)| peer.classes[&TrafficClass::Control].ms() >= millis(SAMPLE_INTERVAL));
+    fn send_probes(&mut self) {
+        let unheard = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.classes[&TrafficClass::Control].round_trip_ms() >= millis(SAMPLE_INTERVAL));
         let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
         let turn = self.rounds % (ROUNDS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
         // While a link is stalled, a relay or a new leader may need any other link, so test them all with large probes.

@@ -18,7 +18,7 @@ use crate::protocol::wire::{self, Method};
 
 /// The request that asks a relay to pass a call on to the node `to`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Relay {
+pub(crate) struct RelayRequest {
     pub to: NodeId,
     pub method: u8,
     pub body: Bytes,
@@ -26,7 +26,7 @@ pub(crate) struct Relay {
 
 /// A call as a relay delivers it to its destination. The relay vouches for the original caller's identity.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Relayed {
+pub(crate) struct RelayedCall {
     pub from: Hello,
     pub introduction: Option<Introduction>,
     pub method: u8,
@@ -47,7 +47,7 @@ type CallFuture = BoxFuture<'static, Result<Bytes, CallError>>;
 impl RelayingLinks {
     fn route(&self, to: NodeId, request: Request, call: impl FnOnce(NodeId, Request) -> CallFuture) -> CallFuture {
         let Some(relay) = self.mesh.relay_to(to) else { return call(to, request) };
-        let body = wire::encode(&Relay { to, method: request.method, body: request.body });
+        let body = wire::encode(&RelayRequest { to, method: request.method, body: request.body });
         let unwrap = move |response: Bytes| {
             let response: RelayResponse = wire::decode(&response).map_err(CallError::Lost)?;
             response.ok_or_else(|| CallError::Lost(format!("node {relay} got no answer from node {to}")))
@@ -59,11 +59,12 @@ impl RelayingLinks {
 }
 
 /// Acts as the relay: forwards a call to its destination, and returns the response. It always uses the direct link.
-pub(crate) async fn relay(direct: &dyn NodeLinks, request: InboundRequest) -> Result<Bytes, CallRefusal> {
+pub(crate) async fn forward_as_relay(direct: &dyn NodeLinks, request: InboundRequest) -> Result<Bytes, CallRefusal> {
     let InboundRequest { from: Peer { hello, .. }, class: lane, shard, body, deadline, caller, .. } = request;
-    let Relay { to, method, body } = wire::decode(&body).map_err(|why| CallRefusal::new(RefusalCode::Invalid, why))?;
+    let RelayRequest { to, method, body } =
+        wire::decode(&body).map_err(|why| CallRefusal::new(RefusalCode::Invalid, why))?;
     let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
-    let body = wire::encode(&Relayed { from: hello, introduction, method, body });
+    let body = wire::encode(&RelayedCall { from: hello, introduction, method, body });
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Release the incoming connection's permit, because the outgoing link has its own limits.
     caller.release_permit();
@@ -76,8 +77,8 @@ pub(crate) async fn relay(direct: &dyn NodeLinks, request: InboundRequest) -> Re
 }
 
 /// Unpacks a relayed call into the request that the original caller made.
-pub(crate) fn unwrap(request: InboundRequest) -> Result<InboundRequest, String> {
-    let Relayed { from, introduction, method, body } = wire::decode(&request.body)?;
+pub(crate) fn unpack_relayed_call(request: InboundRequest) -> Result<InboundRequest, String> {
+    let RelayedCall { from, introduction, method, body } = wire::decode(&request.body)?;
     if from.cluster_id.is_none() || from.cluster_id != request.from.hello.cluster_id {
         return Err("only members relay for each other".to_owned());
     }

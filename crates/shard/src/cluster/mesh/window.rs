@@ -20,13 +20,13 @@ pub(super) struct LinkSample {
 }
 
 impl LinkSample {
-    fn without_load(self, ms: u16) -> u16 {
+    fn subtract_load_delay(self, ms: u16) -> u16 {
         if ms == UNREACHABLE_MS { ms } else { ms.saturating_sub(self.load_ms) }
     }
 
     fn fault(self) -> Option<LinkFault> {
         let kind = if self.control_ms >= FAULTY_MS { LinkFault::Silent } else { LinkFault::OnlyHeartbeats };
-        (self.without_load(self.slowest_ms) >= FAULTY_MS).then_some(kind)
+        (self.subtract_load_delay(self.slowest_ms) >= FAULTY_MS).then_some(kind)
     }
 }
 
@@ -38,8 +38,10 @@ impl SampleWindow {
     pub(super) fn record(&mut self, last: LinkSample) -> LinkLatency {
         self.0.rotate_right(1);
         self.0[0] = last;
-        let (mut net, mut gross) =
-            (self.0.map(|sample| sample.without_load(sample.slowest_ms)), self.0.map(|sample| sample.slowest_ms));
+        let (mut net, mut gross) = (
+            self.0.map(|sample| sample.subtract_load_delay(sample.slowest_ms)),
+            self.0.map(|sample| sample.slowest_ms),
+        );
         net.sort_unstable();
         gross.sort_unstable();
         LinkLatency {

@@ -24,7 +24,7 @@ use crate::{
     },
     context::MemberContext,
     protocol::wire::{self, Method},
-    routing::liveness::delay_by_load,
+    routing::liveness::estimate_overload_delay,
 };
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,24 +37,28 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
     loop {
         due = Instant::now().max(due + SAMPLE_INTERVAL);
         sleep_until(due).await;
-        let (lateness, nodes) = (due.elapsed(), context.others());
+        let (lateness, nodes) = (due.elapsed(), context.other_members());
         let is_at_rest = (probe.is_idle() || nodes.is_empty()) && context.speeds.slow().is_empty();
         if is_at_rest && !detector.needs_samples() {
             continue;
         }
-        let (sync, responses) = join(probe.time(), join_all(nodes.iter().map(|node| exchange(&context, *node)))).await;
+        let (sync, responses) = join(
+            probe.measure_sync_latency(),
+            join_all(nodes.iter().map(|node| exchange_latency_reports(&context, *node))),
+        )
+        .await;
         let (round_trips, others): (Vec<Duration>, Vec<LatencyReport>) = responses.into_iter().flatten().unzip();
         let round_trip = round_trips.into_iter().min().unwrap_or_default();
         // Subtract the delay from this node's own load. That is no reason to give up leaderships, because the load
         // would follow them.
-        let load_delay = delay_by_load(lateness);
+        let load_delay = estimate_overload_delay(lateness);
         let was_slow = detector.slow.is_some();
         detector.record(
             &LatencyReport { sync, round_trip: round_trip.saturating_sub(load_delay), slow: None },
             &others,
             Instant::now(),
         );
-        let slow = detector.slow.map(|finding| (finding.part, sentence(me, &place, finding)));
+        let slow = detector.slow.map(|finding| (finding.part, slowness_message(me, &place, finding)));
         match (was_slow, &slow) {
             (false, Some((_, sentence))) => warn!("{sentence}"),
             (true, None) => info!("the node is no longer slower than the others"),
@@ -65,7 +69,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
     }
 }
 
-fn sentence(node: NodeId, place: &str, SlowMeasurement { part, own, others, .. }: SlowMeasurement) -> String {
+fn slowness_message(node: NodeId, place: &str, SlowMeasurement { part, own, others, .. }: SlowMeasurement) -> String {
     let what = match part {
         SlowComponent::Disk => format!("The disk of node {node} ({place}) is slow: a write"),
         SlowComponent::Links => format!("The links of node {node} are slow: a round trip"),
@@ -78,7 +82,7 @@ fn sentence(node: NodeId, place: &str, SlowMeasurement { part, own, others, .. }
 }
 
 /// Sends this node's latency report to `node`. Returns the round-trip time, and that node's report.
-async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, LatencyReport)> {
+async fn exchange_latency_reports(context: &MemberContext, node: NodeId) -> Option<(Duration, LatencyReport)> {
     let (method, body) = (Method::Speed.code(), wire::encode(&context.speeds.last(context.me.node)));
     let request =
         Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
@@ -107,8 +111,8 @@ impl DiskProbe {
 
     /// Returns how long a synced write takes. If the write outlasts one sampling interval, it returns the time so far,
     /// or the previous result if that is greater.
-    async fn time(&mut self) -> Duration {
-        let (began_us, mut ended) = self.running.take().unwrap_or_else(|| self.write());
+    async fn measure_sync_latency(&mut self) -> Duration {
+        let (began_us, mut ended) = self.running.take().unwrap_or_else(|| self.submit_probe_write());
         let until = |us: u64| Duration::from_micros(us.saturating_sub(began_us));
         if let Ok(ended_us) = timeout(SAMPLE_INTERVAL, &mut ended).await {
             self.last = ended_us.map_or(self.last, until);
@@ -118,7 +122,7 @@ impl DiskProbe {
         self.last.max(until(self.clock.monotonic_us()))
     }
 
-    fn write(&mut self) -> (u64, oneshot::Receiver<u64>) {
+    fn submit_probe_write(&mut self) -> (u64, oneshot::Receiver<u64>) {
         let (began_us, clock, (end_sender, ended)) =
             (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
         let mut set = WriteSet::new();

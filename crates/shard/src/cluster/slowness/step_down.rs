@@ -32,7 +32,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
             if successors.is_empty() || !unfit_before.contains(&shard.id) {
                 continue;
             }
-            context.mesh.mark_unfit();
+            context.mesh.mark_unfit_to_lead();
             if shard.group.is_elected() {
                 // Rotate the successors, so that the shards are spread among them.
                 let first = resigning.len() % successors.len();
@@ -56,11 +56,11 @@ async fn hand_over(shard: Arc<Shard>, healthy: BTreeSet<NodeId>) {
 
 async fn resign(shard: Arc<Shard>, successors: Vec<NodeId>) {
     warn!(shard = %shard.id, "giving up the shard, because a majority without this node works far better");
-    let _closed = shard.close().await;
+    let _closed = shard.suspend_memory_checks().await;
     if shard.better_leaders(shard.context.me.node).is_empty() {
         return;
     }
     shard.group.resign(&successors).await;
     // Answer no checks from memory until another node leads the shard, or the leader lease has expired.
-    let _ = timeout(shard.context.tuning.timing.leader_lease(), shard.leadership_change()).await;
+    let _ = timeout(shard.context.tuning.timing.leader_lease(), shard.wait_for_leadership_change()).await;
 }

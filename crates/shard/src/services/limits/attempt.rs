@@ -53,7 +53,7 @@ impl CommitAttempt {
         limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await
     }
 
-    pub(super) async fn decide(
+    pub(super) async fn submit_to_decider(
         self,
         limits: &LimitService,
         shard: ShardId,
@@ -71,14 +71,14 @@ impl CommitAttempt {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
         if self.holds_expire {
             let reply = router.submit(shard, EndLegacyHold { id, attempt, spent: is_admitted }, deadline).await;
-            return Some(reply.applied()?.settled);
+            return Some(reply.into_reply()?.settled);
         }
-        router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.applied()
+        router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.into_reply()
     }
 
     /// Commits the reservations on all `holders`. If all of them confirm, it has the `decider` shard delete its record
     /// of the decision, which is no longer needed.
-    pub(super) async fn commit(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
+    pub(super) async fn commit_holds(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
         let ended = join_all(holders.into_iter().map(|shard| self.end_hold(&router, shard, true))).await;
         if let Some(decider) = decider.filter(|_| ended.iter().all(Option::is_some)) {
             router.submit(decider, ForgetOutcome { attempt: self.nonce }, Instant::now() + SETTLE_TIMEOUT).await;

@@ -7,10 +7,10 @@ use onceward_core::limits::{
 };
 use tokio::time::Instant;
 
-use super::{CheckDecision, CheckRequest, LimitService, back_off_before};
+use super::{CheckDecision, CheckRequest, LimitService, back_off_if_time_left};
 use crate::protocol::outcome::ServiceError;
 
-pub(super) fn are_required(mode: CheckMode, decision: &Decision) -> bool {
+pub(super) fn requires_ban(mode: CheckMode, decision: &Decision) -> bool {
     !decision.allowed
         && mode == CheckMode::Enforce
         && decision.results.iter().any(|result| result.mark == BanOrShadowStatus::OwesBan)
@@ -19,8 +19,10 @@ pub(super) fn are_required(mode: CheckMode, decision: &Decision) -> bool {
 impl LimitService {
     pub(crate) async fn ban(&self, command: &BanCommand, deadline: Instant) -> Result<BanReply, ServiceError> {
         loop {
-            let reply = self.submit(command, (&command.policy, &command.key), BanReply::Misplaced, deadline).await?;
-            if reply != BanReply::Waits || !back_off_before(deadline).await {
+            let reply = self
+                .submit_to_bucket_shard(command, (&command.policy, &command.key), BanReply::Misplaced, deadline)
+                .await?;
+            if reply != BanReply::Waits || !back_off_if_time_left(deadline).await {
                 return Ok(reply);
             }
         }

@@ -12,11 +12,11 @@ use onceward_core::{
 };
 use tokio::time::timeout_at;
 
-use super::{CheckRequest, LimitService, OnCheckResult, bans, locator::BucketLocator, reads_first, shard_timeout};
+use super::{CheckRequest, LimitService, OnCheckResult, bans, locator::BucketLocator, must_peek_first, shard_timeout};
 use crate::{
     protocol::outcome::{CommandOutcome, NotApplied},
     routing::{
-        forward::{BorrowedCheck, ForwardedChecks},
+        forward::{BorrowedCheck, ForwardedChecksCall},
         liveness::{CallDeadlines, PendingCall},
     },
 };
@@ -40,8 +40,8 @@ impl LimitService {
         let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<SentCheck>>::new());
         let mut rest = FuturesUnordered::new();
         for (index, request) in requests.iter().enumerate() {
-            let shard = locator.only_shard(request.items).filter(|_| !reads_first(*request, &locator.policies));
-            let leader_of = |shard| self.router.first_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
+            let shard = locator.common_shard(request.items).filter(|_| !must_peek_first(*request, &locator.policies));
+            let leader_of = |shard| self.router.first_node_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
             let leader = shard.and_then(|shard| *leaders.entry(shard).or_insert_with(|| leader_of(shard)));
             match shard.zip(leader) {
                 Some((shard, node)) if node == self.context.me.node => here.push((index, shard)),
@@ -53,13 +53,13 @@ impl LimitService {
             }
         }
         for (node, sent) in elsewhere {
-            let checks = sent.iter().map(|(index, call)| (call.shard, batch.check(*index), call.wait.reply_by));
-            let forwarded = ForwardedChecks::send(&self.context, node, checks);
-            rest.push(batch.receive(sent, forwarded).boxed());
+            let checks = sent.iter().map(|(index, call)| (call.shard, batch.check_at(*index), call.wait.reply_by));
+            let forwarded = ForwardedChecksCall::send(&self.context, node, checks);
+            rest.push(batch.receive_leader_replies(sent, forwarded).boxed());
         }
         for (index, shard) in here {
-            match self.decide_from_memory(shard, batch.check(index)) {
-                Some(CheckReply::Decided(decision)) => batch.report(index, decision),
+            match self.decide_from_memory(shard, batch.check_at(index)) {
+                Some(CheckReply::Decided(decision)) => batch.report_decision(index, decision),
                 // No tokens have been taken in these cases, so the check can safely start over as a single check.
                 Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => {
                     rest.push(batch.check_individually(index))
@@ -71,12 +71,12 @@ impl LimitService {
 }
 
 impl<'b> CheckBatch<'b> {
-    fn check(self, index: usize) -> BorrowedCheck<'b> {
+    fn check_at(self, index: usize) -> BorrowedCheck<'b> {
         let CheckRequest { items, request_id, .. } = self.requests[index];
         BorrowedCheck { items, request_id }
     }
 
-    fn report(self, index: usize, decision: Decision) {
+    fn report_decision(self, index: usize, decision: Decision) {
         (self.on_checked)(index, Ok(self.limits.record_for_fallback(self.requests[index].items, decision.into())));
     }
 
@@ -86,7 +86,7 @@ impl<'b> CheckBatch<'b> {
 
     /// Processes one leader's replies to its part of the batch as they arrive. Each check times out by its own
     /// policies, without holding up the others.
-    async fn receive(self, sent: Vec<SentCheck>, mut forwarded: ForwardedChecks) {
+    async fn receive_leader_replies(self, sent: Vec<SentCheck>, mut forwarded: ForwardedChecksCall) {
         let mut open: Vec<Option<SentCheck>> = sent.into_iter().map(Some).collect();
         let mut rest = FuturesUnordered::new();
         while let Some(due) = open.iter().flatten().map(|(_, call)| call.wait.reply_by).min() {
@@ -102,28 +102,32 @@ impl<'b> CheckBatch<'b> {
             });
             for (position, outcome) in outcomes {
                 let Some(sent) = open.get_mut(position).and_then(Option::take) else { continue };
-                rest.extend(self.resume(sent, outcome.reply_to::<CheckCommand>()));
+                rest.extend(self.report_or_continue(sent, outcome.into_typed_reply::<CheckCommand>()));
             }
         }
         while rest.next().await.is_some() {}
     }
 
     /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
-    fn resume(self, (index, call): SentCheck, outcome: CommandOutcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
+    fn report_or_continue(
+        self,
+        (index, call): SentCheck,
+        outcome: CommandOutcome<CheckReply>,
+    ) -> Option<BoxFuture<'b, ()>> {
         self.limits.router.record_outcome(call, &outcome);
         match outcome {
             CommandOutcome::Applied(CheckReply::Decided(decision))
-                if !bans::are_required(self.requests[index].mode, &decision) =>
+                if !bans::requires_ban(self.requests[index].mode, &decision) =>
             {
-                self.report(index, decision);
+                self.report_decision(index, decision);
                 None
             }
             CommandOutcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => {
                 Some(self.check_individually(index))
             }
             outcome => Some(Box::pin(async move {
-                let reply = self.limits.interpret(call, outcome).await;
-                (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(reply)).await);
+                let reply = self.limits.classify_outcome(call, outcome).await;
+                (self.on_checked)(index, self.limits.check_with_retries(self.requests[index], Some(reply)).await);
             })),
         }
     }

@@ -84,13 +84,18 @@ impl WallClocks {
 }
 
 /// Logs the current date and a time zone's offsets on a shard. Returns whether that was applied.
-pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: Instant) -> bool {
+pub(super) async fn set_shard_date(router: &Router, shard: ShardId, zone: &str, deadline: Instant) -> bool {
     set_with_zones(router, shard, &[zone.to_owned()], deadline).await
 }
 
 /// Tells a shard the current calendar date before it receives changed quota policies, because it must know in which
 /// period each change takes effect. Returns false if that has failed, and the changes must wait.
-pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
+pub(crate) async fn set_before_policy_change(
+    router: &Router,
+    shard: ShardId,
+    copy: &CopyPolicies,
+    deadline: Instant,
+) -> bool {
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
     zones.is_empty()
@@ -102,23 +107,23 @@ async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadl
     let voters = router.context.layout().voters(shard);
     let clocks = WallClocks::read(&router.context, voters.iter().copied().collect(), deadline).await;
     let Some(wall_ms) = clocks.majority_time(&voters) else { return false };
-    submit(router, shard, set_date_command(router, wall_ms, zones), deadline).await
+    submit_set_date(router, shard, set_date_command(router, wall_ms, zones), deadline).await
 }
 
 fn set_date_command(router: &Router, wall_ms: u64, zones: &[String]) -> SetDate {
-    let zones = zones.iter().filter_map(|name| time_zones::offsets(name, wall_ms)).collect();
+    let zones = zones.iter().filter_map(|name| time_zones::utc_offsets_around(name, wall_ms)).collect();
     let (nonce, retention_us) = (random_nonce(&router.context), router.context.tuning.retention_us);
     SetDate { wall_ms, zones, nonce, retention_us, is_ordered: false }
 }
 
-async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Instant) -> bool {
-    router.submit(shard, setting, deadline).await.applied().is_some()
+async fn submit_set_date(router: &Router, shard: ShardId, setting: SetDate, deadline: Instant) -> bool {
+    router.submit(shard, setting, deadline).await.into_reply().is_some()
 }
 
 /// Sets the date of all data shards from the wall clocks, however large the jump, after an operator has confirmed that
 /// today is `confirmed_ms`. Returns the clocks' time. If that is more than [`CONFIRMED_OFF_MS_MAX`] from
 /// `confirmed_ms`, nothing is changed, and the time is returned as the inner `Err`.
-pub(crate) async fn set_confirmed(
+pub(crate) async fn set_operator_confirmed_date(
     router: &Router,
     confirmed_ms: u64,
     deadline: Instant,
@@ -139,7 +144,8 @@ pub(crate) async fn set_confirmed(
         return Ok(Err(furthest_ms));
     }
     let ordered = |wall_ms| SetDate { is_ordered: true, ..set_date_command(router, wall_ms, &zones) };
-    let done = join_all(dates.into_iter().map(|(shard, wall_ms)| submit(router, shard, ordered(wall_ms), deadline)));
+    let done =
+        join_all(dates.into_iter().map(|(shard, wall_ms)| submit_set_date(router, shard, ordered(wall_ms), deadline)));
     if done.await.contains(&false) { Err(ServiceError::Unknown) } else { Ok(Ok(furthest_ms)) }
 }
 
@@ -153,13 +159,13 @@ pub(crate) async fn keep_in_sync(router: Arc<Router>) {
         let voters = dated.iter().flat_map(|shard| layout.voters(shard.id)).collect();
         let clocks = WallClocks::read(&router.context, voters, Instant::now() + POLL_EVERY).await;
         let wall_ms = |shard: &Shard| clocks.majority_time(&layout.voters(shard.id));
-        let wrong = dated.iter().find_map(|shard| wrong_date(shard, wall_ms(shard)?));
+        let wrong = dated.iter().find_map(|shard| detect_wrong_date(shard, wall_ms(shard)?));
         match (std::mem::replace(&mut *router.context.stats.wrong_date.lock(), wrong), wrong) {
             (None, Some(wrong)) => warn!("{wrong}"),
             (Some(_), None) => info!("the date of quotas is no longer known to be wrong"),
             _ => {}
         }
-        join_all(dated.iter().map(|shard| correct(&router, shard, wall_ms(shard)))).await;
+        join_all(dated.iter().map(|shard| correct_date_if_needed(&router, shard, wall_ms(shard)))).await;
     }
 }
 
@@ -167,7 +173,7 @@ fn date_of(shard: &Shard) -> Option<ShardDate> {
     shard.group.read(|rows| ShardDate::load(rows)).ok()?
 }
 
-async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
+async fn correct_date_if_needed(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
     shard.check_leader().ok()?;
     let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
     let wall_ms = if date.is_too_far_from(wall_ms, now) { date.now_ms(now) } else { wall_ms };
@@ -178,10 +184,12 @@ async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option
         return None;
     }
     let zones: Vec<String> = shard.group.read(ShardDate::load_zones).ok()?.into_iter().map(|zone| zone.name).collect();
-    Some(submit(router, shard.id, set_date_command(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await)
+    Some(
+        submit_set_date(router, shard.id, set_date_command(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await,
+    )
 }
 
-fn wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
+fn detect_wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
     let (date, now) = (date_of(shard)?, shard.clock_now()?);
     let is_wrong = date.is_too_far_from(wall_ms, now) || date.is_ahead_of(wall_ms, now);
     is_wrong.then(|| WrongDate { date_ms: date.now_ms(now), wall_ms })

@@ -10,12 +10,12 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::{DATE_RETRIES_MAX, LimitService, back_off_before, date, locator::BucketLocator};
+use super::{DATE_RETRIES_MAX, LimitService, back_off_if_time_left, date, locator::BucketLocator};
 use crate::protocol::outcome::ServiceError;
 
 impl LimitService {
     /// Extends or settles a lease on the shards of all its items, and returns their outcomes in the order of the items.
-    pub(crate) async fn lease(
+    pub(crate) async fn extend_or_settle_lease(
         &self,
         command: &LeaseCommand,
         deadline: Instant,
@@ -29,10 +29,10 @@ impl LimitService {
         };
         let unknown = command.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
         let (items, outcomes_of_items): (Vec<_>, Vec<_>) =
-            unknown.filter(|(item, _)| locator.other_shard(&item.policy, &item.key).is_some()).unzip();
+            unknown.filter(|(item, _)| locator.shard_under_deleted_policy(&item.policy, &item.key).is_some()).unzip();
         if !items.is_empty() {
             let again = LeaseCommand { items: items.into_iter().cloned().collect(), ..command.clone() };
-            let found = self.lease_on_located_shards(&again, &mut locator.reversed(), deadline).await;
+            let found = self.lease_on_located_shards(&again, &mut locator.with_opposite_placement(), deadline).await;
             let found = found.map_err(|error| if command.items.len() == 1 { error } else { ServiceError::Unknown })?;
             for (outcome, found) in outcomes_of_items.into_iter().zip(found) {
                 if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(LimitRefusal::Misplaced { .. })) {
@@ -59,7 +59,7 @@ impl LimitService {
             }
             let reply = join_all(parts.iter().map(|(&shard, positions)| {
                 let items = positions.iter().map(|&at| command.items[at].clone()).collect();
-                self.router.submit_until_known(
+                self.router.submit_idempotent(
                     shard,
                     LeaseCommand { request_id: command.request_id.clone(), items, by_tenant: command.by_tenant },
                     deadline,
@@ -77,11 +77,11 @@ impl LimitService {
                         }
                         LeaseOutcome::Refused(LimitRefusal::NoDate { time_zone }) if may_set_date => {
                             dates.next();
-                            date::set(&self.router, shard, time_zone, deadline).await
+                            date::set_shard_date(&self.router, shard, time_zone, deadline).await
                         }
                         LeaseOutcome::Refused(LimitRefusal::DebtWaits) => match has_backed_off {
                             Some(has_time) => has_time,
-                            None => *has_backed_off.insert(back_off_before(deadline).await),
+                            None => *has_backed_off.insert(back_off_if_time_left(deadline).await),
                         },
                         _ => false,
                     };

@@ -44,13 +44,13 @@ impl BucketLocator<'_> {
         BucketLocator { router, policies, default_placement: None, corrected: Vec::new(), is_reversed: false }
     }
 
-    pub(super) fn reversed(self) -> Self {
+    pub(super) fn with_opposite_placement(self) -> Self {
         BucketLocator { is_reversed: true, ..self }
     }
 
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
     /// refund or a settlement may have to go there.
-    pub(super) fn other_shard(&mut self, policy: &str, key: &str) -> Option<ShardId> {
+    pub(super) fn shard_under_deleted_policy(&mut self, policy: &str, key: &str) -> Option<ShardId> {
         if !self.router.cluster_format().supports(Capability::Namesakes) || !self.has_deleted_generation(policy) {
             return None;
         }
@@ -64,18 +64,19 @@ impl BucketLocator<'_> {
     /// Returns whether a deleted policy of this name can still be restored. It returns true if that can't be read,
     /// which at worst costs an extra call.
     fn has_deleted_generation(&self, policy: &str) -> bool {
-        let system = self.router.local(ShardId::SYSTEM);
+        let system = self.router.local_replica(ShardId::SYSTEM);
         let deleted = system.and_then(|system| system.group.read(|rows| deleted_policies(rows, policy)).ok());
         deleted.is_none_or(|deleted| !deleted.is_empty())
     }
 
     pub(super) fn shard(&mut self, policy: &str, key: &str) -> ShardId {
-        let assumed = match self.policies.stored(policy) {
+        let assumed = match self.policies.get_stored(policy) {
             Some(policy) => policy.placement,
             None if Policy::rate_from_implicit_name(policy).is_some() => Placement::PolicyAndKey,
             None => *self.default_placement.get_or_insert_with(|| Placement::for_format(self.router.cluster_format())),
         };
-        let placement = if self.is_corrected(policy) != self.is_reversed { assumed.opposite() } else { assumed };
+        let placement =
+            if self.was_placement_switched(policy) != self.is_reversed { assumed.opposite() } else { assumed };
         placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 
@@ -83,24 +84,24 @@ impl BucketLocator<'_> {
     /// to the other of the two, after a shard has refused a bucket as misplaced. Returns false if that was already
     /// tried, or if `is_reversed` is set. Both shards can refuse while a recreated policy has reached only one of them.
     pub(super) fn switch_placement(&mut self, policy: &str) -> bool {
-        let is_first = !self.is_corrected(policy) && !self.is_reversed;
+        let is_first = !self.was_placement_switched(policy) && !self.is_reversed;
         self.corrected.extend(is_first.then(|| policy.to_owned()));
         is_first
     }
 
-    fn is_corrected(&self, policy: &str) -> bool {
+    fn was_placement_switched(&self, policy: &str) -> bool {
         self.corrected.iter().any(|corrected| corrected == policy)
     }
 
     /// Returns the shard of the items if they are all on the same one, and `None` otherwise.
-    pub(super) fn only_shard(&mut self, items: &[CheckItem]) -> Option<ShardId> {
+    pub(super) fn common_shard(&mut self, items: &[CheckItem]) -> Option<ShardId> {
         let mut shards = items.iter().map(|item| self.shard(&item.policy, &item.key));
         let first = shards.next()?;
         shards.all(|shard| shard == first).then_some(first)
     }
 
     /// Groups the items by shard, in the order of the shards' ids.
-    pub(super) fn parts(&mut self, items: &[CheckItem]) -> Vec<ShardItems> {
+    pub(super) fn group_by_shard(&mut self, items: &[CheckItem]) -> Vec<ShardItems> {
         let mut parts: BTreeMap<ShardId, ShardItems> = BTreeMap::new();
         for (position, item) in items.iter().enumerate() {
             let shard = self.shard(&item.policy, &item.key);

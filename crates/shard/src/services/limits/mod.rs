@@ -58,7 +58,7 @@ use tokio::time::{Instant, sleep};
 
 use self::{
     locator::BucketLocator,
-    shard_call::{ShardReply, overloaded},
+    shard_call::{ShardReply, overloaded_error},
 };
 use crate::{
     context::MemberContext,
@@ -144,22 +144,26 @@ pub(crate) struct LimitService {
 
 impl LimitService {
     pub(crate) fn check<'a>(self: &'a Arc<Self>, request: CheckRequest<'a>) -> impl Future<Output = CheckResult> {
-        self.check_after(request, None)
+        self.check_with_retries(request, None)
     }
 
     /// Decides a check, and retries it if a shard lacks the calendar date or the bucket is on another shard than
     /// expected. If the check was already sent to its shard as part of a batch, `first` is that shard's reply.
-    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<ShardReply>) -> CheckResult {
+    async fn check_with_retries(
+        self: &Arc<Self>,
+        request: CheckRequest<'_>,
+        mut first: Option<ShardReply>,
+    ) -> CheckResult {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let mut locator = BucketLocator::new(&self.router, self.policies.load());
         let mut dates = 0..DATE_RETRIES_MAX;
         loop {
-            let is_direct = first.is_some() || !reads_first(request, &locator.policies);
-            let reply = match (first.take(), locator.only_shard(items).filter(|_| is_direct)) {
+            let is_direct = first.is_some() || !must_peek_first(request, &locator.policies);
+            let reply = match (first.take(), locator.common_shard(items).filter(|_| is_direct)) {
                 (Some(reply), Some(_)) => Some(reply),
                 // The check was sent to one shard, but a policy has since been recreated and its buckets have moved.
                 // That shard may have counted it, so starting over could charge twice.
-                (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
+                (Some(reply), None) if reply.may_have_counted() => return Err(overloaded_error(true)),
                 (None, Some(shard)) => {
                     let wait = || CallDeadlines::new(shard_timeout(&locator.policies, items), deadline);
                     Some(self.check_on_shard(shard, BorrowedCheck { items, request_id }, wait).await)
@@ -169,18 +173,19 @@ impl LimitService {
             let answer = match reply {
                 Some(ShardReply::Decided(decision)) => Ok(decision.into()),
                 // Boxing the rare path keeps this future small for a check that one shard decides at once.
-                reply => Box::pin(self.decide_in_steps(request, &mut locator, reply)).await,
+                reply => Box::pin(self.coordinate_check(request, &mut locator, reply)).await,
             };
             match answer {
                 Err(CheckError::Refused(LimitRefusal::Misplaced { policy })) if locator.switch_placement(&policy) => {}
                 Err(CheckError::Refused(LimitRefusal::NoDate { time_zone })) => {
-                    let parts = locator.parts(items);
-                    let set = parts.iter().map(|part| date::set(&self.router, part.shard, &time_zone, deadline));
+                    let parts = locator.group_by_shard(items);
+                    let set =
+                        parts.iter().map(|part| date::set_shard_date(&self.router, part.shard, &time_zone, deadline));
                     if dates.next().is_none() || !Box::pin(join_all(set)).await.contains(&true) {
                         return Err(CheckError::Refused(LimitRefusal::NoDate { time_zone }));
                     }
                 }
-                Ok(answer) if bans::are_required(mode, &answer.decision) => {
+                Ok(answer) if bans::requires_ban(mode, &answer.decision) => {
                     return Ok(self.record_for_fallback(items, Box::pin(self.ban_denied_keys(request, answer)).await));
                 }
                 answer => return answer.map(|answer| self.record_for_fallback(items, answer)),
@@ -203,7 +208,7 @@ impl LimitService {
 
     /// Sends a command to the shard that has the bucket of this policy and key. If that shard replies `misplaced`, this
     /// node's copy of the policy was stale, and it tries the other possible shard.
-    pub(crate) async fn submit<O: Operation<Reply: PartialEq> + Clone>(
+    pub(crate) async fn submit_to_bucket_shard<O: Operation<Reply: PartialEq> + Clone>(
         &self,
         command: &O,
         (policy, key): (&str, &str),
@@ -225,18 +230,18 @@ impl LimitService {
     pub(crate) async fn refund(&self, command: &RefundCommand, deadline: Instant) -> Result<RefundReply, ServiceError> {
         loop {
             let bucket = (command.policy.as_str(), command.key.as_str());
-            let mut reply = self.submit(command, bucket, RefundReply::Misplaced, deadline).await?;
+            let mut reply = self.submit_to_bucket_shard(command, bucket, RefundReply::Misplaced, deadline).await?;
             let is_unknown = |reply: &_| matches!(reply, RefundReply::Forgotten | RefundReply::PolicyNotFound { .. });
             if is_unknown(&reply)
-                && let Some(shard) =
-                    BucketLocator::new(&self.router, self.policies.load()).other_shard(bucket.0, bucket.1)
+                && let Some(shard) = BucketLocator::new(&self.router, self.policies.load())
+                    .shard_under_deleted_policy(bucket.0, bucket.1)
             {
                 let found = self.router.submit(shard, command.clone(), deadline).await.into_result()?;
                 if !is_unknown(&found) && found != RefundReply::Misplaced {
                     reply = found;
                 }
             }
-            if reply != RefundReply::AwaitsHold || !back_off_before(deadline).await {
+            if reply != RefundReply::AwaitsHold || !back_off_if_time_left(deadline).await {
                 return Ok(reply);
             }
         }
@@ -254,7 +259,9 @@ impl LimitService {
         let submit = || async { self.router.submit(shard, command.clone(), deadline).await.into_result() };
         let reply = submit().await?;
         match refusal(&reply) {
-            Some(LimitRefusal::NoDate { time_zone }) if date::set(&self.router, shard, time_zone, deadline).await => {
+            Some(LimitRefusal::NoDate { time_zone })
+                if date::set_shard_date(&self.router, shard, time_zone, deadline).await =>
+            {
                 submit().await
             }
             _ => Ok(reply),
@@ -264,13 +271,13 @@ impl LimitService {
 
 /// Returns whether a check must read its buckets before it tries to take tokens, even on a single shard. That is so for
 /// a peek, which only reads, and under a policy with bans, where the read denies a banned key without a log entry.
-fn reads_first(request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
-    let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.bans_on_denial());
+fn must_peek_first(request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
+    let bans = |item: &CheckItem| policies.get_stored(&item.policy).is_some_and(|policy| policy.spec.bans_on_denial());
     request.mode == CheckMode::Peek || request.items.iter().any(bans)
 }
 
 /// Sleeps briefly before a retry and returns true, or returns false at once if the deadline is too close for one.
-async fn back_off_before(deadline: Instant) -> bool {
+async fn back_off_if_time_left(deadline: Instant) -> bool {
     let has_time = Instant::now() + 5 * RETRY_BACKOFF < deadline;
     if has_time {
         sleep(RETRY_BACKOFF).await;
@@ -280,7 +287,7 @@ async fn back_off_before(deadline: Instant) -> bool {
 
 /// Returns how long a check waits for a shard's reply: the smallest `timeout_ms` among its policies.
 fn shard_timeout(policies: &PolicySnapshot, items: &[CheckItem]) -> Duration {
-    let timeout_ms = |item: &CheckItem| match policies.stored(&item.policy) {
+    let timeout_ms = |item: &CheckItem| match policies.get_stored(&item.policy) {
         Some(policy) => Some(policy.spec.timeout_ms),
         None => Policy::rate_from_implicit_name(&item.policy).map(|_| TIMEOUT_MS_MAX),
     };

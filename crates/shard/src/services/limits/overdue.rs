@@ -20,40 +20,40 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 /// How many unfinished multi-shard checks a leader resolves concurrently.
 const PAGE: usize = 256;
 
-pub(crate) async fn finish(router: Arc<Router>) {
+pub(crate) async fn run_recovery_loop(router: Arc<Router>) {
     loop {
         sleep(POLL_EVERY).await;
         let led = router.local_shards().filter(|shard| !shard.id.is_system() && shard.check_leader().is_ok());
-        join_all(led.map(|shard| finish_all(&router, shard))).await;
+        join_all(led.map(|shard| resolve_overdue_checks(&router, shard))).await;
     }
 }
 
 /// Resolves all overdue multi-shard checks on one shard. Those that fail stay in its rows, and are tried again in the
 /// next pass.
-async fn finish_all(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
+async fn resolve_overdue_checks(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
     let mut after = None;
     loop {
         let now = shard.clock_now()?;
         let page = shard.group.read(|rows| OverdueCheck::list_page(rows, after.as_deref(), PAGE, now)).ok()?;
         after = Some(page.last()?.0.clone());
-        join_all(page.into_iter().map(|(_, overdue)| finish_one(router, shard.id, overdue))).await;
+        join_all(page.into_iter().map(|(_, overdue)| resolve_overdue_check(router, shard.id, overdue))).await;
     }
 }
 
-async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: OverdueCheck) -> Option<()> {
+async fn resolve_overdue_check(router: &Arc<Router>, shard: ShardId, overdue: OverdueCheck) -> Option<()> {
     let is_up = |shard: &ShardId| !router.quorum_is_lost(*shard);
     match overdue {
         OverdueCheck::Hold { id, attempts, decider } if is_up(&decider) => {
             for nonce in attempts {
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
-                let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
+                let is_admitted = router.submit(decider, fence, deadline).await.into_reply()?;
                 let is_admitted = is_admitted || faults::active(Fault::CommitUnasked);
                 CommitAttempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
             }
         }
         OverdueCheck::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
             CommitAttempt { hold: id, nonce: attempt, holds_expire: false }
-                .commit(router.clone(), holders, Some(shard))
+                .commit_holds(router.clone(), holders, Some(shard))
                 .await;
         }
         OverdueCheck::Hold { .. } | OverdueCheck::Admission { .. } => {}

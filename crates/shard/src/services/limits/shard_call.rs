@@ -63,7 +63,7 @@ impl LimitService {
     /// log entry.
     pub(super) fn decide_from_memory(&self, shard: ShardId, check: BorrowedCheck<'_>) -> Option<CheckReply> {
         self.router
-            .local(shard)
+            .local_replica(shard)
             .filter(|_| check.request_id.is_none())?
             .try_check_in_memory(check.items, CheckMode::Enforce)
     }
@@ -79,10 +79,10 @@ impl LimitService {
         }
         let call = self.router.begin_call(shard, wait);
         let outcome = send().await;
-        self.interpret(call, outcome).await
+        self.classify_outcome(call, outcome).await
     }
 
-    pub(super) async fn interpret<R: Into<ShardReply>>(
+    pub(super) async fn classify_outcome<R: Into<ShardReply>>(
         &self,
         call: PendingCall,
         outcome: CommandOutcome<R>,
@@ -99,7 +99,7 @@ impl LimitService {
             CommandOutcome::Unknown => true,
         };
         // Boxing the rare path keeps this future small for a check that gets its reply.
-        match Box::pin(self.router.is_busy(call)).await {
+        match Box::pin(self.router.is_shard_overloaded(call)).await {
             true => ShardReply::Overloaded { may_have_counted },
             false => ShardReply::Unavailable { may_have_counted },
         }
@@ -108,7 +108,7 @@ impl LimitService {
 
 /// Returns the error for a check whose shard is overloaded: "unknown outcome" if the shard may have counted it, and
 /// "not applied" otherwise.
-pub(super) fn overloaded(may_have_counted: bool) -> CheckError {
+pub(super) fn overloaded_error(may_have_counted: bool) -> CheckError {
     CheckError::Service(if may_have_counted { ServiceError::Unknown } else { NotApplied::Overloaded.into() })
 }
 

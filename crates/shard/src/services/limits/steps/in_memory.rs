@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     protocol::wire::{self, Method, TracedCall},
     routing::{forward, liveness::CallDeadlines, router::Router},
-    services::limits::{CheckError, SETTLE_TIMEOUT, locator::ShardItems, shard_call::overloaded},
+    services::limits::{CheckError, SETTLE_TIMEOUT, locator::ShardItems, shard_call::overloaded_error},
 };
 
 /// What a failed attempt to decide a check in the leaders' memory passes on to the slower steps that follow.
@@ -54,27 +54,30 @@ pub(super) async fn decide(
     wait: CallDeadlines,
 ) -> Result<InMemoryOutcome, CheckError> {
     let asked: Vec<_> = parts.iter().map(|part| router.begin_call(part.shard, wait)).collect();
-    let answer = hold_all(router, parts, others, wait.reply_by).await;
+    let answer = hold_on_all_shards(router, parts, others, wait.reply_by).await;
     if let InMemoryOutcome::Undecided(undecided) = &answer {
         let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
-        if join_all(silent.map(|asked| router.is_busy(asked))).await.contains(&true) {
-            return Err(overloaded(undecided.may_have_counted));
+        if join_all(silent.map(|asked| router.is_shard_overloaded(asked))).await.contains(&true) {
+            return Err(overloaded_error(undecided.may_have_counted));
         }
     }
     Ok(answer)
 }
 
-async fn hold_all(
+async fn hold_on_all_shards(
     router: &Arc<Router>,
     parts: &[ShardItems],
     others: OtherShardsStatus,
     deadline: Instant,
 ) -> InMemoryOutcome {
-    let at: Option<Vec<_>> = parts.iter().map(|part| Some((router.first_to_try(part.shard)?, part.shard))).collect();
+    let at: Option<Vec<_>> =
+        parts.iter().map(|part| Some((router.first_node_to_try(part.shard)?, part.shard))).collect();
     let Some(at) = at else { return InMemoryOutcome::Undecided(Undecided::default()) };
     let mut holds = HoldsGuard { router, id: HoldId(router.context.entropy.nonce()), at, spent: false };
-    let asked =
-        parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, others, deadline));
+    let asked = parts
+        .iter()
+        .zip(&holds.at)
+        .map(|(part, &(node, _))| hold_on_leader(router, node, holds.id, part, others, deadline));
     let answers = join_all(asked).await;
     holds.spent = answers.iter().all(|answer| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
     let undecided = if holds.spent { Undecided::default() } else { holds.release(&answers).await };
@@ -100,7 +103,7 @@ async fn hold_all(
 
 /// Asks one leader to reserve its part of a check in memory. After an error, it is unknown whether the reservation
 /// exists.
-async fn hold(
+async fn hold_on_leader(
     router: &Router,
     node: NodeId,
     id: HoldId,
@@ -111,14 +114,14 @@ async fn hold(
     let context = &router.context;
     if node == context.me.node {
         return Ok(router
-            .local(part.shard)
-            .map_or(MemoryHoldReply::AskTheLog, |shard| shard.hold_ahead(id, &part.items, others)));
+            .local_replica(part.shard)
+            .map_or(MemoryHoldReply::AskTheLog, |shard| shard.try_hold_in_memory(id, &part.items, others)));
     }
     context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
     let method = if others == OtherShardsStatus::Unknown { Method::HoldAhead } else { Method::HoldAfterPrecheck };
     let request = Request { class: TrafficClass::Data, method: method.code(), shard: part.shard, body, timeout };
-    let span = forward::span_to(node);
+    let span = forward::forward_span(node);
     match context.links.call(node, TracedCall::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
         Err(error) if forward::not_applied_reason(&error).is_some() => Ok(MemoryHoldReply::AskTheLog),
@@ -128,7 +131,7 @@ async fn hold(
 
 /// Commits or releases a reservation in one leader's memory. Returns true only if the leader confirms that it has ended
 /// it.
-async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, spent: bool) -> bool {
+async fn settle_on_leader(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, spent: bool) -> bool {
     if node == router.context.me.node {
         return settle_locally(router, shard, id, spent);
     }
@@ -141,7 +144,7 @@ async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, s
 }
 
 fn settle_locally(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool {
-    router.local(shard).is_some_and(|shard| shard.settle_ahead(id, spent))
+    router.local_replica(shard).is_some_and(|shard| shard.settle_memory_hold(id, spent))
 }
 
 impl HoldsGuard<'_> {
@@ -151,7 +154,7 @@ impl HoldsGuard<'_> {
         let (router, id) = (self.router, self.id);
         let asked = || self.at.iter().copied().zip(answers);
         let held = asked().filter(|(_, answer)| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
-        let ended = join_all(held.map(|(at, _)| settle(router, at, id, false))).await;
+        let ended = join_all(held.map(|(at, _)| settle_on_leader(router, at, id, false))).await;
         let silent = asked().filter(|(_, answer)| matches!(answer, Err(CallError::TimedOut)));
         let silent = silent.map(|((_, shard), _)| shard).collect();
         self.at = asked().filter(|(_, answer)| answer.is_err()).map(|(at, _)| at).collect();
@@ -167,7 +170,7 @@ impl Drop for HoldsGuard<'_> {
                 settle_locally(self.router, shard, id, spent);
             } else {
                 let router = Arc::clone(self.router);
-                tokio::spawn(async move { settle(&router, (node, shard), id, spent).await });
+                tokio::spawn(async move { settle_on_leader(&router, (node, shard), id, spent).await });
             }
         }
     }

@@ -12,20 +12,20 @@ use futures::future::join_all;
 use onceward_core::{cluster::ShardId, limits::CheckMode};
 use tokio::time::timeout_at;
 
-use super::{Coordinator, StepOutcome, client_error};
+use super::{CheckCoordinator, StepOutcome, unknown_unless_released};
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
     services::limits::{
         CheckError, Degraded,
         locator::ShardItems,
-        shard_call::{ShardReply, overloaded},
+        shard_call::{ShardReply, overloaded_error},
     },
 };
 
-impl Coordinator {
+impl CheckCoordinator {
     /// Takes the cost on all shards or on none, with a two-phase commit through the log. Each shard but the last
     /// reserves its part, and the last one decides.
-    pub(super) async fn take_through_log(&mut self, parts: &[ShardItems]) -> Result<StepOutcome, CheckError> {
+    pub(super) async fn charge_through_log(&mut self, parts: &[ShardItems]) -> Result<StepOutcome, CheckError> {
         let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
         let decider = parts[parts.len() - 1].shard;
         for (number, part) in parts.iter().enumerate() {
@@ -38,8 +38,10 @@ impl Coordinator {
                     None => self.hold_or_decide(part, decider).await,
                 },
             };
-            let is_in_doubt =
-                reply.may_have_counted() && is_last && !self.attempt.holds_expire && !self.holders().is_empty();
+            let is_in_doubt = reply.may_have_counted()
+                && is_last
+                && !self.attempt.holds_expire
+                && !self.shards_with_holds().is_empty();
             if reply.may_have_counted() && !is_last {
                 self.unsure.push(part.shard);
             }
@@ -64,17 +66,19 @@ impl Coordinator {
                 {
                     Ok(self.deny_with_last_results())
                 }
-                ShardReply::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
-                ShardReply::Unavailable { may_have_counted } => self.decide_without_shard(part, may_have_counted),
+                ShardReply::Overloaded { may_have_counted } => Err(overloaded_error(may_have_counted)),
+                ShardReply::Unavailable { may_have_counted } => {
+                    self.decide_for_unavailable_shard(part, may_have_counted)
+                }
             };
             if verdict != Ok(StepOutcome::Allowed) {
                 // The deciding shard may have admitted the check, so the reservations must not be released. Their
                 // shards will ask it for the outcome later.
                 if is_in_doubt {
-                    return if self.request.mode == CheckMode::Shadow { verdict } else { Err(overloaded(true)) };
+                    return if self.request.mode == CheckMode::Shadow { verdict } else { Err(overloaded_error(true)) };
                 }
                 self.abort().await;
-                return verdict.map_err(|error| client_error(self.is_all_released, error));
+                return verdict.map_err(|error| unknown_unless_released(self.is_all_released, error));
             }
         }
         for (part, decision) in taken {
@@ -84,26 +88,30 @@ impl Coordinator {
         Ok(StepOutcome::Allowed)
     }
 
-    fn holders(&self) -> Vec<ShardId> {
+    fn shards_with_holds(&self) -> Vec<ShardId> {
         [&self.held[..], &self.unsure].concat()
     }
 
     async fn hold_or_decide(&self, part: &ShardItems, decider: ShardId) -> ShardReply {
-        let (check, holders) = (self.request.check(&part.items), self.holders());
+        let (check, holders) = (self.request.to_borrowed_check(&part.items), self.shards_with_holds());
         if part.shard != decider {
-            self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
+            self.attempt.hold(&self.limits, part.shard, check, decider, self.call_deadlines()).await
         } else if holders.is_empty() || self.attempt.holds_expire {
-            self.limits.check_on_shard(decider, check, || self.wait()).await
+            self.limits.check_on_shard(decider, check, || self.call_deadlines()).await
         } else {
-            self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
+            self.attempt.submit_to_decider(&self.limits, decider, check, holders, self.call_deadlines()).await
         }
     }
 
     /// Lets the policies' `on_unavailable` decide the items on a shard that is down. If a policy fails closed and that
     /// shard may have counted the check, the result is an "unknown outcome" error, except in shadow mode.
-    fn decide_without_shard(&mut self, part: &ShardItems, may_have_counted: bool) -> Result<StepOutcome, CheckError> {
+    fn decide_for_unavailable_shard(
+        &mut self,
+        part: &ShardItems,
+        may_have_counted: bool,
+    ) -> Result<StepOutcome, CheckError> {
         let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
-        let verdict = self.degrade(part, true, silent.clone())?;
+        let verdict = self.decide_by_fallback(part, true, silent.clone())?;
         let denied_by_mode = part.positions.iter().any(|position| self.degraded[*position] == Some(Degraded::Denied));
         if denied_by_mode && may_have_counted && self.request.mode != CheckMode::Shadow {
             return Err(CheckError::Service(silent));
@@ -129,18 +137,18 @@ impl Coordinator {
     /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
     ///   committed.
     async fn commit(&mut self, decided_by: Option<ShardId>) {
-        let (holders, holds_expire) = (self.holders(), self.attempt.holds_expire);
+        let (holders, holds_expire) = (self.shards_with_holds(), self.attempt.holds_expire);
         if holders.is_empty() {
             return;
         }
-        let commit = tokio::spawn(self.attempt.commit(
+        let commit = tokio::spawn(self.attempt.commit_holds(
             self.limits.router.clone(),
             holders,
             decided_by.filter(|_| !holds_expire),
         ));
         let waits = if holds_expire { self.request.request_id.is_some() } else { decided_by.is_none() };
         if waits {
-            drop(timeout_at(self.wait().reply_by, commit).await);
+            drop(timeout_at(self.call_deadlines().reply_by, commit).await);
         }
     }
 }

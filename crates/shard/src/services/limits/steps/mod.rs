@@ -38,8 +38,8 @@ use super::{
     CheckDecision, CheckError, CheckRequest, CheckResult, Degraded, LimitService,
     attempt::CommitAttempt,
     locator::{BucketLocator, ShardItems},
-    reads_first,
-    shard_call::{ShardReply, overloaded},
+    must_peek_first,
+    shard_call::{ShardReply, overloaded_error},
     shard_timeout,
 };
 use crate::{
@@ -55,13 +55,14 @@ const BACKOFF_MIN: Duration = Duration::from_millis(2);
 impl LimitService {
     /// Decides a check that spans several shards, that must read its buckets before it takes tokens, or that its one
     /// shard could not decide at once. In the last case, `reply` is that shard's reply.
-    pub(super) async fn decide_in_steps(
+    pub(super) async fn coordinate_check(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
         locator: &mut BucketLocator<'_>,
         reply: Option<ShardReply>,
     ) -> CheckResult {
-        let (parts, wait_max) = (locator.parts(request.items), shard_timeout(&locator.policies, request.items));
+        let (parts, wait_max) =
+            (locator.group_by_shard(request.items), shard_timeout(&locator.policies, request.items));
         let mut undecided = None;
         if parts.len() > 1 && self.may_hold_ahead(request, &locator.policies) {
             let wait = CallDeadlines::new(wait_max, request.deadline).for_first_step();
@@ -71,8 +72,12 @@ impl LimitService {
                 InMemoryOutcome::Undecided(undecided) => undecided,
             });
         }
-        let peeks_first = reply.is_none() && reads_first(request, &locator.policies);
-        Box::pin(Coordinator::new(self.clone(), request, wait_max, reply, undecided).finish(parts, peeks_first)).await
+        let peeks_first = reply.is_none() && must_peek_first(request, &locator.policies);
+        Box::pin(
+            CheckCoordinator::new(self.clone(), request, wait_max, reply, undecided)
+                .run_to_completion(parts, peeks_first),
+        )
+        .await
     }
 
     /// Returns whether the leaders can probably reserve the check's cost in memory, as far as this node's copies of the
@@ -114,7 +119,7 @@ struct OwnedCheckRequest {
 }
 
 impl OwnedCheckRequest {
-    fn check<'a>(&'a self, items: &'a [CheckItem]) -> BorrowedCheck<'a> {
+    fn to_borrowed_check<'a>(&'a self, items: &'a [CheckItem]) -> BorrowedCheck<'a> {
         BorrowedCheck { items, request_id: self.request_id.as_deref() }
     }
 }
@@ -133,7 +138,7 @@ enum StepOutcome {
 }
 
 /// The state of one check, while this node coordinates it across its shards.
-struct Coordinator {
+struct CheckCoordinator {
     limits: Arc<LimitService>,
     request: OwnedCheckRequest,
     /// How long each call to a shard may take.
@@ -162,7 +167,7 @@ struct Coordinator {
     awaiting: Option<Vec<Option<ItemResult>>>,
 }
 
-impl Coordinator {
+impl CheckCoordinator {
     /// Creates the state for coordinating a check. `undecided` is the result of an earlier try in the leaders' memory,
     /// if there was one.
     fn new(
@@ -171,14 +176,14 @@ impl Coordinator {
         wait_max: Duration,
         reply: Option<ShardReply>,
         undecided: Option<Undecided>,
-    ) -> Coordinator {
+    ) -> CheckCoordinator {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let request =
             OwnedCheckRequest { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
-        let attempt = CommitAttempt::new(&limits.router, request.check(&request.items));
+        let attempt = CommitAttempt::new(&limits.router, request.to_borrowed_check(&request.items));
         let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.holds_expire, undecided.unwrap_or_default());
-        Coordinator {
+        CheckCoordinator {
             limits,
             request,
             wait_max,
@@ -196,19 +201,23 @@ impl Coordinator {
     }
 
     /// Returns the deadlines for a call to a shard that starts now.
-    fn wait(&self) -> CallDeadlines {
+    fn call_deadlines(&self) -> CallDeadlines {
         CallDeadlines::new(self.wait_max, self.request.deadline)
     }
 
     /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
     /// `peeks_first` makes a check on one shard do that too.
-    async fn finish(self, mut parts: Vec<ShardItems>, peeks_first: bool) -> Result<CheckDecision, CheckError> {
+    async fn run_to_completion(
+        self,
+        mut parts: Vec<ShardItems>,
+        peeks_first: bool,
+    ) -> Result<CheckDecision, CheckError> {
         if !self.attempt.holds_expire {
             // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
             // check can't be admitted while that shard is down, so its admission is then always recorded.
             let policies = self.limits.policies.load();
             let denies = |item: &CheckItem| {
-                policies.stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
+                policies.get_stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
             };
             parts.sort_by_key(|part| part.items.iter().any(denies));
         }
@@ -227,10 +236,12 @@ impl Coordinator {
 
     async fn decide(mut self, parts: &[ShardItems], mut peeks_first: bool) -> Result<CheckDecision, CheckError> {
         let entropy = self.limits.context.entropy.clone();
-        let mut backoff = Backoff::new(self.wait().reply_by);
+        let mut backoff = Backoff::new(self.call_deadlines().reply_by);
         loop {
             let mut verdict = match peeks_first {
-                true => self.peek_all(parts).await.map_err(|error| client_error(self.is_all_released, error))?,
+                true => {
+                    self.peek_all(parts).await.map_err(|error| unknown_unless_released(self.is_all_released, error))?
+                }
                 false => StepOutcome::Allowed,
             };
             // This injected bug only shows when reservations are released. Ignore the first read's denial, so that
@@ -241,9 +252,9 @@ impl Coordinator {
             match verdict {
                 _ if self.request.mode == CheckMode::Peek => {}
                 StepOutcome::Allowed => {
-                    verdict = match self.take_in_memory(parts).await? {
+                    verdict = match self.charge_in_memory(parts).await? {
                         Some(verdict) => verdict,
-                        None => self.take_through_log(parts).await?,
+                        None => self.charge_through_log(parts).await?,
                     }
                 }
                 StepOutcome::Denied => self.log_first_denials(parts).await,
@@ -251,26 +262,30 @@ impl Coordinator {
             }
             match verdict {
                 StepOutcome::Allowed => return Ok(self.into_decision()),
-                StepOutcome::Denied => return self.denied(),
+                StepOutcome::Denied => return self.into_denial(),
                 StepOutcome::AwaitsHolds => self.awaiting = Some(self.results.clone()),
                 StepOutcome::Retry => {}
             }
             let Some(delay) = backoff.next(Instant::now(), entropy.as_ref()) else {
                 return if verdict == StepOutcome::Retry {
-                    Err(client_error(self.is_all_released, overloaded(false)))
+                    Err(unknown_unless_released(self.is_all_released, overloaded_error(false)))
                 } else {
-                    self.denied()
+                    self.into_denial()
                 };
             };
             sleep(delay).await;
             peeks_first = true;
-            self.start_over();
+            self.reset_for_retry();
         }
     }
 
     /// Reads the check's buckets on all its shards concurrently, without taking any tokens.
     async fn peek_all(&mut self, parts: &[ShardItems]) -> Result<StepOutcome, CheckError> {
-        let wait = if self.request.mode == CheckMode::Peek { self.wait() } else { self.wait().for_first_step() };
+        let wait = if self.request.mode == CheckMode::Peek {
+            self.call_deadlines()
+        } else {
+            self.call_deadlines().for_first_step()
+        };
         let reply = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
                 return ShardReply::Unavailable { may_have_counted: false };
@@ -289,10 +304,10 @@ impl Coordinator {
                 ShardReply::Unavailable { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
                     return Ok(self.deny_with_last_results());
                 }
-                ShardReply::Overloaded { .. } | ShardReply::Retry => return Err(overloaded(false)),
+                ShardReply::Overloaded { .. } | ShardReply::Retry => return Err(overloaded_error(false)),
                 ShardReply::Unavailable { .. } => {
                     self.silent.push(part.shard);
-                    self.degrade(part, false, NotApplied::NoQuorum.into())?
+                    self.decide_by_fallback(part, false, NotApplied::NoQuorum.into())?
                 }
             };
             verdict = verdict.max(of_part);
@@ -302,21 +317,26 @@ impl Coordinator {
 
     /// Tries to reserve the cost in the leaders' memory again, now that a read has shown enough tokens everywhere.
     /// Returns `None` if the check needs the log after all.
-    async fn take_in_memory(&mut self, parts: &[ShardItems]) -> Result<Option<StepOutcome>, CheckError> {
+    async fn charge_in_memory(&mut self, parts: &[ShardItems]) -> Result<Option<StepOutcome>, CheckError> {
         if !self.may_hold_ahead || !self.silent.is_empty() {
             return Ok(None);
         }
-        let answer =
-            in_memory::decide(&self.limits.router, parts, OtherShardsStatus::HadRoom, self.wait().for_first_step())
-                .await;
-        let (decision, otherwise) = match answer.map_err(|error| client_error(self.is_all_released, error))? {
-            InMemoryOutcome::Decided(decision) => (decision, StepOutcome::Denied),
-            InMemoryOutcome::AwaitsHolds(decision) => (decision, StepOutcome::AwaitsHolds),
-            InMemoryOutcome::Undecided(Undecided { silent, may_have_counted }) => {
-                (self.silent, self.is_all_released) = (silent, self.is_all_released && !may_have_counted);
-                return Ok(None);
-            }
-        };
+        let answer = in_memory::decide(
+            &self.limits.router,
+            parts,
+            OtherShardsStatus::HadRoom,
+            self.call_deadlines().for_first_step(),
+        )
+        .await;
+        let (decision, otherwise) =
+            match answer.map_err(|error| unknown_unless_released(self.is_all_released, error))? {
+                InMemoryOutcome::Decided(decision) => (decision, StepOutcome::Denied),
+                InMemoryOutcome::AwaitsHolds(decision) => (decision, StepOutcome::AwaitsHolds),
+                InMemoryOutcome::Undecided(Undecided { silent, may_have_counted }) => {
+                    (self.silent, self.is_all_released) = (silent, self.is_all_released && !may_have_counted);
+                    return Ok(None);
+                }
+            };
         self.results = decision.results.into_iter().map(Some).collect();
         Ok(Some(if decision.allowed { StepOutcome::Allowed } else { otherwise }))
     }
@@ -328,21 +348,27 @@ impl Coordinator {
             |&position: &usize| self.results[position].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
         let owing = parts.iter().filter(|part| part.positions.iter().any(owes));
         let note = |part: &ShardItems| RecordRefusalCommand { items: part.items.clone() };
-        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().reply_by))).await;
+        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.call_deadlines().reply_by)))
+            .await;
     }
 
     /// Prepares another try of the check. It gets a new attempt id, so that shards can recognise and refuse delayed
     /// commands of the old one.
-    fn start_over(&mut self) {
+    fn reset_for_retry(&mut self) {
         self.degraded.fill(None);
         self.silent.clear();
-        self.attempt = CommitAttempt::new(&self.limits.router, self.request.check(&self.request.items));
+        self.attempt = CommitAttempt::new(&self.limits.router, self.request.to_borrowed_check(&self.request.items));
     }
 
     /// Decides the items of an unreachable shard as their policies say: by failing open, by failing closed, or from
     /// this node's own share of the limit. It fails with `silent` if this node doesn't know a policy, and refuses items
     /// that the policy could never admit.
-    fn degrade(&mut self, part: &ShardItems, take: bool, silent: ServiceError) -> Result<StepOutcome, CheckError> {
+    fn decide_by_fallback(
+        &mut self,
+        part: &ShardItems,
+        take: bool,
+        silent: ServiceError,
+    ) -> Result<StepOutcome, CheckError> {
         let policies = self.limits.policies.load();
         let known: Option<Vec<_>> = part.items.iter().map(|item| policies.get(&item.policy)).collect();
         let known = known.ok_or(CheckError::Service(silent))?;
@@ -398,9 +424,12 @@ impl Coordinator {
         StepOutcome::Denied
     }
 
-    fn denied(self) -> Result<CheckDecision, CheckError> {
+    fn into_denial(self) -> Result<CheckDecision, CheckError> {
         if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != CheckMode::Shadow {
-            return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.into_decision())));
+            return Err(unknown_unless_released(
+                self.is_all_released,
+                CheckError::DeniedUnavailable(self.into_decision()),
+            ));
         }
         Ok(self.into_decision())
     }
@@ -415,7 +444,7 @@ impl Coordinator {
 
 /// Turns an error that would claim that nothing was counted into "unknown outcome", unless all of the check's
 /// reservations were certainly released. A refusal that no retry can fix, such as an unknown policy, is left as it is.
-fn client_error(is_all_released: bool, error: CheckError) -> CheckError {
+fn unknown_unless_released(is_all_released: bool, error: CheckError) -> CheckError {
     match error {
         CheckError::Service(_)
         | CheckError::DeniedUnavailable(_)
@@ -457,12 +486,12 @@ mod tests {
     #[test]
     fn error_is_unknown_outcome_if_the_check_may_have_taken_tokens() {
         let overloaded = || CheckError::Service(NotApplied::Overloaded.into());
-        assert_eq!(client_error(true, overloaded()), overloaded());
-        assert_eq!(client_error(false, overloaded()), CheckError::Service(ServiceError::Unknown));
+        assert_eq!(unknown_unless_released(true, overloaded()), overloaded());
+        assert_eq!(unknown_unless_released(false, overloaded()), CheckError::Service(ServiceError::Unknown));
         let undated = CheckError::Refused(LimitRefusal::NoDate { time_zone: "UTC".to_owned() });
-        assert_eq!(client_error(false, undated), CheckError::Service(ServiceError::Unknown));
+        assert_eq!(unknown_unless_released(false, undated), CheckError::Service(ServiceError::Unknown));
         let refusal = || CheckError::Refused(LimitRefusal::PolicyNotFound { policy: "p".to_owned() });
-        assert_eq!(client_error(false, refusal()), refusal(), "it can never be decided");
+        assert_eq!(unknown_unless_released(false, refusal()), refusal(), "it can never be decided");
     }
 
     #[test]
