@@ -294,7 +294,7 @@ impl ReplicaState {
     pub(crate) fn dry_run(&self, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         let rows = &mut self.applying().rows;
         let replies = ShardStateMachine::new(self.shard).with_data_shards(self.data_shards).apply(rows, batch);
-        rows.undo();
+        rows.discard_unpublished();
         replies
     }
 

@@ -43,7 +43,7 @@ pub async fn open_store(
     let network = node::peer_network_config(settings, security.clone());
     let ordered = await_quarantine_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
     if ordered.map_err(|error| error.to_string())? {
-        quarantine::begin(&settings.node.data_dir).map_err(|error| error.to_string())?;
+        quarantine::mark_pending(&settings.node.data_dir).map_err(|error| error.to_string())?;
     }
     node::open_store(settings, budget).await.map_err(|error| error.to_string())
 }

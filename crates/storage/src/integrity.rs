@@ -7,7 +7,7 @@ pub trait StoreIntegrity: Send + Sync {
     fn damaged_file(&self) -> Option<String>;
 
     /// Starts a verification pass over all files at once. Returns the number of that pass.
-    fn begin_verifying(&self) -> u64;
+    fn start_verification(&self) -> u64;
 
     /// Returns whether the verification pass `round`, or a later one, has finished without finding damage.
     fn has_verified(&self, round: u64) -> bool;

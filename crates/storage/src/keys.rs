@@ -58,23 +58,23 @@ pub fn log_index(key: &[u8]) -> Option<u64> {
 }
 
 /// Returns the key range of a shard's whole log.
-pub const fn log(shard: ShardId) -> KeyRange<10> {
-    KeyRange { from: log_entry(shard, 0), to: log_entry(next(shard), 0) }
+pub const fn log_range(shard: ShardId) -> KeyRange<10> {
+    KeyRange { from: log_entry(shard, 0), to: log_entry(next_shard(shard), 0) }
 }
 
 /// Returns the key range of a shard's entries from `index` on.
 pub const fn log_from(shard: ShardId, index: u64) -> KeyRange<10> {
-    KeyRange { from: log_entry(shard, index), to: log(shard).to }
+    KeyRange { from: log_entry(shard, index), to: log_range(shard).to }
 }
 
 /// Returns the key range of a shard's entries up to and including `index`.
 pub const fn log_through(shard: ShardId, index: u64) -> KeyRange<10> {
-    KeyRange { from: log_entry(shard, 0), to: after(shard, index) }
+    KeyRange { from: log_entry(shard, 0), to: log_key_after(shard, index) }
 }
 
 /// Returns the key range of a shard's entries from `first` up to and including `last`.
 pub const fn log_between(shard: ShardId, first: u64, last: u64) -> KeyRange<10> {
-    KeyRange { from: log_entry(shard, first), to: after(shard, last) }
+    KeyRange { from: log_entry(shard, first), to: log_key_after(shard, last) }
 }
 
 /// Returns the key of the last vote that this node cast in the shard's group.
@@ -132,12 +132,12 @@ pub const fn manifest() -> MetaKey {
 
 /// Returns the key of the row that lists this node's process starts, and the latest start that it has seen of each
 /// other node.
-pub const fn starts() -> MetaKey {
+pub const fn process_starts() -> MetaKey {
     meta(NODE, MetaKind::Starts)
 }
 
 /// Returns a key that no row has. A disk probe deletes it, so that its sync has something to write.
-pub const fn probe() -> MetaKey {
+pub const fn disk_probe() -> MetaKey {
     meta(NODE, MetaKind::Probe)
 }
 
@@ -153,7 +153,7 @@ pub(crate) const fn state_generation(shard: ShardId, generation: u32) -> KeyRang
     let from = state_prefix(shard, generation);
     match generation.checked_add(1) {
         Some(following) => KeyRange { from, to: state_prefix(shard, following) },
-        None => KeyRange { from, to: state_prefix(next(shard), 0) },
+        None => KeyRange { from, to: state_prefix(next_shard(shard), 0) },
     }
 }
 
@@ -164,7 +164,7 @@ pub(crate) const fn state_before(shard: ShardId, generation: u32) -> KeyRange<6>
 
 /// Returns the key range of all generations after `generation`.
 pub(crate) const fn state_after(shard: ShardId, generation: u32) -> KeyRange<6> {
-    KeyRange { from: state_generation(shard, generation).to, to: state_prefix(next(shard), 0) }
+    KeyRange { from: state_generation(shard, generation).to, to: state_prefix(next_shard(shard), 0) }
 }
 
 /// Returns the least key that is greater than every key with this prefix, or `None` if there is no such key.
@@ -180,14 +180,14 @@ const fn meta(shard: ShardId, kind: MetaKind) -> MetaKey {
     [s0, s1, kind as u8]
 }
 
-const fn after(shard: ShardId, index: u64) -> LogKey {
+const fn log_key_after(shard: ShardId, index: u64) -> LogKey {
     match index.checked_add(1) {
         Some(following) => log_entry(shard, following),
-        None => log_entry(next(shard), 0),
+        None => log_entry(next_shard(shard), 0),
     }
 }
 
-const fn next(shard: ShardId) -> ShardId {
+const fn next_shard(shard: ShardId) -> ShardId {
     ShardId(shard.0 + 1)
 }
 
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(layout(), [255, 255, 19]);
         assert_eq!(identity(), [255, 255, 16]);
         assert_eq!(manifest(), [255, 255, 17]);
-        assert_eq!(starts(), [255, 255, 18]);
+        assert_eq!(process_starts(), [255, 255, 18]);
         assert_eq!(state_prefix(shard, 0x0304_0506), [1, 2, 3, 4, 5, 6]);
     }
 
@@ -217,7 +217,7 @@ mod tests {
     fn key_ranges_are_adjacent_even_at_the_maximum_index_or_generation() {
         let (shard, neighbour) = (ShardId(7), ShardId(8));
         assert_eq!(log_through(shard, 9).to, log_entry(shard, 10));
-        assert_eq!(log_through(shard, u64::MAX), log(shard));
+        assert_eq!(log_through(shard, u64::MAX), log_range(shard));
         assert_eq!(log_between(shard, 3, 9), KeyRange { from: log_entry(shard, 3), to: log_entry(shard, 10) });
         assert_eq!(log_from(shard, 9).to, log_entry(neighbour, 0));
         assert_eq!(state_generation(shard, u32::MAX).to, state_prefix(neighbour, 0));

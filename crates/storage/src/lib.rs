@@ -93,5 +93,5 @@ pub use state::{
 };
 pub use store::{Family, FamilyStats, RowVisitor, Store, StoreStats, StoreView};
 pub use working_copy::{SourceDirLock, open_undamaged_tables, open_working_copy};
-pub use write_set::{Op, WriteSet};
+pub use write_set::{WriteOp, WriteSet};
 pub use writer::{LogWrite, LogWriter, StepwiseWriter, WriterStats};

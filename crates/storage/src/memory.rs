@@ -11,13 +11,13 @@ use onceward_core::rows::Row;
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Family, Op, RowVisitor, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteSet};
+use crate::{Family, RowVisitor, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteOp, WriteSet};
 
 /// The rows of one column family. Views share them, so a write copies them while a view exists.
 type Rows = Arc<BTreeMap<Bytes, Bytes>>;
 
 #[derive(Clone, Default)]
-struct Families([Rows; 4]);
+struct FamilyRows([Rows; 4]);
 
 /// A simulated disk in memory. Clones are handles to the same disk.
 #[derive(Clone, Default)]
@@ -28,9 +28,9 @@ pub struct MemoryStore {
 #[derive(Default)]
 struct Disk {
     /// The rows that reads see.
-    rows: Families,
+    rows: FamilyRows,
     /// The rows that survive any crash.
-    durable: Families,
+    durable: FamilyRows,
     /// The sets that were written since the last sync, in order.
     unsynced: Vec<WriteSet>,
     /// How many more writes and syncs will succeed. `None` means that there is no limit.
@@ -65,12 +65,12 @@ impl MemoryStore {
 
     /// Works like [`MemoryStore::crash_keeping`], and derives from `seed` how many unsynced writes survive.
     pub fn crash_seeded(&self, seed: u64) -> MemoryStore {
-        let choices = self.unsynced() as u64 + 1;
+        let choices = self.unsynced_writes() as u64 + 1;
         self.crash_keeping((xxh3_64(&seed.to_be_bytes()) % choices) as usize)
     }
 
     /// Marks the disk as damaged. All rows can still be read.
-    pub fn damage(&self) {
+    pub fn mark_damaged(&self) {
         self.lock().is_damaged = true;
     }
 
@@ -80,7 +80,7 @@ impl MemoryStore {
     }
 
     /// Returns the number of writes since the last sync.
-    pub fn unsynced(&self) -> usize {
+    pub fn unsynced_writes(&self) -> usize {
         self.lock().unsynced.len()
     }
 
@@ -104,7 +104,7 @@ impl StoreIntegrity for MemoryStore {
         self.lock().is_damaged.then(|| "a simulated file".to_owned())
     }
 
-    fn begin_verifying(&self) -> u64 {
+    fn start_verification(&self) -> u64 {
         0
     }
 
@@ -132,7 +132,7 @@ impl Store for MemoryStore {
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.lock().rows.of(family).get(key).cloned())
+        Ok(self.lock().rows.family(family).get(key).cloned())
     }
 
     fn scan(
@@ -171,7 +171,7 @@ impl Store for MemoryStore {
         let mut disk = self.lock();
         disk.count_operation("sync")?;
         if std::mem::take(&mut disk.fail_sync) {
-            return Err(failed("sync"));
+            return Err(injected_error("sync"));
         }
         // The sets are applied again instead of sharing `rows`, because the next write would have to copy shared rows.
         for set in std::mem::take(&mut disk.unsynced) {
@@ -201,9 +201,9 @@ impl Store for MemoryStore {
     }
 }
 
-impl StoreView for Families {
+impl StoreView for FamilyRows {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.of(family).get(key).cloned())
+        Ok(self.family(family).get(key).cloned())
     }
 
     fn scan(
@@ -214,7 +214,7 @@ impl StoreView for Families {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
-        Ok(page(self.range(family, from, to), limit, bytes_max))
+        Ok(collect_page(self.range(family, from, to), limit, bytes_max))
     }
 
     fn scan_back(
@@ -225,7 +225,7 @@ impl StoreView for Families {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
-        Ok(page(self.range(family, from, to).rev(), limit, bytes_max))
+        Ok(collect_page(self.range(family, from, to).rev(), limit, bytes_max))
     }
 
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StorageError> {
@@ -233,36 +233,36 @@ impl StoreView for Families {
     }
 }
 
-impl Families {
-    fn of(&self, family: Family) -> &BTreeMap<Bytes, Bytes> {
+impl FamilyRows {
+    fn family(&self, family: Family) -> &BTreeMap<Bytes, Bytes> {
         &self.0[family.index()]
     }
 
     fn range(&self, family: Family, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> {
         // `BTreeMap` panics on a range that ends before it starts, but a store must treat such a range as empty.
         let to = to.max(from);
-        self.of(family).range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        self.family(family).range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
     }
 
     fn apply(&mut self, set: &WriteSet) {
         for op in set.iter() {
             match op {
-                Op::Put { family, key, value } => {
-                    self.change(family).insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                WriteOp::Put { family, key, value } => {
+                    self.family_mut(family).insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 }
-                Op::Delete { family, key } => {
-                    self.change(family).remove(key);
+                WriteOp::Delete { family, key } => {
+                    self.family_mut(family).remove(key);
                 }
-                Op::DeleteRange { family, from, to } => {
+                WriteOp::DeleteRange { family, from, to } => {
                     let doomed: Vec<Bytes> = self.range(family, from, to).map(|(key, _)| key.clone()).collect();
-                    let rows = self.change(family);
+                    let rows = self.family_mut(family);
                     doomed.iter().for_each(|key| drop(rows.remove(key)));
                 }
             }
         }
     }
 
-    fn change(&mut self, family: Family) -> &mut BTreeMap<Bytes, Bytes> {
+    fn family_mut(&mut self, family: Family) -> &mut BTreeMap<Bytes, Bytes> {
         Arc::make_mut(&mut self.0[family.index()])
     }
 }
@@ -271,7 +271,7 @@ impl Disk {
     fn count_operation(&mut self, operation: &str) -> Result<(), StorageError> {
         match &mut self.operations_left {
             None => Ok(()),
-            Some(0) => Err(failed(operation)),
+            Some(0) => Err(injected_error(operation)),
             Some(left) => {
                 *left -= 1;
                 Ok(())
@@ -280,7 +280,7 @@ impl Disk {
     }
 }
 
-fn page<'r>(within: impl Iterator<Item = (&'r Bytes, &'r Bytes)>, limit: usize, bytes_max: usize) -> Vec<Row> {
+fn collect_page<'r>(within: impl Iterator<Item = (&'r Bytes, &'r Bytes)>, limit: usize, bytes_max: usize) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut bytes = 0;
     for (key, value) in within {
@@ -293,6 +293,6 @@ fn page<'r>(within: impl Iterator<Item = (&'r Bytes, &'r Bytes)>, limit: usize, 
     rows
 }
 
-fn failed(operation: &str) -> StorageError {
+fn injected_error(operation: &str) -> StorageError {
     StorageError::Failed { place: "the simulated disk".to_owned(), detail: format!("{operation} was told to fail") }
 }

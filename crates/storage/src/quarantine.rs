@@ -1,7 +1,7 @@
 //! Quarantines a damaged store: moves its files into a subdirectory, so that the node starts empty and `onceward
 //! recover` can still read them.
 //!
-//! [`begin`] creates the directory `damaged.moving`. The next process that opens the store moves the files into it, and
+//! [`mark_pending`] creates the directory `damaged.moving`. The next process that opens the store moves the files into it, and
 //! renames it to `damaged-N`. A crash at any point leaves `damaged.moving`, so the next start resumes the move. No
 //! store is ever opened with only some of its files.
 
@@ -22,14 +22,14 @@ const NAMED_FILES: [&str; 9] =
     ["CURRENT", "IDENTITY", "VERSION", "SYNCED", "LOST_WRITES", "DAMAGED", "DELETED", "BLOB_SIZES", "VERIFIED"];
 
 /// Marks the store in `dir` for quarantine at its next open. The store may be open during this call.
-pub fn begin(dir: &Path) -> Result<(), StorageError> {
-    fs::create_dir_all(dir.join(MOVING)).and_then(|()| sync(dir)).map_err(|error| failed(dir, &error))
+pub fn mark_pending(dir: &Path) -> Result<(), StorageError> {
+    fs::create_dir_all(dir.join(MOVING)).and_then(|()| sync_dir(dir)).map_err(|error| io_error(dir, &error))
 }
 
 /// Checks that the disk has space for a second copy of the store in `dir`, plus twice the watermark. A node accepts a
 /// snapshot only while that margin stays free.
 pub fn check_space(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> {
-    let files = store_files(dir).map_err(|error| failed(dir, &error))?;
+    let files = store_files(dir).map_err(|error| io_error(dir, &error))?;
     let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
     let (free_bytes, wanted_bytes) = (free_bytes(dir)?, bytes.saturating_add(min_free_bytes.saturating_mul(2)));
     if free_bytes >= wanted_bytes {
@@ -53,8 +53,8 @@ pub(crate) fn delete(dir: &Path) -> Result<(), StorageError> {
     directories(dir).iter().try_for_each(delete)
 }
 
-/// Moves the store's files into quarantine, if [`begin`] has marked it for that.
-pub(crate) fn finish(dir: &Path) -> Result<(), StorageError> {
+/// Moves the store's files into quarantine, if [`mark_pending`] has marked it for that.
+pub(crate) fn move_files_if_marked(dir: &Path) -> Result<(), StorageError> {
     let moving = dir.join(MOVING);
     if !moving.exists() {
         return Ok(());
@@ -67,10 +67,10 @@ pub(crate) fn finish(dir: &Path) -> Result<(), StorageError> {
     let moved = names.find(|name| !name.exists()).expect("a directory has fewer entries");
     let move_all = || {
         store_files(dir)?.iter().try_for_each(|file| fs::rename(file.path(), moving.join(file.file_name())))?;
-        sync(&moving).and_then(|()| sync(dir))?;
-        fs::rename(&moving, &moved).and_then(|()| sync(dir))
+        sync_dir(&moving).and_then(|()| sync_dir(dir))?;
+        fs::rename(&moving, &moved).and_then(|()| sync_dir(dir))
     };
-    move_all().map_err(|error| failed(dir, &error))?;
+    move_all().map_err(|error| io_error(dir, &error))?;
     tracing::warn!(dir = %moved.display(), "the damaged files are set aside until the node is whole again");
     Ok(())
 }
@@ -91,10 +91,10 @@ fn is_number(text: &str) -> bool {
     text.parse::<u64>().is_ok()
 }
 
-fn sync(dir: &Path) -> io::Result<()> {
+fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn failed(dir: &Path, error: &io::Error) -> StorageError {
+fn io_error(dir: &Path, error: &io::Error) -> StorageError {
     StorageError::io(dir, "setting the damaged files aside", error)
 }

@@ -29,7 +29,7 @@ impl ReserveFile {
     }
 
     /// Creates the reserve, unless it exists already or would leave less than `spare_bytes` free.
-    pub(crate) fn ensure(&self, spare_bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn create_if_space_allows(&self, spare_bytes: u64) -> Result<(), StorageError> {
         if self.bytes == 0 || self.path().exists() || free_bytes(&self.dir)? < spare_bytes.saturating_add(self.bytes) {
             return Ok(());
         }
@@ -63,9 +63,9 @@ mod tests {
     fn reserve_file_is_deleted_only_when_the_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = ReserveFile::new(dir.path(), 1 << 20);
-        reserve.ensure(u64::MAX).unwrap();
+        reserve.create_if_space_allows(u64::MAX).unwrap();
         assert!(!reserve.path().exists(), "something else needs it more");
-        reserve.ensure(0).unwrap();
+        reserve.create_if_space_allows(0).unwrap();
         assert_eq!(reserve.path().metadata().unwrap().len(), 1 << 20);
         reserve.release_if_needed().unwrap();
         assert!(reserve.path().exists());

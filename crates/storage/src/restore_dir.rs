@@ -59,18 +59,18 @@ impl RestoreDir {
     }
 
     pub fn open(&self, options: &StoreOptions) -> Result<RocksStore, StorageError> {
-        RocksStore::open_unguarded(&self.dir, options)
+        RocksStore::open_during_restore(&self.dir, options)
     }
 
     /// Returns the path of a directory for temporary files, which doesn't exist yet. It is deleted when the restore
     /// ends.
-    pub fn scratch(&self) -> PathBuf {
+    pub fn scratch_dir(&self) -> PathBuf {
         self.dir.join(SCRATCH)
     }
 
     /// Completes the restore, so that nodes can open the directory. Its store must have been synced.
     pub fn finish(mut self) -> Result<(), StorageError> {
-        let scratch = self.scratch();
+        let scratch = self.scratch_dir();
         let removed = if scratch.exists() { fs::remove_dir_all(scratch) } else { Ok(()) };
         removed
             .and_then(|()| self.remove_marker())

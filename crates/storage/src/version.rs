@@ -22,7 +22,7 @@ const ROCKSDB: &str = "CURRENT";
 
 /// Returns the storage format of a directory. A new directory gets format 2, because its node may join a cluster of
 /// that format.
-pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
+pub(crate) fn read_or_init(dir: &Path) -> Result<Format, StorageError> {
     let text = match fs::read(dir.join(FILE)) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound && dir.join(ROCKSDB).exists() => return Ok(Format::ONE),
@@ -50,10 +50,10 @@ pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
 /// one is needed.
 pub(crate) fn write(dir: &Path, format: Format) -> Result<(), StorageError> {
     let text = if format == Format::TWO { FORMAT_2.to_owned() } else { format!("{BUILD_VERSION}, format {format}") };
-    replace(dir, &text).map_err(|error| StorageError::io(dir, "writing the version", &error))
+    replace_atomically(dir, &text).map_err(|error| StorageError::io(dir, "writing the version", &error))
 }
 
-fn replace(dir: &Path, text: &str) -> io::Result<()> {
+fn replace_atomically(dir: &Path, text: &str) -> io::Result<()> {
     let new = dir.join(NEW_FILE);
     let mut file = File::create(&new)?;
     writeln!(file, "{text}")?;
@@ -70,25 +70,25 @@ mod tests {
     fn data_directory_opens_only_if_its_format_is_supported() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, file) = (dir.path(), dir.path().join(FILE));
-        assert_eq!(open(dir).unwrap(), Format::TWO);
+        assert_eq!(read_or_init(dir).unwrap(), Format::TWO);
         assert_eq!(fs::read_to_string(&file).unwrap(), "0.1.0\n");
         fs::write(dir.join(ROCKSDB), "").unwrap();
         write(dir, Format::THREE).unwrap();
-        assert_eq!(open(dir).unwrap(), Format::THREE);
+        assert_eq!(read_or_init(dir).unwrap(), Format::THREE);
         fs::write(&file, "9.9.9, format 3\r\n").unwrap();
-        assert_eq!(open(dir).unwrap(), Format::THREE);
+        assert_eq!(read_or_init(dir).unwrap(), Format::THREE);
         for text in ["0.7.0, format 99", "0.0.9", "0.2.0, format 1", ""] {
             fs::write(&file, text).unwrap();
-            let refused = open(dir).unwrap_err().to_string();
+            let refused = read_or_init(dir).unwrap_err().to_string();
             assert!(refused.contains(&format!("is marked \"{text}\"")), "{refused}");
         }
         for (text, is_damage) in
             [("0.5.0, fnrmat 7", true), ("\0\0", true), ("0.7.0, format 99", false), ("0.0.9", false)]
         {
             fs::write(&file, text).unwrap();
-            assert_eq!(matches!(open(dir), Err(StorageError::Corrupt { .. })), is_damage, "{text}");
+            assert_eq!(matches!(read_or_init(dir), Err(StorageError::Corrupt { .. })), is_damage, "{text}");
         }
         fs::remove_file(&file).unwrap();
-        assert_eq!(open(dir).unwrap(), Format::ONE);
+        assert_eq!(read_or_init(dir).unwrap(), Format::ONE);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Watchdog {
 }
 
 /// A guard that marks a round of the log writer as running until it is dropped.
-pub(crate) struct RoundGuard<'w>(&'w AtomicU64);
+pub(crate) struct BatchGuard<'w>(&'w AtomicU64);
 
 impl Watchdog {
     /// Starts the watchdog, which checks a running round once per `interval`. `place` names the disk in the error
@@ -43,15 +43,15 @@ impl Watchdog {
         Watchdog { epochs, begun }
     }
 
-    pub(crate) fn round(&self) -> RoundGuard<'_> {
+    pub(crate) fn begin_batch(&self) -> BatchGuard<'_> {
         self.epochs.fetch_add(1, Ordering::SeqCst);
         // If the channel is full, a signal is already waiting.
         let _ = self.begun.try_send(());
-        RoundGuard(&self.epochs)
+        BatchGuard(&self.epochs)
     }
 }
 
-impl Drop for RoundGuard<'_> {
+impl Drop for BatchGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }

@@ -33,7 +33,7 @@ pub fn open_working_copy(
     let failed = |error| StorageError::io(original, "reading the data directory", &error);
     let original = original.canonicalize().map_err(failed)?;
     restore_dir::check_not_restoring(&original)?;
-    if manifest(&original).map_err(failed)?.is_none() {
+    if find_manifest_name(&original).map_err(failed)?.is_none() {
         let detail = "this is no data directory of a node".to_owned();
         return Err(StorageError::Failed { place: original.display().to_string(), detail });
     }
@@ -54,7 +54,7 @@ pub fn open_undamaged_tables(working_copy: &Path, dir: &Path) -> Result<RocksSto
     let (working_copy, sound) = (working_copy.canonicalize().map_err(failed)?, dir.join("sound"));
     permissions::create_private_dir(dir)?;
     permissions::create_private_dir(&sound)?;
-    populate(&working_copy, dir).and_then(|()| link(&working_copy, &sound, false)).map_err(failed)?;
+    populate(&working_copy, dir).and_then(|()| link_data_files(&working_copy, &sound, false)).map_err(failed)?;
     // RocksDB's repair drops the references to blob files, so it is used only to find out which table files are
     // damaged.
     RocksStore::repair(&sound)?;
@@ -68,8 +68,8 @@ pub fn open_undamaged_tables(working_copy: &Path, dir: &Path) -> Result<RocksSto
 
 /// Returns the name of the RocksDB manifest that `CURRENT` points to, or else of the newest one. `None` means that the
 /// directory has neither.
-fn manifest(dir: &Path) -> io::Result<Option<String>> {
-    let entries = entries(dir)?;
+fn find_manifest_name(dir: &Path) -> io::Result<Option<String>> {
+    let entries = list_data_dir(dir)?;
     let current = entries.iter().find(|entry| entry.file_name() == "CURRENT");
     let current = current.map(|file| fs::read_to_string(file.path()).unwrap_or_default().trim_end().to_owned());
     let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
@@ -78,19 +78,19 @@ fn manifest(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Lists a data directory, including the files that an interrupted quarantine has already moved.
-fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
+fn list_data_dir(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
     fs::read_dir(dir)?.chain(fs::read_dir(dir.join(quarantine::MOVING)).into_iter().flatten()).collect()
 }
 
 /// Populates `dir` as a working copy of the store in `original`.
 fn populate(original: &Path, dir: &Path) -> io::Result<()> {
-    link(original, dir, true)?;
-    fs::write(dir.join("CURRENT"), manifest(original)?.unwrap_or_default() + "\n")
+    link_data_files(original, dir, true)?;
+    fs::write(dir.join("CURRENT"), find_manifest_name(original)?.unwrap_or_default() + "\n")
 }
 
 /// Links the table and blob files into `dir`. With `with_logs`, it also copies the write-ahead logs and the manifests.
-fn link(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
-    for entry in entries(original)? {
+fn link_data_files(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
+    for entry in list_data_dir(original)? {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if is_data_file(&name) {

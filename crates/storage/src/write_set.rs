@@ -7,7 +7,7 @@ use crate::Family;
 
 /// One change of a write set. A set yields its changes in the order in which they were added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Op<'a> {
+pub enum WriteOp<'a> {
     Put {
         family: Family,
         key: &'a [u8],
@@ -90,7 +90,7 @@ impl WriteSet {
         self.len = 0;
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Op<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = WriteOp<'_>> {
         let mut rest = self.buffer.as_slice();
         std::iter::from_fn(move || {
             let (head, tail) = rest.split_at_checked(HEAD_BYTES)?;
@@ -100,9 +100,9 @@ impl WriteSet {
             rest = tail;
             let family = Family::ALL[usize::from(head[1])];
             Some(match head[0] {
-                PUT => Op::Put { family, key: first, value: second },
-                DELETE => Op::Delete { family, key: first },
-                _ => Op::DeleteRange { family, from: first, to: second },
+                PUT => WriteOp::Put { family, key: first, value: second },
+                DELETE => WriteOp::Delete { family, key: first },
+                _ => WriteOp::DeleteRange { family, from: first, to: second },
             })
         })
     }
@@ -135,9 +135,9 @@ mod tests {
         assert_eq!(
             first.iter().collect::<Vec<_>>(),
             [
-                Op::Put { family: Family::State, key: b"key", value: b"value" },
-                Op::Delete { family: Family::Expiry, key: b"" },
-                Op::DeleteRange { family: Family::RaftLog, from: b"a", to: b"b" },
+                WriteOp::Put { family: Family::State, key: b"key", value: b"value" },
+                WriteOp::Delete { family: Family::Expiry, key: b"" },
+                WriteOp::DeleteRange { family: Family::RaftLog, from: b"a", to: b"b" },
             ]
         );
         assert_eq!(first.len(), 3);

@@ -58,12 +58,12 @@ pub struct WriterStats {
 /// A handle to the log writer. All clones share one thread.
 #[derive(Clone)]
 pub struct LogWriter {
-    shared: Arc<Shared>,
+    shared: Arc<WriterShared>,
 }
 
-struct Shared {
-    queue: Sender<Message>,
-    counters: Arc<Counters>,
+struct WriterShared {
+    queue: Sender<WriterMessage>,
+    counters: Arc<WriterCounters>,
     /// In the simulation, which has no writer thread, this is called after each submission so that the caller can
     /// schedule the write.
     on_queued: Option<OnQueued>,
@@ -71,7 +71,7 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct Counters {
+struct WriterCounters {
     submitted: AtomicU64,
     rounds: AtomicU64,
     syncs: AtomicU64,
@@ -80,7 +80,7 @@ struct Counters {
     sync_times: LatencyHistogram,
 }
 
-enum Message {
+enum WriterMessage {
     Write(QueuedWrite),
     Stop,
 }
@@ -119,21 +119,23 @@ impl LogWriter {
     }
 
     pub(crate) fn with_watchdog(watchdog: Watchdog, store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
-        let (queue, worker) = Worker::new(store, on_fatal);
+        let (queue, worker) = WriterWorker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
         let thread = thread::Builder::new()
             .name("log-writer".to_owned())
             .spawn(move || worker.run(&watchdog))
             .expect("a process that has just started can start a thread");
-        LogWriter { shared: Arc::new(Shared { queue, counters, on_queued: None, thread: Mutex::new(Some(thread)) }) }
+        LogWriter {
+            shared: Arc::new(WriterShared { queue, counters, on_queued: None, thread: Mutex::new(Some(thread)) }),
+        }
     }
 
     /// Creates a writer without a thread, for the deterministic simulation. The caller performs the queued writes
     /// through the returned [`StepwiseWriter`]. `on_queued` is called after each submission, on the submitting thread.
-    pub fn stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, StepwiseWriter) {
-        let (queue, worker) = Worker::new(store, on_fatal);
+    pub fn new_stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, StepwiseWriter) {
+        let (queue, worker) = WriterWorker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
-        let shared = Shared { queue, counters, on_queued: Some(on_queued), thread: Mutex::default() };
+        let shared = WriterShared { queue, counters, on_queued: Some(on_queued), thread: Mutex::default() };
         let rounds = StepwiseWriter { worker, round: Vec::new(), merged: WriteSet::new(), next: NextStep::Round };
         (LogWriter { shared: Arc::new(shared) }, rounds)
     }
@@ -143,7 +145,7 @@ impl LogWriter {
     pub fn submit(&self, write: LogWrite) {
         let queued = QueuedWrite { set: write.set, synced: write.synced, done: write.done };
         self.shared.counters.submitted.fetch_add(1, Ordering::Relaxed);
-        self.shared.queue(Message::Write(queued));
+        self.shared.queue(WriterMessage::Write(queued));
     }
 
     /// Returns how many writes have been submitted in total, including those that are still queued.
@@ -172,8 +174,8 @@ impl LogWriter {
     }
 }
 
-impl Shared {
-    fn queue(&self, message: Message) {
+impl WriterShared {
+    fn queue(&self, message: WriterMessage) {
         // If the writer has stopped, `send` gives the message back, and dropping it calls the write's callback with an
         // error.
         drop(self.queue.send(message));
@@ -183,7 +185,7 @@ impl Shared {
     }
 
     fn stop(&self) {
-        self.queue(Message::Stop);
+        self.queue(WriterMessage::Stop);
         let thread = self.thread.lock().take();
         // If a callback drops the last handle, this code runs on the writer thread, which can't wait for itself.
         if let Some(thread) = thread.filter(|thread| thread.thread().id() != thread::current().id()) {
@@ -195,24 +197,24 @@ impl Shared {
 
 /// Dropping the last handle waits for the thread too. The thread owns a reference to the store, and the process must
 /// not exit while it is closing that.
-impl Drop for Shared {
+impl Drop for WriterShared {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-struct Worker {
+struct WriterWorker {
     store: Arc<dyn Store>,
-    submissions: Receiver<Message>,
+    submissions: Receiver<WriterMessage>,
     on_fatal: OnFatal,
-    counters: Arc<Counters>,
+    counters: Arc<WriterCounters>,
     failed: Option<StorageError>,
 }
 
 /// Performs the writes of a log writer that has no thread, one batch at a time. Dropping it fails all writes that are
 /// still queued.
 pub struct StepwiseWriter {
-    worker: Worker,
+    worker: WriterWorker,
     round: Vec<QueuedWrite>,
     merged: WriteSet,
     next: NextStep,
@@ -223,7 +225,7 @@ impl StepwiseWriter {
     /// queued. Otherwise [`StepwiseWriter::finish`] must follow.
     pub fn begin(&mut self) -> bool {
         let Ok(first) = self.worker.submissions.try_recv() else { return false };
-        self.next = self.worker.gather(first, &mut self.round);
+        self.next = self.worker.collect_batch(first, &mut self.round);
         self.worker.write(&self.round, &mut self.merged);
         true
     }
@@ -243,10 +245,10 @@ enum NextStep {
     Stop,
 }
 
-impl Worker {
-    fn new(store: Arc<dyn Store>, on_fatal: OnFatal) -> (Sender<Message>, Worker) {
+impl WriterWorker {
+    fn new(store: Arc<dyn Store>, on_fatal: OnFatal) -> (Sender<WriterMessage>, WriterWorker) {
         let (queue, submissions) = channel();
-        (queue, Worker { store, submissions, on_fatal, counters: Arc::default(), failed: None })
+        (queue, WriterWorker { store, submissions, on_fatal, counters: Arc::default(), failed: None })
     }
 
     fn run(mut self, watchdog: &Watchdog) {
@@ -254,9 +256,9 @@ impl Worker {
         let mut merged = WriteSet::new();
         loop {
             // The channel closes when all handles have been dropped, which counts as a request to stop.
-            let first = self.submissions.recv().unwrap_or(Message::Stop);
-            let next = self.gather(first, &mut round);
-            let under_way = watchdog.round();
+            let first = self.submissions.recv().unwrap_or(WriterMessage::Stop);
+            let next = self.collect_batch(first, &mut round);
+            let under_way = watchdog.begin_batch();
             self.write(&round, &mut merged);
             self.finish(&mut round, &merged, next);
             drop(under_way);
@@ -267,16 +269,16 @@ impl Worker {
     }
 
     /// Collects `first` and whatever else is queued into one batch, up to a size limit, without waiting for more.
-    fn gather(&mut self, first: Message, round: &mut Vec<QueuedWrite>) -> NextStep {
+    fn collect_batch(&mut self, first: WriterMessage, round: &mut Vec<QueuedWrite>) -> NextStep {
         let mut bytes = 0;
         let mut message = Ok(first);
         loop {
             match message {
-                Ok(Message::Write(queued)) => {
+                Ok(WriterMessage::Write(queued)) => {
                     bytes += queued.set.bytes();
                     round.push(queued);
                 }
-                Ok(Message::Stop) | Err(TryRecvError::Disconnected) => return NextStep::Stop,
+                Ok(WriterMessage::Stop) | Err(TryRecvError::Disconnected) => return NextStep::Stop,
                 Err(TryRecvError::Empty) => return NextStep::Round,
             }
             if bytes >= ROUND_BYTES_MAX {
@@ -336,7 +338,7 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for WriterWorker {
     fn drop(&mut self) {
         if thread::panicking() && self.failed.is_none() {
             (self.on_fatal)(StorageError::Stopped { reason: "a callback panicked on the writer thread".to_owned() });

@@ -202,7 +202,7 @@ impl Machine {
     }
 
     pub fn damage(&self) {
-        self.disk.damage();
+        self.disk.mark_damaged();
     }
 
     /// Returns whether the process has quarantined its disk to heal itself, and is about to restart.
@@ -239,7 +239,7 @@ impl Machine {
                 Box::new(move || queued.notify_one())
             };
             let on_error = Arc::new(move |error| on_fatal(format!("log writer: {error}")));
-            let (writer, rounds) = LogWriter::stepwise(store.clone(), on_error, on_queued);
+            let (writer, rounds) = LogWriter::new_stepwise(store.clone(), on_error, on_queued);
             runtime.spawn(write_log(rounds, queued, self.sync.clone(), self.context.world.clone()));
             writer
         };

@@ -123,7 +123,7 @@ pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<LogPos
     let mut positions =
         LogPositions { vote, committed, purged, purged_bytes, first, last: purged, last_bytes: purged_bytes };
 
-    let log = keys::log(shard);
+    let log = keys::log_range(shard);
     let index =
         |key: &[u8]| keys::log_index(key).ok_or_else(|| corrupt("the log", format!("a key of {} bytes", key.len())));
     if let Some((key, value)) = store.last(Family::RaftLog, &log.from, &log.to)? {

@@ -206,7 +206,8 @@ async fn member_recovers_after_its_disk_stalled_for_minutes() {
     let queued = Arc::new(Notify::new());
     let told = Arc::clone(&queued);
     let on_error = Arc::new(|error| panic!("{error}"));
-    let (writer, mut rounds) = LogWriter::stepwise(Arc::clone(&store), on_error, Box::new(move || told.notify_one()));
+    let (writer, mut rounds) =
+        LogWriter::new_stepwise(Arc::clone(&store), on_error, Box::new(move || told.notify_one()));
     let links = Arc::new(TestLinks { me, network: Arc::default() });
     let clock = Arc::new(TokioClock(Instant::now()));
     let on_fatal = Arc::new(|what| panic!("{what}"));

@@ -26,7 +26,7 @@ use onceward_core::{
     seams::Clock,
     system::{PolicyReply, SystemCommand, SystemReply},
 };
-use onceward_storage::{Family, LogWriter, MemoryStore, Op, StorageError, Store, StoreStats, StoreView, WriteSet};
+use onceward_storage::{Family, LogWriter, MemoryStore, StorageError, Store, StoreStats, StoreView, WriteOp, WriteSet};
 use onceward_transport::{CallError, Links, RefusalCode, Request, TrafficClass};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -127,9 +127,9 @@ impl Store for SlowDisk {
     }
 
     fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
-        let of_rows = |op: Op<'_>| matches!(op, Op::Put { family: Family::State, .. });
+        let of_rows = |op: WriteOp<'_>| matches!(op, WriteOp::Put { family: Family::State, .. });
         let _not_stalled = set.iter().any(of_rows).then(|| self.rows.read().unwrap());
-        let of_log = |op: Op<'_>| matches!(op, Op::Put { family: Family::RaftLog, .. });
+        let of_log = |op: WriteOp<'_>| matches!(op, WriteOp::Put { family: Family::RaftLog, .. });
         while self.stall_log.load(Ordering::SeqCst) && set.iter().any(of_log) {
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -53,7 +53,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
         ));
     }
     let dir = claim_data_dir(&settings.node.data_dir)?;
-    let stand_in = |number: usize| dir.scratch().join(format!("{number}-stand-in"));
+    let stand_in = |number: usize| dir.scratch_dir().join(format!("{number}-stand-in"));
     // The original directories are never written, and are opened through stand-ins in the scratch directory. Errors
     // name the files of the stand-ins, so translate them to the paths that the operator knows.
     let for_operator = |text: String| {
@@ -113,7 +113,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
         .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != RowLossSeverity::None));
     let mut sound_tables: Vec<Arc<dyn Store>> = Vec::new();
     for number in locks.iter().map(|(number, _)| *number).filter(|_| has_holes) {
-        match open_undamaged_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {
+        match open_undamaged_tables(&stand_in(number), &dir.scratch_dir().join(format!("{number}-tables"))) {
             Ok(store) => sound_tables.push(Arc::new(store)),
             Err(error) => eprintln!("The sound table files of {} can't be read alone: {error}", from[number].display()),
         }

@@ -9,7 +9,7 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::wal::{manifest::varint, records::masked};
+use crate::wal::{manifest::read_varint, records::mask_checksum};
 use crate::{Family, StorageError};
 
 /// The magic number at the start of a blob file.
@@ -67,7 +67,7 @@ pub(super) fn number(path: &Path) -> Option<u64> {
 }
 
 /// Returns the numbers of a directory's blob files, including those that are being written.
-pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
+pub(super) fn list_file_numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
     fs::read_dir(dir)?.filter_map(|entry| entry.map(|entry| number(&entry.path())).transpose()).collect()
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn copy_with_repaired_framing(from: &Path, to: &Path) -> io::Result<b
     }
     // RocksDB doesn't check the footer's record count, so it is left at zero.
     let mut footer = [&MAGIC[..], &[0; 24]].concat();
-    footer.extend(masked(crc32c::crc32c(&footer)).to_le_bytes());
+    footer.extend(mask_checksum(crc32c::crc32c(&footer)).to_le_bytes());
     io::copy(&mut header.chain(file).chain(&footer[..]), &mut File::create(to)?)?;
     Ok(true)
 }
@@ -107,7 +107,7 @@ fn records_bytes(file: &File) -> io::Result<u64> {
     let mut footer = [0; FOOTER_BYTES];
     let bytes = file.metadata()?.len().checked_sub(FRAME_BYTES).ok_or(io::ErrorKind::InvalidData)?;
     file.read_exact_at(&mut footer, HEADER_BYTES as u64 + bytes)?;
-    verify(&footer[..28], &footer[28..]).map(|()| bytes)
+    verify_checksum(&footer[..28], &footer[28..]).map(|()| bytes)
 }
 
 /// A sequential reader of the records in one blob file.
@@ -145,11 +145,11 @@ impl BlobReader {
         }
         let mut head = [0; RECORD_HEAD_BYTES];
         self.rest.read_exact(&mut head)?;
-        verify(&head[..24], &head[24..28])?;
+        verify_checksum(&head[..24], &head[24..28])?;
         let [key_bytes, value_bytes] = [0, 1].map(|field| u64::from_le_bytes(head.as_chunks().0[field]));
         self.buffer.resize(key_bytes.saturating_add(value_bytes).min(self.rest.limit()) as usize, 0);
         self.rest.read_exact(&mut self.buffer)?;
-        verify(&self.buffer, &head[28..])?;
+        verify_checksum(&self.buffer, &head[28..])?;
         let (key, stored) = self.buffer.split_at_checked(key_bytes as usize).ok_or(io::ErrorKind::InvalidData)?;
         Ok(Some(BlobRecord { key, stored, is_compressed: self.is_compressed }))
     }
@@ -166,13 +166,13 @@ impl BlobRecord<'_> {
         if !self.is_compressed {
             return stored == value;
         }
-        varint(&mut stored) == Some(value.len() as u64)
+        read_varint(&mut stored) == Some(value.len() as u64)
             && lz4_flex::block::decompress(stored, value.len()).is_ok_and(|plain| plain == value)
     }
 }
 
-fn verify(bytes: &[u8], checksum: &[u8]) -> io::Result<()> {
-    if masked(crc32c::crc32c(bytes)).to_le_bytes() == checksum {
+fn verify_checksum(bytes: &[u8], checksum: &[u8]) -> io::Result<()> {
+    if mask_checksum(crc32c::crc32c(bytes)).to_le_bytes() == checksum {
         Ok(())
     } else {
         Err(io::ErrorKind::InvalidData.into())

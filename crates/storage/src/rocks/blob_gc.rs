@@ -19,7 +19,7 @@ const GARBAGE_PERCENT_MIN: u64 = 2;
 
 /// Chooses the blob files of one family to garbage-collect.
 #[derive(Default)]
-pub(super) struct BlobCollector {
+pub(super) struct BlobGarbageCollector {
     /// The files that were already tried. A file can survive an attempt, for example if a backup still reads it. It is
     /// tried again once it has more garbage.
     tried: BTreeSet<BlobFile>,
@@ -28,11 +28,11 @@ pub(super) struct BlobCollector {
     settled_at: (u64, u64),
 }
 
-impl BlobCollector {
+impl BlobGarbageCollector {
     /// Returns the blob files to empty, or none while at most `percent` of the family's blob bytes is garbage. It picks
     /// files with at least that share of garbage, highest share first, as long as their live rows fit into
     /// `space_bytes`.
-    pub(super) fn choose(
+    pub(super) fn choose_files(
         &mut self,
         engine: &Database,
         family: Family,
@@ -70,7 +70,7 @@ impl BlobCollector {
 pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
     // RocksDB may have deleted the file. Damage is reported only when RocksDB itself reads a row.
     let Ok(mut records) = BlobReader::open(&engine.dir, file.number) else { return Ok(false) };
-    let (family, failed) = (records.family, |error| engine.error(&error));
+    let (family, failed) = (records.family, |error| engine.report_error(&error));
     let (mut batches, mut live_bytes) = (Vec::<Vec<Vec<u8>>>::new(), 0);
     while let Some(record) = records.next().transpose() {
         let Ok(record) = record else { return Ok(false) };
@@ -85,7 +85,7 @@ pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile) -> Result<boo
         return Ok(false);
     }
     for keys in batches.iter().filter(|keys| !keys.is_empty()) {
-        engine.rewrite(family, keys).map_err(failed)?;
+        engine.rewrite_rows(family, keys).map_err(failed)?;
         // Sync after each batch, or the next commit would have to wait for all of them.
         engine.sync_log()?;
     }

@@ -46,7 +46,7 @@ impl BlobSizes {
 
     /// Drops the sizes of deleted blob files, and measures new ones as long as `should_continue` returns true.
     pub(super) fn refresh(&self, dir: &Path, should_continue: impl Fn() -> bool) {
-        let Ok(present) = blob_file::numbers(dir) else { return };
+        let Ok(present) = blob_file::list_file_numbers(dir) else { return };
         let MeasuredFiles { by_number, unsaved } = &mut *self.files.lock();
         by_number.retain(|number, _| present.contains(number));
         for number in present {

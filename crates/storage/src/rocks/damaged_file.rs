@@ -24,13 +24,13 @@ pub(crate) fn is_data_file(name: &str) -> bool {
 }
 
 /// Returns the table or blob file that a RocksDB error message names.
-pub(super) fn named_in(detail: &str) -> Option<&str> {
+pub(super) fn file_named_in_error(detail: &str) -> Option<&str> {
     detail.split(['/', ' ', ':']).find(|word| is_data_file(word))
 }
 
 /// Returns the path of the file that a corruption error names, or a placeholder if it names none.
 pub(super) fn path_from_error(dir: &Path, detail: &str) -> PathBuf {
-    dir.join(named_in(detail).unwrap_or(UNKNOWN_TABLE))
+    dir.join(file_named_in_error(detail).unwrap_or(UNKNOWN_TABLE))
 }
 
 /// Saves the name of a damaged file in `DAMAGED`. Errors are ignored, because the disk may have failed.
@@ -38,7 +38,7 @@ pub(super) fn record(file: &Path) {
     drop(fs::write(file.with_file_name(FILE), file.file_name().unwrap_or_default().as_encoded_bytes()));
 }
 
-pub(super) fn recorded(dir: &Path) -> Option<PathBuf> {
+pub(super) fn read_recorded(dir: &Path) -> Option<PathBuf> {
     Some(dir.join(fs::read_to_string(dir.join(FILE)).ok()?))
 }
 
@@ -48,14 +48,15 @@ pub(super) fn may_exist(file: &Path) -> bool {
 
 /// Searches for a damaged blob file, which RocksDB's errors don't name. The oldest files come first, because the newest
 /// may still be incomplete.
-pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
+pub(super) fn find_damaged_blob(dir: &Path, at_most: Duration) -> PathBuf {
     let read = |number| -> io::Result<()> {
         let mut records = BlobReader::open(dir, number)?;
         while records.next()?.is_some() {}
         Ok(())
     };
     let began = Instant::now();
-    let mut numbers = blob_file::numbers(dir).unwrap_or_default().into_iter().take_while(|_| began.elapsed() < at_most);
+    let mut numbers =
+        blob_file::list_file_numbers(dir).unwrap_or_default().into_iter().take_while(|_| began.elapsed() < at_most);
     let found = numbers.find(|number| read(*number).is_err_and(|error| error.kind() != io::ErrorKind::NotFound));
     found.map_or_else(|| dir.join(UNKNOWN_BLOB), |number| blob_file::path(dir, number))
 }
@@ -65,7 +66,7 @@ pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
 ///
 /// It tries to ingest each file into an empty database. That reads only the properties, and rejects an intact file with
 /// a different message.
-pub(super) fn find_table(dir: &Path, detail: &str) -> Option<PathBuf> {
+pub(super) fn find_damaged_table(dir: &Path, detail: &str) -> Option<PathBuf> {
     let scratch = tempfile::tempdir().ok()?;
     let empty = DB::open_default(scratch.path()).ok()?;
     let fails_alike = |table: &PathBuf| {

@@ -10,7 +10,7 @@ use super::{
     blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted_bytes::DeletedBytes, errors::storage_error,
 };
 use crate::limits::{DELETIONS_SAMPLED, LOG_GROWTH_BYTES_MAX, RECLAIM_BYTES, RECLAIM_BYTES_MIN};
-use crate::{Family, Op, StorageError, WriteSet, error::OnFatal, wal::mark_writer::WalControl};
+use crate::{Family, StorageError, WriteOp, WriteSet, error::OnFatal, wal::mark_writer::WalControl};
 
 pub(super) struct Database {
     pub db: DB,
@@ -20,7 +20,7 @@ pub(super) struct Database {
     pub blob_sizes: BlobSizes,
     damaged: Mutex<Option<PathBuf>>,
     damaged_blob: Mutex<Option<PathBuf>>,
-    /// Ordinary writes take this lock shared, and [`Database::rewrite`] takes it exclusively.
+    /// Ordinary writes take this lock shared, and [`Database::rewrite_rows`] takes it exclusively.
     writing: RwLock<()>,
 }
 
@@ -32,7 +32,7 @@ impl Database {
             db,
             dir: dir.to_owned(),
             on_failure: OnceLock::new(),
-            damaged: Mutex::new(damaged_file::recorded(dir)),
+            damaged: Mutex::new(damaged_file::read_recorded(dir)),
             damaged_blob: Mutex::default(),
             writing: RwLock::default(),
         }
@@ -43,8 +43,8 @@ impl Database {
     }
 
     /// Converts a RocksDB error. If an error handler is set, it also records any damage and calls the handler.
-    pub(super) fn error(&self, error: &rocksdb::Error) -> StorageError {
-        let error = self.describe(error);
+    pub(super) fn report_error(&self, report_error: &rocksdb::Error) -> StorageError {
+        let error = self.convert_error(report_error);
         let Some(on_failure) = self.on_failure.get() else { return error };
         let error = self.record_damage(error);
         on_failure(error.clone());
@@ -52,16 +52,17 @@ impl Database {
     }
 
     /// Converts a RocksDB error. For corruption in a blob file, it adds the file's name.
-    pub(super) fn describe(&self, error: &rocksdb::Error) -> StorageError {
+    pub(super) fn convert_error(&self, error: &rocksdb::Error) -> StorageError {
         let mut error = storage_error(&self.dir, error);
         if let StorageError::Corrupt { detail, .. } = &mut error
-            && damaged_file::named_in(detail).is_none()
+            && damaged_file::file_named_in_error(detail).is_none()
             && detail.to_lowercase().contains("blob")
         {
             // The search is slow, so its result is cached.
             let mut found = self.damaged_blob.lock();
             found.take_if(|file| !damaged_file::may_exist(file));
-            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_TIMEOUT));
+            let file =
+                found.get_or_insert_with(|| damaged_file::find_damaged_blob(&self.dir, damaged_file::SEARCH_TIMEOUT));
             *detail = format!("{detail} in {}", file.display());
         }
         error
@@ -92,12 +93,12 @@ impl Database {
         let (mut deletions, mut deleted) = (Vec::new(), [0; Family::ALL.len()]);
         for op in set.iter() {
             match op {
-                Op::Put { family, key, value } => batch.put_cf(families[family.index()], key, value),
-                Op::Delete { family, key } => {
+                WriteOp::Put { family, key, value } => batch.put_cf(families[family.index()], key, value),
+                WriteOp::Delete { family, key } => {
                     deletions.extend((family != Family::RaftMeta).then_some((family, key)));
                     batch.delete_cf(families[family.index()], key);
                 }
-                Op::DeleteRange { family, from, to } => {
+                WriteOp::DeleteRange { family, from, to } => {
                     // Count all of the Raft log's blob files, because any of them may have entries of the range.
                     let log_blob_bytes = if family == Family::RaftLog { self.blob_bytes(family) } else { 0 };
                     deleted[family.index()] += self.size_of(family, from, to) + log_blob_bytes;
@@ -117,14 +118,14 @@ impl Database {
             deleted[family.index()] += bytes * group.len() as u64;
         }
         let shared = self.writing.read();
-        self.db.write(batch).map_err(|error| self.error(&error))?;
+        self.db.write(batch).map_err(|error| self.report_error(&error))?;
         drop(shared);
         self.deleted.add(deleted);
         Ok(())
     }
 
     /// Rewrites these rows with their current values. Other writes are blocked meanwhile.
-    pub(super) fn rewrite(&self, family: Family, keys: &[Vec<u8>]) -> Result<(), rocksdb::Error> {
+    pub(super) fn rewrite_rows(&self, family: Family, keys: &[Vec<u8>]) -> Result<(), rocksdb::Error> {
         let (_alone, mut batch) = (self.writing.write(), WriteBatch::default());
         for key in keys {
             if let Some(value) = self.get_uncached(family, key)? {
@@ -199,7 +200,7 @@ impl Database {
     }
 
     /// Returns whether a RocksDB snapshot exists that is older than the write with this sequence number.
-    pub(super) fn has_view_before(&self, sequence: u64) -> bool {
+    pub(super) fn has_snapshot_before(&self, sequence: u64) -> bool {
         (1..sequence).contains(&self.int_property_by_name(Family::State, "rocksdb.oldest-snapshot-sequence"))
     }
 
@@ -214,12 +215,12 @@ impl WalControl for Database {
     fn sync_log(&self) -> Result<(), StorageError> {
         // Sync the write-ahead log in a separate call, because a synced write would block all other writers of the
         // database during the fsync.
-        self.db.flush_wal(true).map_err(|error| self.error(&error))
+        self.db.flush_wal(true).map_err(|error| self.report_error(&error))
     }
 
     fn retire_logs(&self) -> Result<(), StorageError> {
         let families = Family::ALL.map(|family| self.family(family));
-        self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.error(&error))
+        self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.report_error(&error))
     }
 }
 

@@ -48,7 +48,9 @@ pub(super) fn open_error(dir: &Path, error: &rocksdb::Error, warnings: &Warnings
     let warnings = warnings.lock();
     match storage_error(dir, error) {
         StorageError::Corrupt { place, detail } if !warnings.is_empty() => {
-            let table = damaged_file::named_in(&detail).is_none().then(|| damaged_file::find_table(dir, &detail));
+            let table = damaged_file::file_named_in_error(&detail)
+                .is_none()
+                .then(|| damaged_file::find_damaged_table(dir, &detail));
             let place = table.flatten().map_or(place, |table| table.display().to_string());
             StorageError::Corrupt { place, detail: format!("{detail} ({})", warnings.join("; ")) }
         }
@@ -72,7 +74,7 @@ pub(super) fn storage_error(dir: &Path, error: &rocksdb::Error) -> StorageError 
 }
 
 fn is_lost_file(message: &str) -> bool {
-    damaged_file::named_in(message).is_some()
+    damaged_file::file_named_in_error(message).is_some()
         && (message.contains("No such file") || message.contains("Input/output error"))
 }
 

@@ -81,13 +81,13 @@ impl RocksStore {
     /// is an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         restore_dir::check_not_restoring(dir)?;
-        quarantine::finish(dir)?;
-        RocksStore::open_unguarded(dir, options)
+        quarantine::move_files_if_marked(dir)?;
+        RocksStore::open_during_restore(dir, options)
     }
 
     /// Works like [`RocksStore::open`], even if a restore has not finished in the directory.
-    pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
-        let found = blob_file::numbers(dir).unwrap_or_default();
+    pub(crate) fn open_during_restore(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        let found = blob_file::list_file_numbers(dir).unwrap_or_default();
         let mut store = RocksStore::open_with(dir, options, |_| ())?;
         store.check_blob_files(found)?;
         if store.format().supports(Capability::BlobFiles) {
@@ -113,7 +113,7 @@ impl RocksStore {
     }
 
     pub(crate) fn table_files(&self) -> Result<Vec<TableFile>, StorageError> {
-        let files = self.engine.db.live_files().map_err(|error| self.error(error))?;
+        let files = self.engine.db.live_files().map_err(|error| self.report_error(error))?;
         let parsed = files.into_iter().filter_map(|file| {
             let family = Family::ALL.into_iter().find(|family| family.name() == file.column_family_name)?;
             let number = file.name.trim_start_matches('/').strip_suffix(".sst")?.parse().ok()?;
@@ -129,10 +129,10 @@ impl RocksStore {
         };
         permissions::create_private_dir(dir)?;
         check_current_file(dir)?;
-        let format = version::open(dir)?;
+        let format = version::read_or_init(dir)?;
         let reserve = ReserveFile::new(dir, options.reserve_bytes());
         reserve.release_if_needed()?;
-        let loss = recovery::prepare(dir, options.accepts_loss)?;
+        let loss = recovery::check_and_repair(dir, options.accepts_loss)?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let open = |verifies_logs| {
             let families = Family::ALL.map(|family| {
@@ -188,21 +188,21 @@ impl RocksStore {
     fn check_blob_files(&self, mut found: BTreeSet<u64>) -> Result<(), StorageError> {
         let Database { db, dir, .. } = &*self.engine;
         // Keep files from being deleted during the check, because a compaction may be running already.
-        db.disable_file_deletions().map_err(|error| self.error(error))?;
+        db.disable_file_deletions().map_err(|error| self.report_error(error))?;
         for file in BLOB_FAMILIES.into_iter().flat_map(|family| self.engine.blob_files(family)) {
             file.check_size(dir)?;
             found.remove(&file.number);
         }
         found.into_iter().for_each(|number| blob_file::remove_if_unfinished(dir, number));
-        db.enable_file_deletions().map_err(|error| self.error(error))
+        db.enable_file_deletions().map_err(|error| self.report_error(error))
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
         self.engine.family(family)
     }
 
-    fn error(&self, error: rocksdb::Error) -> StorageError {
-        self.engine.error(&error)
+    fn report_error(&self, report_error: rocksdb::Error) -> StorageError {
+        self.engine.report_error(&report_error)
     }
 }
 
@@ -211,12 +211,12 @@ impl StoreIntegrity for RocksStore {
         self.engine.damaged_file().map(|file| file.display().to_string())
     }
 
-    fn begin_verifying(&self) -> u64 {
+    fn start_verification(&self) -> u64 {
         self.verifier.as_ref().map_or(0, Verifier::begin_round)
     }
 
     fn has_verified(&self, round: u64) -> bool {
-        self.verifier.as_ref().is_some_and(|verifier| verifier.has_ended(round))
+        self.verifier.as_ref().is_some_and(|verifier| verifier.has_finished_round(round))
     }
 
     fn check_space_for_copy(&self) -> Result<(), StorageError> {
@@ -224,7 +224,7 @@ impl StoreIntegrity for RocksStore {
     }
 
     fn quarantine(&self) -> Result<(), StorageError> {
-        quarantine::begin(&self.engine.dir)
+        quarantine::mark_pending(&self.engine.dir)
     }
 
     fn delete_quarantined(&self) -> Result<(), StorageError> {
@@ -234,7 +234,7 @@ impl StoreIntegrity for RocksStore {
 
 impl Store for RocksStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let value = self.engine.db.get_pinned_cf(self.family(family), key).map_err(|error| self.error(error))?;
+        let value = self.engine.db.get_pinned_cf(self.family(family), key).map_err(|error| self.report_error(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -252,7 +252,7 @@ impl Store for RocksStore {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
-        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.report_error(error))
     }
 
     fn scan_back(
@@ -264,7 +264,7 @@ impl Store for RocksStore {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
-        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.report_error(error))
     }
 
     fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
@@ -275,7 +275,7 @@ impl Store for RocksStore {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.marker.observe(|| self.engine.sync_log())?;
+        self.marker.track_sync(|| self.engine.sync_log())?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -299,7 +299,7 @@ impl Store for RocksStore {
             if to.supports(Capability::BlobFiles) {
                 for family in BLOB_FAMILIES {
                     let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
-                    changed.map_err(|error| self.error(error))?;
+                    changed.map_err(|error| self.report_error(error))?;
                 }
                 self.engine.stop_compressing_log();
             }
@@ -330,7 +330,7 @@ impl Store for RocksStore {
     }
 
     fn ensure_reserve(&self) -> Result<(), StorageError> {
-        self.reserve.ensure(self.space.watermark_bytes.saturating_mul(2))
+        self.reserve.create_if_space_allows(self.space.watermark_bytes.saturating_mul(2))
     }
 
     fn stats(&self) -> StoreStats {

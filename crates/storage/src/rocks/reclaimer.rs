@@ -13,7 +13,7 @@ use rocksdb::properties;
 
 use super::{
     blob_file,
-    blob_gc::{self, BlobCollector},
+    blob_gc::{self, BlobGarbageCollector},
     database::Database,
     free_space::FreeSpace,
     options::BLOB_FAMILIES,
@@ -56,7 +56,7 @@ struct ReclaimerWorker {
     /// The total size of the rows' blob files at the last two polls. Two are kept because files are deleted a moment
     /// after that size changes.
     blob_bytes: [u64; 2],
-    collectors: [BlobCollector; Family::ALL.len()],
+    collectors: [BlobGarbageCollector; Family::ALL.len()],
 }
 
 impl ReclaimerWorker {
@@ -78,7 +78,7 @@ impl ReclaimerWorker {
                     delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
-                if (damaged.is_none() || is_low) && self.relocate(family, is_low)? {
+                if (damaged.is_none() || is_low) && self.collect_blob_garbage(family, is_low)? {
                     delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
@@ -103,11 +103,11 @@ impl ReclaimerWorker {
         // Wait for older snapshots, such as a backup's, because the rows that they still see would survive the
         // compaction.
         let sequence = self.engine.db.latest_sequence_number();
-        while self.engine.has_view_before(sequence) && !self.space.is_low() {
+        while self.engine.has_snapshot_before(sequence) && !self.space.is_low() {
             self.sleep(POLL_INTERVAL)?;
         }
         while let Some(from) = next {
-            next = self.step(|engine| engine.compact_from(family, &from))?;
+            next = self.run_throttled(|engine| engine.compact_from(family, &from))?;
         }
         self.remove_damaged_blob_if_unused();
         self.engine.deleted.subtract(family, deleted);
@@ -123,7 +123,7 @@ impl ReclaimerWorker {
     }
 
     /// Moves the live rows out of blob files that have too much garbage. Returns whether any file was emptied.
-    fn relocate(&mut self, family: Family, is_low: bool) -> Option<bool> {
+    fn collect_blob_garbage(&mut self, family: Family, is_low: bool) -> Option<bool> {
         let garbage_percent = match family {
             _ if is_low => 0,
             // Shards purge their logs at different times, so most of these files become empty by themselves.
@@ -135,13 +135,13 @@ impl ReclaimerWorker {
         let kept_bytes = if is_low { 0 } else { self.space.watermark_bytes };
         let space_bytes = self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4;
         let mut has_emptied = false;
-        for file in self.collectors[family.index()].choose(&self.engine, family, garbage_percent, space_bytes) {
-            has_emptied |= self.step(|engine| blob_gc::rewrite_live_rows(engine, file))?.ok()?;
+        for file in self.collectors[family.index()].choose_files(&self.engine, family, garbage_percent, space_bytes) {
+            has_emptied |= self.run_throttled(|engine| blob_gc::rewrite_live_rows(engine, file))?.ok()?;
         }
         Some(has_emptied)
     }
 
-    fn step<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
+    fn run_throttled<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
         let began = Instant::now();
         let done = work(&self.engine);
         self.sleep(if self.space.is_low() { Duration::ZERO } else { began.elapsed() * SLEEP_FACTOR })?;

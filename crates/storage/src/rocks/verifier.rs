@@ -64,7 +64,7 @@ impl Verifier {
         round
     }
 
-    pub(super) fn has_ended(&self, round: u64) -> bool {
+    pub(super) fn has_finished_round(&self, round: u64) -> bool {
         self.rounds.ended.load(SeqCst) >= round
     }
 }
@@ -91,13 +91,13 @@ impl VerifierWorker {
     fn run(mut self, wakes: &Receiver<()>) {
         let mut delay = INITIAL_DELAY;
         while wakes.recv_timeout(delay) != Err(RecvTimeoutError::Disconnected) {
-            delay = self.step().unwrap_or(IDLE_DELAY.min(self.every));
+            delay = self.verify_next_batch().unwrap_or(IDLE_DELAY.min(self.every));
         }
     }
 
     /// Verifies the next batch of rows. Returns the delay before the next step, or `None` if nothing can be read for
     /// now.
-    fn step(&mut self) -> Option<Duration> {
+    fn verify_next_batch(&mut self) -> Option<Duration> {
         let (now_s, requested) =
             (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), self.rounds.requested.load(SeqCst));
         let time_used = |progress: &VerifyProgress| now_s.abs_diff(progress.began_s) as f64 / self.every.as_secs_f64();
@@ -112,7 +112,7 @@ impl VerifierWorker {
         let (index, from) = self.progress.next.take_if(|_| self.engine.damaged_file().is_none())?;
         let began = Instant::now();
         let read = match Family::ALL.get(index) {
-            Some(family) => self.read(*family, &from),
+            Some(family) => self.read_batch(*family, &from),
             None => self.verify_startup_files().map(|()| None),
         };
         self.progress.next = match read {
@@ -122,7 +122,7 @@ impl VerifierWorker {
                 tracing::error!(%error, "the files could not be verified");
                 // Nothing waits for this thread, so it can search for the damaged blob file without a time limit.
                 if self.engine.damaged_file().is_some_and(|file| file.ends_with(damaged_file::UNKNOWN_BLOB)) {
-                    self.engine.mark_damaged(&damaged_file::find_blob(&self.engine.dir, Duration::MAX));
+                    self.engine.mark_damaged(&damaged_file::find_damaged_blob(&self.engine.dir, Duration::MAX));
                 }
                 self.progress.next = Some((index, from));
                 return None;
@@ -138,7 +138,7 @@ impl VerifierWorker {
     /// Verifies the version file, the manifest and the write-ahead logs. An open store never reads them again, but
     /// needs them for its next start.
     fn verify_startup_files(&self) -> Result<(), StorageError> {
-        let checked = version::open(&self.engine.dir).and_then(|_| recovery::verify(&self.engine.dir));
+        let checked = version::read_or_init(&self.engine.dir).and_then(|_| recovery::verify(&self.engine.dir));
         if let Err(StorageError::Corrupt { place, .. }) = &checked {
             self.engine.mark_damaged(place.as_ref());
         }
@@ -146,7 +146,7 @@ impl VerifierWorker {
     }
 
     /// Reads the rows of one step. Returns the key at which to continue, or `None` at the end of the family.
-    fn read(&self, family: Family, from: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    fn read_batch(&self, family: Family, from: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let (mut rows, mut bytes) = (self.engine.db.raw_iterator_cf_opt(self.engine.family(family), options), 0);
@@ -158,6 +158,6 @@ impl VerifierWorker {
             bytes += key.len() + value.len();
             rows.next();
         }
-        rows.status().map(|()| None).map_err(|error| self.engine.record_damage(self.engine.describe(&error)))
+        rows.status().map(|()| None).map_err(|error| self.engine.record_damage(self.engine.convert_error(&error)))
     }
 }

@@ -14,8 +14,10 @@ pub(super) struct RocksView<'s> {
 
 impl StoreView for RocksView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let value =
-            self.snapshot.get_pinned_cf(self.store.family(family), key).map_err(|error| self.store.error(error))?;
+        let value = self
+            .snapshot
+            .get_pinned_cf(self.store.family(family), key)
+            .map_err(|error| self.store.report_error(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -28,7 +30,7 @@ impl StoreView for RocksView<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.snapshot.raw_iterator_cf_opt(self.store.family(family), options);
-        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
+        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.store.report_error(error))
     }
 
     fn scan_back(
@@ -40,7 +42,7 @@ impl StoreView for RocksView<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.snapshot.raw_iterator_cf_opt(self.store.family(family), options);
-        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
+        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.store.report_error(error))
     }
 
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StorageError> {
@@ -56,13 +58,13 @@ impl StoreView for RocksView<'_> {
             visit(key, value)?;
             iterator.next();
         }
-        iterator.status().map_err(|error| match self.store.engine.describe(&error) {
+        iterator.status().map_err(|error| match self.store.engine.convert_error(&error) {
             // Corruption here is not fatal: only a copy of the shard has failed, which another replica can make
             // instead.
             damage @ StorageError::Corrupt { .. } if self.store.engine.on_failure.get().is_some() => {
                 self.store.engine.record_damage(damage)
             }
-            _ => self.store.error(error),
+            _ => self.store.report_error(error),
         })
     }
 }
@@ -80,7 +82,7 @@ pub(super) fn scan_page<'d>(
     }
     let mut iterator = open(range_options(from, to));
     iterator.seek(from);
-    gather(iterator, DBRawIterator::next, limit, bytes_max)
+    collect_rows(iterator, DBRawIterator::next, limit, bytes_max)
 }
 
 /// Implements [`Store::scan_back`] with the iterator that `open` returns.
@@ -96,11 +98,11 @@ pub(super) fn scan_page_back<'d>(
     }
     let mut iterator = open(range_options(from, to));
     iterator.seek_to_last();
-    gather(iterator, DBRawIterator::prev, limit, bytes_max)
+    collect_rows(iterator, DBRawIterator::prev, limit, bytes_max)
 }
 
 /// Collects rows from the iterator's current position until it reaches `limit` or `bytes_max`.
-fn gather<'d>(
+fn collect_rows<'d>(
     mut iterator: DBRawIterator<'d>,
     step: impl Fn(&mut DBRawIterator<'d>),
     limit: usize,

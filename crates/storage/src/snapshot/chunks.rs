@@ -31,12 +31,12 @@ impl Iterator for SnapshotChunks<'_> {
         match std::mem::replace(&mut self.next, NextChunk::Nothing) {
             NextChunk::Header => {
                 self.next = NextChunk::Chunk(RowPosition::default());
-                Some(Ok((format::header(self.frozen.shard(), self.frozen.applied()), 0)))
+                Some(Ok((format::encode_header(self.frozen.shard(), self.frozen.applied()), 0)))
             }
             NextChunk::Chunk(from) => {
                 let mut chunk = format::ChunkBuilder::new();
                 let rest = self.frozen.visit_from(from, |table, key, value| {
-                    self.hasher.row(table, key, value);
+                    self.hasher.add_row(table, key, value);
                     chunk.push(table, key, value);
                     !chunk.is_full()
                 });
@@ -49,7 +49,7 @@ impl Iterator for SnapshotChunks<'_> {
             }
             NextChunk::Footer => {
                 let hasher = std::mem::replace(&mut self.hasher, RowHasher::new());
-                Some(Ok((format::footer(hasher.rows(), hasher.finish()), 0)))
+                Some(Ok((format::encode_footer(hasher.rows(), hasher.finish()), 0)))
             }
             NextChunk::Nothing => None,
         }

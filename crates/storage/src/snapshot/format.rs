@@ -27,7 +27,7 @@ pub(super) const CHUNK_HEAD_BYTES: usize = 9;
 /// A row's table, key and value, borrowed from a chunk.
 pub(crate) type RowRef<'a> = (Table, &'a [u8], &'a [u8]);
 
-pub(super) const fn row_head(table: Table, key: &[u8], value: &[u8]) -> [u8; ROW_HEAD_BYTES] {
+pub(super) const fn encode_row_head(table: Table, key: &[u8], value: &[u8]) -> [u8; ROW_HEAD_BYTES] {
     let [k0, k1, k2, k3] = (key.len() as u32).to_be_bytes();
     let [v0, v1, v2, v3] = (value.len() as u32).to_be_bytes();
     let table = match table {
@@ -37,7 +37,7 @@ pub(super) const fn row_head(table: Table, key: &[u8], value: &[u8]) -> [u8; ROW
     [table, k0, k1, k2, k3, v0, v1, v2, v3]
 }
 
-pub(super) fn header(shard: ShardId, applied: Option<&Bytes>) -> Vec<u8> {
+pub(super) fn encode_header(shard: ShardId, applied: Option<&Bytes>) -> Vec<u8> {
     let applied = applied.map_or(&[][..], |applied| applied);
     let mut chunk = Vec::with_capacity(HEADER_FIXED_BYTES + applied.len() + CRC_BYTES);
     chunk.put_slice(MAGIC);
@@ -48,7 +48,7 @@ pub(super) fn header(shard: ShardId, applied: Option<&Bytes>) -> Vec<u8> {
     with_checksum(chunk)
 }
 
-pub(super) fn footer(rows: u64, hash: StateHash) -> Vec<u8> {
+pub(super) fn encode_footer(rows: u64, hash: StateHash) -> Vec<u8> {
     let mut chunk = Vec::with_capacity(FOOTER_BYTES);
     chunk.put_u8(TAG_FOOTER);
     chunk.put_u64(rows);
@@ -67,7 +67,7 @@ impl ChunkBuilder {
     }
 
     pub(super) fn push(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        self.body.put_slice(&row_head(table, key, value));
+        self.body.put_slice(&encode_row_head(table, key, value));
         self.body.put_slice(key);
         self.body.put_slice(value);
     }

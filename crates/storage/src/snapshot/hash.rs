@@ -29,8 +29,8 @@ impl RowHasher {
 
     /// Hashes a row in its snapshot layout: the table (u8), the lengths of key and value (big-endian u32), the key and
     /// the value.
-    pub(crate) fn row(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        self.hasher.update(&super::format::row_head(table, key, value));
+    pub(crate) fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) {
+        self.hasher.update(&super::format::encode_row_head(table, key, value));
         self.hasher.update(key);
         self.hasher.update(value);
         self.rows += 1;

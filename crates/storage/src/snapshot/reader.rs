@@ -55,7 +55,7 @@ impl SnapshotReader {
                 let mut body = &body[..];
                 while !body.is_empty() {
                     let (table, key, value) = format::take_row(&mut body)?;
-                    self.hasher.row(table, key, value);
+                    self.hasher.add_row(table, key, value);
                     visit(table, key, value)?;
                 }
             }

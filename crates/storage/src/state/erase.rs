@@ -18,7 +18,7 @@ pub fn erase_shard(store: &dyn Store, shard: ShardId, set: &mut WriteSet) -> Res
     for key in [keys::vote, keys::committed, keys::purged, keys::clock_pair, keys::uptime] {
         set.delete(Family::RaftMeta, key(shard));
     }
-    let (log, rows) = (keys::log(shard), keys::state_before(shard, generation));
+    let (log, rows) = (keys::log_range(shard), keys::state_before(shard, generation));
     set.delete_range(Family::RaftLog, log.from, log.to);
     TABLES.into_iter().for_each(|table| set.delete_range(Family::of(table), rows.from, rows.to));
     Ok(())

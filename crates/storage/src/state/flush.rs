@@ -86,7 +86,7 @@ impl ShardRows {
         for (row_key, value) in
             merge_overlays(flush.layers.newest_first(), Table::State, KeySpan::ALL, ScanOrder::Ascending)
         {
-            self.row_cache().put(row_key, value);
+            self.row_cache().put_flushed(row_key, value);
         }
         let flushed_layers = {
             let mut current = self.current();

@@ -47,7 +47,7 @@ impl FrozenState<'_> {
     pub fn hash(&self) -> Result<StateHash, StorageError> {
         let mut hasher = RowHasher::new();
         self.visit_from(RowPosition::default(), |table, key, value| {
-            hasher.row(table, key, value);
+            hasher.add_row(table, key, value);
             true
         })?;
         Ok(hasher.finish())

@@ -148,7 +148,7 @@ impl SnapshotInstall {
                 Ok(())
             }
             (DecodedChunk::Header { .. }, Some(_)) | (_, None) => refused("a header is its first piece, and no other"),
-            (DecodedChunk::Rows(body), Some(_)) => self.write(&body),
+            (DecodedChunk::Rows(body), Some(_)) => self.write_rows(&body),
             (DecodedChunk::Footer { rows, hash }, Some(_)) => {
                 if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) {
                     return refused("its rows are not those that its footer counts");
@@ -159,7 +159,7 @@ impl SnapshotInstall {
         }
     }
 
-    fn write(&mut self, mut body: &[u8]) -> Result<(), StorageError> {
+    fn write_rows(&mut self, mut body: &[u8]) -> Result<(), StorageError> {
         self.disk_space.check_fits(body.len() as u64)?;
         let generation = &mut self.generation;
         let mut set = WriteSet::new();
@@ -174,7 +174,7 @@ impl SnapshotInstall {
             *last_table = table;
             last_key.clear();
             last_key.extend_from_slice(row_key);
-            self.hasher.row(table, row_key, value);
+            self.hasher.add_row(table, row_key, value);
             key.truncate(size_of::<StatePrefix>());
             key.extend_from_slice(row_key);
             set.put(Family::of(table), &key, value);

@@ -41,7 +41,7 @@ use self::layers::OverlayStack;
 use self::overlay::Overlay;
 pub use self::rows::{RowsView, ShardRows};
 pub use self::salvage::RowRange;
-use self::scan::{RowSource, StoredRows, is_expiry_front};
+use self::scan::{RowSource, StoredRows, starts_at_first_expiry_row};
 use crate::keys;
 use crate::{Family, StorageError, Store, WriteSet};
 
@@ -138,12 +138,12 @@ impl ShardState {
 
     /// Undoes all changes since the applied position was last set.
     #[cfg(feature = "faults")]
-    pub fn undo(&mut self) {
+    pub fn discard_unpublished(&mut self) {
         self.unpublished = Overlay::default();
         self.expiry_floor.replace(Some(Bytes::new()));
     }
 
-    fn stored(&self) -> StoredRows<'_> {
+    fn stored_rows(&self) -> StoredRows<'_> {
         let engine = RowSource::Live(self.rows.store().as_ref());
         StoredRows { shard: self.rows.shard(), generation: self.head.generation, source: engine }
     }
@@ -152,7 +152,7 @@ impl ShardState {
         self.layers.get_or_init(|| self.rows.layers())
     }
 
-    fn changed(&self) -> impl Iterator<Item = &Overlay> {
+    fn overlays(&self) -> impl Iterator<Item = &Overlay> {
         std::iter::once(&self.unpublished).chain(self.layers().newest_first())
     }
 }
@@ -168,17 +168,17 @@ impl ReadRows for ShardState {
             return Ok(value);
         }
         self.engine_reads.set(self.engine_reads.get() + 1);
-        let stored = self.stored().get(table, key)?;
+        let stored = self.stored_rows().get(table, key)?;
         if table == Table::State {
-            self.rows.row_cache().put_read(key, stored.as_ref(), u64::MAX);
+            self.rows.row_cache().put_from_disk(key, stored.as_ref(), u64::MAX);
         }
         Ok(stored)
     }
 
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
         let floor = self.expiry_floor.borrow().clone();
-        let rows = self.stored().scan(self.changed(), floor.as_deref(), table, prefix, after, limit)?;
-        if is_expiry_front(table, prefix) && after.is_none() && limit > 0 {
+        let rows = self.stored_rows().scan(self.overlays(), floor.as_deref(), table, prefix, after, limit)?;
+        if starts_at_first_expiry_row(table, prefix) && after.is_none() && limit > 0 {
             self.expiry_floor.replace(rows.first().map(|(key, _)| key.clone()));
         }
         Ok(rows)
@@ -191,7 +191,7 @@ impl ReadRows for ShardState {
         before: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Row>, RowsError> {
-        self.stored().scan_back(self.changed(), table, prefix, before, limit)
+        self.stored_rows().scan_back(self.overlays(), table, prefix, before, limit)
     }
 }
 

@@ -59,14 +59,14 @@ impl RowCache {
     }
 
     /// Adds a row of the current flush.
-    pub(super) fn put(&mut self, key: &[u8], value: Option<&Bytes>) {
+    pub(super) fn put_flushed(&mut self, key: &[u8], value: Option<&Bytes>) {
         if !Kind::is_likely_read_again(key) {
             return;
         }
         match value {
             // The value is copied, because a slice would keep its whole arena block alive.
             Some(value) if value.len() <= ROW_CACHE_VALUE_BYTES_MAX => {
-                self.keep(key, Some(Bytes::copy_from_slice(value)))
+                self.insert_current(key, Some(Bytes::copy_from_slice(value)))
             }
             _ => self.remove(key),
         }
@@ -77,10 +77,10 @@ impl RowCache {
     ///
     /// A row's absence is cached only if its key is just a one-byte tag. A shard has few such keys, and requests read
     /// them all the time.
-    pub(super) fn put_read(&mut self, key: &[u8], value: Option<&Bytes>, flush: u64) {
+    pub(super) fn put_from_disk(&mut self, key: &[u8], value: Option<&Bytes>, flush: u64) {
         let is_worth_it = value.map_or(key.len() == 1, |value| value.len() <= ROW_CACHE_VALUE_BYTES_MAX);
         if flush >= self.flush && is_worth_it && Kind::is_likely_read_again(key) {
-            self.keep(key, value.cloned());
+            self.insert_current(key, value.cloned());
         }
     }
 
@@ -89,7 +89,7 @@ impl RowCache {
         *self = RowCache { flush: self.flush + 1, ..RowCache::default() };
     }
 
-    fn keep(&mut self, key: &[u8], value: Option<Bytes>) {
+    fn insert_current(&mut self, key: &[u8], value: Option<Bytes>) {
         self.old.remove(key);
         self.insert(key.into(), CachedRow { value, since: self.flush });
     }
@@ -97,14 +97,14 @@ impl RowCache {
     fn remove(&mut self, key: &[u8]) {
         self.old.remove(key);
         if let Some((key, cached)) = self.young.remove_entry(key) {
-            self.young_bytes -= cost(&key, &cached);
+            self.young_bytes -= entry_bytes(&key, &cached);
         }
     }
 
     fn insert(&mut self, key: Box<[u8]>, cached: CachedRow) {
-        self.young_bytes += cost(&key, &cached);
+        self.young_bytes += entry_bytes(&key, &cached);
         if let Some(replaced) = self.young.get(&key) {
-            self.young_bytes -= cost(&key, replaced);
+            self.young_bytes -= entry_bytes(&key, replaced);
         }
         self.young.insert(key, cached);
         if self.young_bytes >= ROW_CACHE_BYTES_MAX / 2 {
@@ -114,7 +114,7 @@ impl RowCache {
     }
 }
 
-fn cost(key: &[u8], cached: &CachedRow) -> usize {
+fn entry_bytes(key: &[u8], cached: &CachedRow) -> usize {
     key.len() + cached.value.as_ref().map_or(0, Bytes::len) + ROW_CACHE_OVERHEAD_BYTES
 }
 
@@ -127,10 +127,10 @@ mod tests {
     #[test]
     fn oversized_value_is_not_cached_and_evicts_the_previous_value() {
         let mut cache = RowCache::default();
-        cache.put(b"row", Some(&Bytes::from_static(b"small")));
-        cache.put(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX + 1])));
+        cache.put_flushed(b"row", Some(&Bytes::from_static(b"small")));
+        cache.put_flushed(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX + 1])));
         assert_eq!(cache.get(b"row", NOW), None);
-        cache.put(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX])));
+        cache.put_flushed(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX])));
         assert!(cache.get(b"row", NOW).is_some());
     }
 
@@ -138,27 +138,27 @@ mod tests {
     fn old_view_neither_gets_a_newer_cached_row_nor_caches_a_stale_one() {
         let mut cache = RowCache::default();
         let [old, new] = ["old", "new"].map(Bytes::from);
-        cache.put_read(b"row", Some(&old), 0);
+        cache.put_from_disk(b"row", Some(&old), 0);
         assert_eq!(cache.get(b"row", 0), Some(Some(old.clone())));
         cache.begin_flush();
-        cache.put_read(b"row", Some(&old), 0);
-        cache.put(b"row", Some(&new));
-        cache.put_read(b"row", Some(&old), 0);
+        cache.put_from_disk(b"row", Some(&old), 0);
+        cache.put_flushed(b"row", Some(&new));
+        cache.put_from_disk(b"row", Some(&old), 0);
         assert_eq!((cache.get(b"row", 0), cache.get(b"row", 1)), (None, Some(Some(new))));
         cache.clear();
-        cache.put_read(b"row", Some(&old), 1);
+        cache.put_from_disk(b"row", Some(&old), 1);
         assert_eq!(cache.get(b"row", NOW), None, "it was of another state");
     }
 
     #[test]
     fn absence_is_cached_only_for_singleton_keys_and_only_until_they_are_written() {
         let (mut cache, row, value) = (RowCache::default(), Kind::EventTypes.prefix(), Bytes::from("value"));
-        cache.put_read(&row, None, 0);
-        cache.put_read(b"one of many", None, 0);
+        cache.put_from_disk(&row, None, 0);
+        cache.put_from_disk(b"one of many", None, 0);
         assert_eq!((cache.get(&row, NOW), cache.get(b"one of many", NOW)), (Some(None), None));
         cache.begin_flush();
-        cache.put(&row, Some(&value));
-        cache.put_read(&row, None, 0);
+        cache.put_flushed(&row, Some(&value));
+        cache.put_from_disk(&row, None, 0);
         assert_eq!(cache.get(&row, NOW), Some(Some(value)));
     }
 
@@ -166,17 +166,17 @@ mod tests {
     fn row_cache_evicts_unused_rows_and_keeps_hot_ones() {
         let mut cache = RowCache::default();
         let value = Bytes::from(vec![0; 1000]);
-        cache.put(b"used", Some(&value));
-        let rows = 10 * ROW_CACHE_BYTES_MAX / cost(&[0; 8], &CachedRow { value: Some(value.clone()), since: 0 });
+        cache.put_flushed(b"used", Some(&value));
+        let rows = 10 * ROW_CACHE_BYTES_MAX / entry_bytes(&[0; 8], &CachedRow { value: Some(value.clone()), since: 0 });
         for number in 0..rows as u64 {
-            cache.put(&number.to_be_bytes(), Some(&value));
+            cache.put_flushed(&number.to_be_bytes(), Some(&value));
             assert!(cache.get(b"used", NOW).is_some());
         }
         let cached: usize =
-            [&cache.young, &cache.old].into_iter().flatten().map(|(key, cached)| cost(key, cached)).sum();
+            [&cache.young, &cache.old].into_iter().flatten().map(|(key, cached)| entry_bytes(key, cached)).sum();
         assert!((ROW_CACHE_BYTES_MAX / 2..=ROW_CACHE_BYTES_MAX).contains(&cached), "{cached} bytes");
         assert!(cache.get(&0u64.to_be_bytes(), NOW).is_none());
-        cache.put(b"used", None);
+        cache.put_flushed(b"used", None);
         assert!(cache.get(b"used", NOW).is_none());
     }
 }

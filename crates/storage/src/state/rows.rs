@@ -139,7 +139,7 @@ impl ShardRows {
 }
 
 impl RowsView<'_> {
-    fn stored(&self) -> StoredRows<'_> {
+    fn stored_rows(&self) -> StoredRows<'_> {
         StoredRows { shard: self.rows.shard, generation: self.generation, source: RowSource::View(&*self.store) }
     }
 }
@@ -150,19 +150,19 @@ impl ReadRows for RowsView<'_> {
             return Ok(changed.cloned());
         }
         if table != Table::State {
-            return self.stored().get(table, key);
+            return self.stored_rows().get(table, key);
         }
         if let Some(value) = self.rows.row_cache().get(key, self.flush) {
             return Ok(value);
         }
-        let stored = self.stored().get(table, key)?;
-        self.rows.row_cache().put_read(key, stored.as_ref(), self.flush);
+        let stored = self.stored_rows().get(table, key)?;
+        self.rows.row_cache().put_from_disk(key, stored.as_ref(), self.flush);
         Ok(stored)
     }
 
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
         let floor = self.expiry_floor.as_deref();
-        self.stored().scan(self.layers.newest_first(), floor, table, prefix, after, limit)
+        self.stored_rows().scan(self.layers.newest_first(), floor, table, prefix, after, limit)
     }
 
     fn scan_back(
@@ -172,6 +172,6 @@ impl ReadRows for RowsView<'_> {
         before: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Row>, RowsError> {
-        self.stored().scan_back(self.layers.newest_first(), table, prefix, before, limit)
+        self.stored_rows().scan_back(self.layers.newest_first(), table, prefix, before, limit)
     }
 }

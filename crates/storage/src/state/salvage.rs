@@ -43,7 +43,7 @@ impl FrozenState<'_> {
             }
             let is_readable = |key: &[u8]| self.view.scan(family, &stored(key), &end, 1, 1).is_ok();
             let to =
-                next_readable(&from, is_readable).filter(|key| *key < range.to).unwrap_or_else(|| range.to.clone());
+                next_readable_key(&from, is_readable).filter(|key| *key < range.to).unwrap_or_else(|| range.to.clone());
             holes.push(RowRange { table: range.table, from: std::mem::replace(&mut from, to.clone()), to });
         }
     }
@@ -51,7 +51,7 @@ impl FrozenState<'_> {
 
 /// Returns a key greater than `from` at which reading can resume. It tries ever shorter prefixes to get past the
 /// damage, and then ever longer ones to get close to its end.
-fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+fn next_readable_key(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let first_above =
         |stem: &[u8], byte: u8| (byte..u8::MAX).map(|byte| [stem, &[byte + 1]].concat()).find(|key| is_readable(key));
     let from = [from, &[0]].concat();

@@ -49,7 +49,7 @@ impl ScanOrder {
         }
     }
 
-    fn walk<I: DoubleEndedIterator>(self, ascending: I) -> Either<I, Rev<I>> {
+    fn orient<I: DoubleEndedIterator>(self, ascending: I) -> Either<I, Rev<I>> {
         match self {
             ScanOrder::Ascending => Either::Left(ascending),
             ScanOrder::Descending => Either::Right(ascending.rev()),
@@ -102,7 +102,7 @@ pub(super) struct StoredRows<'s> {
 /// The scans lay changed rows over the stored ones. Their `changed` argument must yield the newest overlay first.
 impl StoredRows<'_> {
     pub(super) fn get(self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
-        self.source.get(Family::of(table), &self.key(key)).map_err(|error| rows_error(table, &error))
+        self.source.get(Family::of(table), &self.storage_key(key)).map_err(|error| rows_error(table, &error))
     }
 
     /// Implements [`onceward_core::rows::ReadRows::scan`]. `expiry_floor` is a lower bound on the keys of the Expiry
@@ -118,13 +118,13 @@ impl StoredRows<'_> {
     ) -> Result<Vec<Row>, RowsError> {
         let to = keys::prefix_end(prefix);
         let from = match (after, expiry_floor) {
-            (Some(after), _) if after >= prefix => Cow::Owned(successor(after)),
-            (_, Some(floor)) if is_expiry_front(table, prefix) => Cow::Borrowed(floor),
-            (_, None) if is_expiry_front(table, prefix) => return Ok(Vec::new()),
+            (Some(after), _) if after >= prefix => Cow::Owned(key_successor(after)),
+            (_, Some(floor)) if starts_at_first_expiry_row(table, prefix) => Cow::Borrowed(floor),
+            (_, None) if starts_at_first_expiry_row(table, prefix) => return Ok(Vec::new()),
             _ => Cow::Borrowed(prefix),
         };
         let span = KeySpan { from: &from, to: to.as_deref() };
-        self.merge(changed, table, span, ScanOrder::Ascending, limit).map_err(|error| rows_error(table, &error))
+        self.scan_merged(changed, table, span, ScanOrder::Ascending, limit).map_err(|error| rows_error(table, &error))
     }
 
     /// Implements [`onceward_core::rows::ReadRows::scan_back`].
@@ -141,11 +141,11 @@ impl StoredRows<'_> {
         // the table.
         let to = [end.as_deref(), before].into_iter().flatten().min();
         let span = KeySpan { from: prefix, to };
-        self.merge(changed, table, span, ScanOrder::Descending, limit).map_err(|error| rows_error(table, &error))
+        self.scan_merged(changed, table, span, ScanOrder::Descending, limit).map_err(|error| rows_error(table, &error))
     }
 
     /// Returns at most `limit` rows of a span, merged from the changed rows and the stored ones.
-    fn merge<'c>(
+    fn scan_merged<'c>(
         self,
         changed: impl Iterator<Item = &'c Overlay>,
         table: Table,
@@ -157,9 +157,9 @@ impl StoredRows<'_> {
         if limit == 0 || span.is_empty() {
             return Ok(rows);
         }
-        let mut from = self.key(span.from);
+        let mut from = self.storage_key(span.from);
         let mut to = match span.to {
-            Some(to) => self.key(to),
+            Some(to) => self.storage_key(to),
             None => keys::state_generation(self.shard, self.generation).to.to_vec(),
         };
         let mut changed = merge_overlays(changed, table, span, order).peekable();
@@ -169,7 +169,7 @@ impl StoredRows<'_> {
             let exhausted = page.len() < wanted && bytes_of(&page) < SCAN_PAGE_BYTES;
             if let Some((last, _)) = page.last() {
                 match order {
-                    ScanOrder::Ascending => from = successor(last),
+                    ScanOrder::Ascending => from = key_successor(last),
                     ScanOrder::Descending => to = last.to_vec(),
                 }
             }
@@ -199,7 +199,7 @@ impl StoredRows<'_> {
         Ok(rows)
     }
 
-    fn key(self, row_key: &[u8]) -> Vec<u8> {
+    fn storage_key(self, row_key: &[u8]) -> Vec<u8> {
         let prefix = keys::state_prefix(self.shard, self.generation);
         let mut key = Vec::with_capacity(prefix.len() + row_key.len());
         key.extend_from_slice(&prefix);
@@ -210,11 +210,11 @@ impl StoredRows<'_> {
 
 /// Returns whether a scan of this table and prefix starts at the first row of the Expiry table, provided that it has no
 /// `after`.
-pub(super) fn is_expiry_front(table: Table, prefix: &[u8]) -> bool {
+pub(super) fn starts_at_first_expiry_row(table: Table, prefix: &[u8]) -> bool {
     table == Table::Expiry && prefix.is_empty()
 }
 
-type Changes<'c> = Box<dyn Iterator<Item = (&'c Bytes, Option<&'c Bytes>)> + 'c>;
+type ChangedRowsIter<'c> = Box<dyn Iterator<Item = (&'c Bytes, Option<&'c Bytes>)> + 'c>;
 
 /// Yields each changed row in `span` once, from the newest overlay that has it. The span must not be empty.
 pub(super) fn merge_overlays<'c>(
@@ -222,9 +222,9 @@ pub(super) fn merge_overlays<'c>(
     table: Table,
     span: KeySpan<'_>,
     order: ScanOrder,
-) -> Changes<'c> {
+) -> ChangedRowsIter<'c> {
     changed.fold(Box::new(empty()), |newer, older| {
-        let older = order.walk(older.range(table, span));
+        let older = order.orient(older.range(table, span));
         let compare = move |newer: &(&Bytes, _), older: &(&Bytes, _)| order.compare(newer.0, older.0);
         Box::new(newer.merge_join_by(older, compare).map(|rows| match rows {
             EitherOrBoth::Left(newer) | EitherOrBoth::Both(newer, _) => newer,
@@ -234,7 +234,7 @@ pub(super) fn merge_overlays<'c>(
 }
 
 /// Returns the least key that is greater than `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
+fn key_successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 

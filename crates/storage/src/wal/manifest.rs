@@ -23,7 +23,7 @@ pub(super) struct RocksManifest {
 
 impl RocksManifest {
     /// Returns the name of the manifest that is in use.
-    pub(super) fn current(dir: &Path) -> io::Result<String> {
+    pub(super) fn current_name(dir: &Path) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&fs::read(dir.join("CURRENT"))?).trim_end().to_owned())
     }
 
@@ -42,20 +42,20 @@ impl RocksManifest {
         const WAL_DELETION: u64 = (1 << 13) + 8;
         const SYNCED_SIZE: u64 = 2;
         loop {
-            match varint(&mut edit)? {
+            match read_varint(&mut edit)? {
                 // These fields are skipped. They hold log, file and sequence numbers, the column family, and the edit's
                 // position in an atomic group.
-                2 | 3 | 4 | 9 | 10 | 200 | 203 | 300 => drop(varint(&mut edit)?),
+                2 | 3 | 4 | 9 | 10 | 200 | 203 | 300 => drop(read_varint(&mut edit)?),
                 WAL_ADDITION => {
-                    let mut addition = length_prefixed(&mut edit)?;
-                    let number = varint(&mut addition)?;
-                    if varint(&mut addition)? == SYNCED_SIZE {
+                    let mut addition = read_length_prefixed(&mut edit)?;
+                    let number = read_varint(&mut addition)?;
+                    if read_varint(&mut addition)? == SYNCED_SIZE {
                         let bytes = self.synced.entry(number).or_default();
-                        *bytes = varint(&mut addition)?.max(*bytes);
+                        *bytes = read_varint(&mut addition)?.max(*bytes);
                     }
                 }
                 WAL_DELETION => {
-                    self.first_needed = varint(&mut length_prefixed(&mut edit)?)?.max(self.first_needed);
+                    self.first_needed = read_varint(&mut read_length_prefixed(&mut edit)?)?.max(self.first_needed);
                 }
                 _ => return None,
             }
@@ -86,18 +86,18 @@ impl TableFile {
             }
             edit.push(value as u8);
         }
-        append_record(&mut File::options().append(true).open(dir.join(RocksManifest::current(dir)?))?, &edit)
+        append_record(&mut File::options().append(true).open(dir.join(RocksManifest::current_name(dir)?))?, &edit)
     }
 }
 
-fn length_prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
-    let length = usize::try_from(varint(bytes)?).ok()?;
+fn read_length_prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = usize::try_from(read_varint(bytes)?).ok()?;
     let (content, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
     Some(content)
 }
 
-pub(crate) fn varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;

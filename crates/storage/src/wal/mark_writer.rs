@@ -64,7 +64,7 @@ impl MarkWriter {
     }
 
     /// Runs `sync`, which syncs the write-ahead log, and notifies the thread if it succeeds.
-    pub(crate) fn observe(&self, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
+    pub(crate) fn track_sync(&self, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
         let number = self.syncs.begun.fetch_add(1, SeqCst) + 1;
         sync()?;
         self.syncs.succeeded.fetch_max(number, SeqCst);
@@ -96,17 +96,17 @@ struct MarkWorker {
 impl MarkWorker {
     fn run(mut self, wakes: &Receiver<()>) {
         let mut outcome = Ok(());
-        while outcome.is_ok() && !self.is_stopping && self.wait(wakes) && self.sleep(MEASURE_AFTER) {
-            outcome = self.mark();
+        while outcome.is_ok() && !self.is_stopping && self.wait_for_wakeup(wakes) && self.sleep(MEASURE_AFTER) {
+            outcome = self.write_mark();
         }
-        if let Err(error) = outcome.and_then(|()| self.engine.sync_log()).and_then(|()| self.mark()) {
+        if let Err(error) = outcome.and_then(|()| self.engine.sync_log()).and_then(|()| self.write_mark()) {
             tracing::error!(dir = %self.dir.display(), %error, "syncing the store failed");
         }
     }
 
     /// Waits for the next sync, or for a timeout, so that an idle store checks its log too. Returns false if the store
     /// has closed.
-    fn wait(&self, wakes: &Receiver<()>) -> bool {
+    fn wait_for_wakeup(&self, wakes: &Receiver<()>) -> bool {
         wakes.recv_timeout(if self.ends.is_some() { IDLE_WAIT } else { Duration::MAX })
             != Err(RecvTimeoutError::Disconnected)
     }
@@ -115,10 +115,11 @@ impl MarkWorker {
     /// log grows back with zeros in it.
     fn is_log_intact(&self, mark: &SyncMark) -> bool {
         let begins_with_zeros = |[first, _]: [Vec<u8>; 2]| first.iter().max() == Some(&0);
-        let is_changed =
-            || self.ends.as_ref().zip(self.last.ends(&self.dir).ok()).is_some_and(|(old, new)| *old != new);
+        let is_changed = || {
+            self.ends.as_ref().zip(self.last.read_boundary_bytes(&self.dir).ok()).is_some_and(|(old, new)| *old != new)
+        };
         let is_truncated = (mark.log, mark.log_bytes) < (self.last.log, self.last.log_bytes)
-            || mark.ends(&self.dir).is_ok_and(begins_with_zeros)
+            || mark.read_boundary_bytes(&self.dir).is_ok_and(begins_with_zeros)
             || mark.log == self.last.log && is_changed();
         !is_truncated
     }
@@ -129,11 +130,11 @@ impl MarkWorker {
         !self.is_stopping
     }
 
-    fn mark(&mut self) -> Result<(), StorageError> {
+    fn write_mark(&mut self) -> Result<(), StorageError> {
         let written = match SyncMark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_log_intact(mark))) {
             Ok(Some(mark)) if mark == self.last => Ok(()),
             Ok(Some(mark)) => {
-                let ends = mark.ends(&self.dir).ok();
+                let ends = mark.read_boundary_bytes(&self.dir).ok();
                 self.await_sync()?;
                 mark.write(&self.dir, &self.last).map(|()| (self.last, self.ends) = (mark, ends))
             }

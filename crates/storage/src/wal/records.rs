@@ -49,9 +49,9 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
         (&mut file).take(BLOCK as u64).read_to_end(&mut block)?;
         let mut at = 0;
         while at + HEADER <= block.len() {
-            let end = at + HEADER + length(&block, at);
+            let end = at + HEADER + record_length(&block, at);
             if !has_valid_checksum(&block, at) {
-                let stop_reason = if let Some(hole) = zero_page(&block, at) {
+                let stop_reason = if let Some(hole) = find_zero_page(&block, at) {
                     StopReason::Hole(begins + hole as u64)
                 } else if end > block.len() && block.len() < BLOCK {
                     StopReason::End(begins + block.len() as u64)
@@ -83,7 +83,7 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
 pub(super) fn append_record(file: &mut File, record: &[u8]) -> io::Result<()> {
     let fragment = |kind: u8, part: &[u8]| {
         let typed = [&[kind], part].concat();
-        [&masked(crc32c::crc32c(&typed)).to_le_bytes()[..], &(part.len() as u16).to_le_bytes(), &typed].concat()
+        [&mask_checksum(crc32c::crc32c(&typed)).to_le_bytes()[..], &(part.len() as u16).to_le_bytes(), &typed].concat()
     };
     let left = BLOCK - file.metadata()?.len() as usize % BLOCK;
     let parts = match left.checked_sub(HEADER) {
@@ -95,24 +95,24 @@ pub(super) fn append_record(file: &mut File, record: &[u8]) -> io::Result<()> {
 }
 
 fn has_valid_checksum(block: &[u8], at: usize) -> bool {
-    let record = block.get(at + HEADER - 1..at + HEADER + length(block, at));
-    record.is_some_and(|record| masked(crc32c::crc32c(record)).to_le_bytes() == block[at..at + 4])
+    let record = block.get(at + HEADER - 1..at + HEADER + record_length(block, at));
+    record.is_some_and(|record| mask_checksum(crc32c::crc32c(record)).to_le_bytes() == block[at..at + 4])
 }
 
-fn length(block: &[u8], at: usize) -> usize {
+fn record_length(block: &[u8], at: usize) -> usize {
     usize::from(u16::from_le_bytes([block[at + 4], block[at + 5]]))
 }
 
 /// Masks a checksum in the way that RocksDB does before storing it.
-pub(crate) fn masked(checksum: u32) -> u32 {
+pub(crate) fn mask_checksum(checksum: u32) -> u32 {
     checksum.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
 /// Looks for a page of the record at `at` that holds only zeros, and returns the offset at which they begin. In the
 /// record's first page only the bytes from `at` on count. Such a page never reached the disk after the record was
 /// written.
-fn zero_page(block: &[u8], at: usize) -> Option<usize> {
-    let end = (at + HEADER + length(block, at)).min(block.len());
+fn find_zero_page(block: &[u8], at: usize) -> Option<usize> {
+    let end = (at + HEADER + record_length(block, at)).min(block.len());
     let pages = (at / PAGE * PAGE..end).step_by(PAGE);
     let mut parts = pages.map(|page| (page.max(at), (page + PAGE).min(block.len())));
     parts.find(|(from, to)| block[*from..*to].iter().all(|byte| *byte == 0)).map(|(from, _)| from)

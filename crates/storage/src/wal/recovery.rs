@@ -39,7 +39,7 @@ pub(crate) fn record_loss(dir: &Path, detail: &str) -> io::Result<()> {
 /// Checks and repairs the write-ahead logs before RocksDB opens. If the directory has lost acknowledged writes, it
 /// fails and changes nothing. With `accepts_loss`, it returns that error as a value instead, and truncates the logs
 /// before the first lost write.
-pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageError>, StorageError> {
+pub(crate) fn check_and_repair(dir: &Path, accepts_loss: bool) -> Result<Option<StorageError>, StorageError> {
     let lock = File::options().write(true).open(dir.join("LOCK"));
     if let Ok(lock) = &lock
         && fcntl_lock(lock, FlockOperation::NonBlockingLockExclusive).is_err()
@@ -48,7 +48,7 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
         return Ok(None);
     }
     let failed = |error| match StorageError::is_damage(&error) {
-        true => corrupt(dir, format!("checking the write-ahead logs: {error}")),
+        true => corruption_error(dir, format!("checking the write-ahead logs: {error}")),
         false => StorageError::io(dir, "checking the write-ahead logs", &error),
     };
     if !dir.join("CURRENT").exists() {
@@ -58,8 +58,8 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
     let mark = SyncMark::read(dir);
     let logs = WalFile::read_all(dir, &manifest, mark.as_ref()).map_err(failed)?;
     let gap = first_gap(&logs, accepts_loss).map(|index| (&logs[index], &logs[index + 1..]));
-    let loss = recorded_loss(dir).or_else(|| manifest_loss(dir, &manifest, mark.as_ref()?));
-    let loss = loss.or_else(|| gap.and_then(|(log, younger)| log.loss(dir, younger)));
+    let loss = recorded_loss(dir).or_else(|| manifest_loss_error(dir, &manifest, mark.as_ref()?));
+    let loss = loss.or_else(|| gap.and_then(|(log, younger)| log.data_loss_error(dir, younger)));
     if let Some(loss) = loss.clone().filter(|_| !accepts_loss) {
         return Err(loss);
     }
@@ -87,32 +87,33 @@ pub(crate) fn verify(dir: &Path) -> Result<(), StorageError> {
     let manifest = read_manifest(dir).or_else(|_| read_manifest(dir))?;
     let logs = WalFile::read_all(dir, &manifest, mark.as_ref());
     let logs = logs.map_err(|error| StorageError::io(dir, "checking the write-ahead logs", &error))?;
-    let short = logs.iter().find(|log| log.records.is_some() && log.lacks_synced());
-    let loss = mark.and_then(|mark| manifest_loss(dir, &manifest, &mark)).or_else(|| short?.loss(dir, &[]));
+    let short = logs.iter().find(|log| log.records.is_some() && log.is_missing_synced_data());
+    let loss =
+        mark.and_then(|mark| manifest_loss_error(dir, &manifest, &mark)).or_else(|| short?.data_loss_error(dir, &[]));
     loss.map_or(Ok(()), Err)
 }
 
 fn read_manifest(dir: &Path) -> Result<RocksManifest, StorageError> {
     let current = dir.join("CURRENT");
     let failed = |what: String, error: io::Error| match StorageError::is_damage(&error) {
-        true => corrupt(&current, format!("{what} can't be read: {error}")),
+        true => corruption_error(&current, format!("{what} can't be read: {error}")),
         false => StorageError::io(dir, "checking the write-ahead logs", &error),
     };
-    let name = RocksManifest::current(dir).map_err(|error| failed("it".to_owned(), error))?;
+    let name = RocksManifest::current_name(dir).map_err(|error| failed("it".to_owned(), error))?;
     RocksManifest::read(dir, &name).map_err(|error| failed(format!("it names {name:?}, which"), error))
 }
 
-fn corrupt(place: &Path, detail: String) -> StorageError {
+fn corruption_error(place: &Path, detail: String) -> StorageError {
     StorageError::Corrupt { place: place.display().to_string(), detail }
 }
 
 fn recorded_loss(dir: &Path) -> Option<StorageError> {
-    Some(corrupt(dir, String::from_utf8_lossy(&fs::read(dir.join(LOSS_FILE)).ok()?).trim_end().to_owned()))
+    Some(corruption_error(dir, String::from_utf8_lossy(&fs::read(dir.join(LOSS_FILE)).ok()?).trim_end().to_owned()))
 }
 
-fn manifest_loss(dir: &Path, manifest: &RocksManifest, mark: &SyncMark) -> Option<StorageError> {
+fn manifest_loss_error(dir: &Path, manifest: &RocksManifest, mark: &SyncMark) -> Option<StorageError> {
     let is_short = mark.manifest == manifest.name && manifest.valid_bytes < mark.manifest_bytes;
-    is_short.then(|| corrupt(&dir.join(&manifest.name), missing_data_message(manifest.valid_bytes)))
+    is_short.then(|| corruption_error(&dir.join(&manifest.name), missing_data_message(manifest.valid_bytes)))
 }
 
 fn missing_data_message(offset: u64) -> String {
@@ -168,15 +169,15 @@ impl WalFile {
         Some(())
     }
 
-    fn lacks_synced(&self) -> bool {
+    fn is_missing_synced_data(&self) -> bool {
         self.records
             .as_ref()
             .is_none_or(|records| records.complete_bytes < self.marked || records.valid_bytes() < self.synced)
     }
 
     /// Returns a corruption error for the gap in this log, or `None` if a power loss explains the gap.
-    fn loss(&self, dir: &Path, younger: &[WalFile]) -> Option<StorageError> {
-        let is_lost = self.lacks_synced() || younger.iter().any(|log| log.synced.max(log.marked) > 0);
+    fn data_loss_error(&self, dir: &Path, younger: &[WalFile]) -> Option<StorageError> {
+        let is_lost = self.is_missing_synced_data() || younger.iter().any(|log| log.synced.max(log.marked) > 0);
         let detail = match self.records {
             None => "this write-ahead log is missing: the *.log files of a data directory hold its data".to_owned(),
             Some(RecordScan { complete_bytes: whole, stop_reason: StopReason::Damage }) => {
@@ -184,7 +185,7 @@ impl WalFile {
             }
             Some(RecordScan { complete_bytes: whole, .. }) => is_lost.then(|| missing_data_message(whole))?,
         };
-        Some(corrupt(&log_path(dir, self.number), detail))
+        Some(corruption_error(&log_path(dir, self.number), detail))
     }
 
     /// Removes the younger logs, newest first, and then truncates this one after its last complete record. If that is
@@ -211,7 +212,7 @@ fn first_gap(logs: &[WalFile], accepts_loss: bool) -> Option<usize> {
         {
             return Some(index);
         }
-        match log.records.as_ref().filter(|_| !log.lacks_synced()).map(|records| &records.stop_reason) {
+        match log.records.as_ref().filter(|_| !log.is_missing_synced_data()).map(|records| &records.stop_reason) {
             Some(StopReason::End(_)) => before = log.sequences.map(|(_, next)| (index, next)).or(before),
             Some(StopReason::Damage) if !accepts_loss => return None,
             _ => return Some(index),

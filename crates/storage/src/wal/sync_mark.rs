@@ -28,12 +28,12 @@ impl SyncMark {
     /// Returns a mark with the current lengths of the newest log and the manifest, or `None` if there is no log.
     pub(super) fn measure(dir: &Path) -> io::Result<Option<SyncMark>> {
         let Some(log) = log_numbers(dir)?.pop() else { return Ok(None) };
-        let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), RocksManifest::current(dir)?);
+        let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), RocksManifest::current_name(dir)?);
         Ok(Some(SyncMark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
     }
 
     /// Returns the first and the last bytes of the part of the log that this mark covers.
-    pub(super) fn ends(&self, dir: &Path) -> io::Result<[Vec<u8>; 2]> {
+    pub(super) fn read_boundary_bytes(&self, dir: &Path) -> io::Result<[Vec<u8>; 2]> {
         let (log, length) = (File::open(log_path(dir, self.log))?, self.log_bytes.min(END_BYTES));
         let read = |offset| {
             let mut bytes = vec![0; length as usize];
@@ -53,7 +53,7 @@ impl SyncMark {
             manifest: words.next()?.to_owned(),
             manifest_bytes: words.next()?.parse().ok()?,
         };
-        (mark.line() == line).then_some(mark)
+        (mark.to_line() == line).then_some(mark)
     }
 
     /// Writes this mark over the previous one, `last`. The log must have been synced since this mark was measured.
@@ -63,11 +63,11 @@ impl SyncMark {
             File::open(dir.join(&self.manifest))?.sync_data()?;
             File::open(dir)?.sync_all()?;
         }
-        file.write_all_at(self.line().as_bytes(), 0)?;
+        file.write_all_at(self.to_line().as_bytes(), 0)?;
         file.sync_data()
     }
 
-    fn line(&self) -> String {
+    fn to_line(&self) -> String {
         let text = format!("{:06}.log {} {} {}", self.log, self.log_bytes, self.manifest, self.manifest_bytes);
         format!("{:LINE_WIDTH$}\n", format!("{text} {:08x}", crc32c::crc32c(text.as_bytes())))
     }

@@ -278,7 +278,7 @@ fn verifier_finds_damage_in_unread_data_and_marks_the_store_without_failing() {
         append(&store, 1_000);
         store.sync().unwrap();
         wait_for("the new log and manifest are known to be synced", || mark() != former);
-        let sound = store.begin_verifying();
+        let sound = store.start_verification();
         wait_for("a sound store is verified", || store.has_verified(sound));
         let file = match name {
             "MANIFEST" => dir.path().join(fs::read_to_string(dir.path().join("CURRENT")).unwrap().trim()),
@@ -288,7 +288,7 @@ fn verifier_finds_damage_in_unread_data_and_marks_the_store_without_failing() {
         let byte = fs::read(&file).unwrap()[offset];
         fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
         // With a weekly interval, no verification round starts unless one is requested.
-        let requested = (every_s > 1).then(|| store.begin_verifying());
+        let requested = (every_s > 1).then(|| store.start_verification());
         wait_for(name, || store.damaged_file().as_deref() == file.to_str());
         assert!(requested.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
         drop(store);
@@ -349,7 +349,7 @@ fn interrupted_quarantine_keeps_all_rows_recoverable_and_the_store_opens_empty()
         let dir = dir.path();
         names.iter().for_each(|name| _ = fs::copy(original.path().join(name), dir.join(name)).unwrap());
         fs::write(dir.join("notes.txt"), "").unwrap();
-        quarantine::begin(dir).unwrap();
+        quarantine::mark_pending(dir).unwrap();
         names[..moved]
             .iter()
             .for_each(|name| fs::rename(dir.join(name), dir.join("damaged.moving").join(name)).unwrap());

@@ -99,7 +99,7 @@ fn crash_at_any_step_of_a_snapshot_install_leaves_the_old_state_or_the_new_one()
         let mut state = ShardState::open(Arc::new(disk.clone()), SHARD).unwrap();
         disk.fail_after(operations);
         let installed = install(&mut state, &pieces).is_ok();
-        for kept in 0..=disk.unsynced() {
+        for kept in 0..=disk.unsynced_writes() {
             let survivor: Arc<dyn Store> = Arc::new(disk.crash_keeping(kept));
             let mut state = ShardState::open(Arc::clone(&survivor), SHARD).unwrap();
             let (applied, rows) = match hash(&mut state) {
@@ -200,7 +200,7 @@ fn deleting_one_shards_log_leaves_the_other_shards_logs_intact() {
         for shard in [2, 3, 4] {
             (0..3).for_each(|index| set.put(Family::RaftLog, keys::log_entry(ShardId(shard), index), b"entry"));
         }
-        let range = keys::log(SHARD);
+        let range = keys::log_range(SHARD);
         set.delete_range(Family::RaftLog, range.from, range.to);
         disk.store.write(&set).unwrap();
         let left = disk.store.scan(Family::RaftLog, &[], &[255; 10], 100, usize::MAX).unwrap();

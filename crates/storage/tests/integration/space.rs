@@ -159,7 +159,7 @@ fn purged_log_entries_are_reclaimed_even_if_they_share_files_with_another_shard(
     store.compact(Family::RaftLog);
     assert!(files(dir.path(), &[".sst"]).values().sum::<u64>() < MIB / 10, "compactions don't rewrite entries");
     assert!(files(dir.path(), &[".blob"]).values().sum::<u64>() > 19 * MIB, "entries are not compressed");
-    set.delete_range(Family::RaftLog, keys::log(ShardId(1)).from, keys::log(ShardId(1)).to);
+    set.delete_range(Family::RaftLog, keys::log_range(ShardId(1)).from, keys::log_range(ShardId(1)).to);
     store.write(&set).unwrap();
     wait_for(|| bytes(dir.path()) < 2 * MIB);
     for index in 0..200 {

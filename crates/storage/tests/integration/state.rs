@@ -373,7 +373,7 @@ fn rows_and_applied_position_survive_a_crash_together_or_not_at_all() {
         state.set_applied(Bytes::copy_from_slice(&[number]));
         state.flush().unwrap();
     }
-    for kept in 0..=disk.unsynced() {
+    for kept in 0..=disk.unsynced_writes() {
         let state = ShardState::open(Arc::new(disk.crash_keeping(kept)), ShardId(1)).unwrap();
         let counter = state.get(Table::State, b"counter").unwrap();
         assert_eq!(state.applied(), counter.as_deref());

@@ -90,7 +90,7 @@ fn writes_and_callbacks_keep_the_order_of_submission() {
         writer.stop();
 
         assert_eq!(*order.lock().unwrap(), (1..=7).map(|number| (number, true)).collect::<Vec<_>>());
-        let range = keys::log(shard);
+        let range = keys::log_range(shard);
         let log = disk.store.scan(Family::RaftLog, &range.from, &range.to, 100, usize::MAX).unwrap();
         let log: Vec<_> = log.iter().map(|(key, value)| (keys::log_index(key).unwrap(), &value[..])).collect();
         assert_eq!(log, [(2, &b"old"[..]), (3, b"new")], "{}", disk.name);
@@ -136,7 +136,7 @@ fn first_error_stops_the_writer_permanently_and_is_reported_once() {
     writer.stop();
     assert_eq!(fatal.load(Ordering::Relaxed), 1);
     assert_eq!(store.stats().writes, writes, "nothing is written after an error");
-    let range = keys::log(ShardId(1));
+    let range = keys::log_range(ShardId(1));
     assert_eq!(store.crash().scan(Family::RaftLog, &range.from, &range.to, 10, usize::MAX).unwrap().len(), 1);
 }
 
@@ -164,7 +164,7 @@ fn dropping_the_last_writer_handle_syncs_and_releases_the_store() {
     drop(other);
     assert_eq!(Arc::strong_count(&store), 1, "the thread has ended");
     assert!(outcome.recv().unwrap().is_ok());
-    assert_eq!(disk.unsynced(), 0);
+    assert_eq!(disk.unsynced_writes(), 0);
 
     // The last handle may also be dropped in a callback, on the very thread that the drop would otherwise wait for.
     let writer = LogWriter::start(Arc::clone(&store), no_error());
@@ -205,15 +205,15 @@ fn stepwise_writer_writes_and_syncs_only_when_stepped() {
             queued.fetch_add(1, Ordering::Relaxed);
         })
     };
-    let (writer, mut rounds) = LogWriter::stepwise(Arc::new(store.clone()), no_error(), on_queued);
+    let (writer, mut rounds) = LogWriter::new_stepwise(Arc::new(store.clone()), no_error(), on_queued);
     assert!(!rounds.begin());
     let (first, second) = (submit(&writer, entry(1, 1, b"first")), submit(&writer, entry(1, 2, b"second")));
     assert_eq!(queued.load(Ordering::Relaxed), 2);
 
     assert!(rounds.begin() && first.try_recv().is_err());
-    assert_eq!(store.unsynced(), 1, "both in one set, which a crash may take");
+    assert_eq!(store.unsynced_writes(), 1, "both in one set, which a crash may take");
     assert!(rounds.finish());
-    assert_eq!((first.recv().unwrap(), second.recv().unwrap(), store.unsynced()), (Ok(()), Ok(()), 0));
+    assert_eq!((first.recv().unwrap(), second.recv().unwrap(), store.unsynced_writes()), (Ok(()), Ok(()), 0));
 
     writer.stop();
     assert!(rounds.begin() && !rounds.finish(), "stopped");

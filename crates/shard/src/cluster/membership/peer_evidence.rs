@@ -26,7 +26,7 @@ impl FileVerifications {
         let mut rounds = self.0.lock();
         rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < VERIFICATION_TTL);
         let (round, requested_at) =
-            rounds.entry(damaged).or_insert_with(|| (integrity.begin_verifying(), Instant::now()));
+            rounds.entry(damaged).or_insert_with(|| (integrity.start_verification(), Instant::now()));
         *requested_at = Instant::now();
         integrity.has_verified(*round)
     }

@@ -52,7 +52,7 @@ impl StartHistory {
             place: "the list of this node's starts".to_owned(),
             detail: error.to_string(),
         };
-        let stored = store.get(Family::RaftMeta, &keys::starts())?;
+        let stored = store.get(Family::RaftMeta, &keys::process_starts())?;
         let row: StartHistoryRow =
             stored.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?.unwrap_or_default();
         if let Some(peer) = row.old_copy_by.filter(|_| !accepts_old_copy) {
@@ -106,7 +106,7 @@ impl StartHistory {
         update_row(&mut row);
         if row != *self.row.lock() {
             let mut set = WriteSet::new();
-            set.put(Family::RaftMeta, keys::starts(), codec::encode(&row));
+            set.put(Family::RaftMeta, keys::process_starts(), codec::encode(&row));
             self.store.write(&set)?;
             self.store.sync()?;
             *self.row.lock() = row;

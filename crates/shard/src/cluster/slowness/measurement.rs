@@ -126,7 +126,7 @@ impl DiskProbe {
         let (began_us, clock, (end_sender, ended)) =
             (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
         let mut set = WriteSet::new();
-        set.delete(Family::RaftMeta, keys::probe());
+        set.delete(Family::RaftMeta, keys::disk_probe());
         // Ignore errors. The writer reports its own, and the receiver is gone only when the node stops.
         let done = Box::new(move |_| _ = end_sender.send(clock.monotonic_us()));
         self.writer.submit(LogWrite { set, synced: true, done: Some(done) });
