@@ -35,7 +35,7 @@ static EMPTIED: Condvar = Condvar::new();
 pub fn write(line: impl Into<Vec<u8>>) {
     static STARTED: Once = Once::new();
     // If the thread can't be started, lines are dropped and counted once the queue is full.
-    STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(drain)));
+    STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(run_writer_loop)));
     let (line, mut queue) = (line.into(), QUEUE.lock());
     if queue.bytes >= QUEUED_BYTES_MAX {
         queue.dropped += 1;
@@ -67,7 +67,7 @@ pub fn is_stalled() -> bool {
     queue.dropped > queue.reported || queue.writing_since.is_some_and(|since| since.elapsed() > FLUSH_TIMEOUT)
 }
 
-fn drain() {
+fn run_writer_loop() {
     loop {
         let line = {
             let mut queue = QUEUE.lock();

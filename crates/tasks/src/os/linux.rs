@@ -11,7 +11,7 @@ const BACKGROUND_NICE: i32 = 10;
 
 /// Reads a monotonic clock that keeps running while the machine is suspended, which `Instant` doesn't.
 pub fn monotonic_us() -> u64 {
-    super::read_us(ClockId::Boottime)
+    super::read_clock_us(ClockId::Boottime)
 }
 
 /// Returns the UUID that the kernel generates at each boot. Containers see that of their host.

@@ -11,7 +11,7 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads a monotonic clock. On macOS, it keeps running while the machine is suspended.
 pub fn monotonic_us() -> u64 {
-    super::read_us(ClockId::Monotonic)
+    super::read_clock_us(ClockId::Monotonic)
 }
 
 /// Returns `None`, so every start of a node is treated as if the machine had rebooted.
