@@ -194,12 +194,12 @@ impl Client {
     pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, CliError> {
         let needs_usual = ca.is_none() && nodes.iter().any(|node| node.scheme_str() == Some("https"));
         if needs_usual {
-            onceward_tls::warnings()
+            onceward_tls::default_ca_warnings()
                 .iter()
                 .for_each(|warning| crate::output::print_notice(&format!("warning: {warning}")));
         }
         let trust = if needs_usual { TrustRoots::WithDefaults } else { TrustRoots::OnlyGiven };
-        let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(CliError::new)?;
+        let tls = trust.client_config_with_file("--ca", ca.as_deref()).map_err(CliError::new)?;
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
         // Use a new connection for each request. If a pooled one broke, we couldn't tell whether the request was sent.
         let http = legacy::Client::builder(TokioExecutor::new())

@@ -35,7 +35,7 @@ pub(crate) const HTTP2: &[u8] = b"h2";
 
 impl TransportConfig {
     pub(crate) fn tls_config(&self) -> Result<ClientConfig, rustls::Error> {
-        let mut config = TrustRoots::WithDefaults.client(&self.extra_cas)?;
+        let mut config = TrustRoots::WithDefaults.client_config(&self.extra_cas)?;
         if let Some(client) = &self.client {
             config.client_auth_cert_resolver = client.clone();
         }

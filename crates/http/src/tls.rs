@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use onceward_tls::certificates;
+use onceward_tls::read_certificates;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
@@ -47,8 +47,8 @@ impl KeyPair {
 
 fn read(section: &str, cert: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let (chain, secret) =
-        (certificates(&format!("{section}.cert"), cert)?, private_key(&format!("{section}.key"), key)?);
-    CertifiedKey::from_der(chain, secret, &onceward_tls::provider())
+        (read_certificates(&format!("{section}.cert"), cert)?, private_key(&format!("{section}.key"), key)?);
+    CertifiedKey::from_der(chain, secret, &onceward_tls::crypto_provider())
         .map_err(|error| format!("{section}: {}: {error}", cert.display()))
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
     if pairs.is_empty() {
         return None;
     }
-    let mut config = ServerConfig::builder_with_provider(onceward_tls::provider())
+    let mut config = ServerConfig::builder_with_provider(onceward_tls::crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_no_client_auth()

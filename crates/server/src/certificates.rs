@@ -70,7 +70,7 @@ impl WatchedCertificate {
 
 /// Returns the earliest expiry of the certificates in a file, in seconds since 1970.
 fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
-    onceward_tls::certificates(setting, file)?.iter().try_fold(i64::MAX, |first, der| {
+    onceward_tls::read_certificates(setting, file)?.iter().try_fold(i64::MAX, |first, der| {
         let certificate =
             Certificate::from_der(der).map_err(|error| format!("{setting}: {}: {error}", file.display()))?;
         let expires = certificate.tbs_certificate().validity().not_after.to_unix_duration();

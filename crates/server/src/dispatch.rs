@@ -67,7 +67,7 @@ pub fn transport_config(
     client: Option<Arc<KeyPair>>,
     budget: &DescriptorBudget,
 ) -> Result<TransportConfig, String> {
-    let authorities = settings.ca.as_ref().map(|ca| onceward_tls::certificates("webhooks.ca", ca)).transpose()?;
+    let authorities = settings.ca.as_ref().map(|ca| onceward_tls::read_certificates("webhooks.ca", ca)).transpose()?;
     let (client, idle_max) = (client.map(|pair| pair as _), Some(budget.idle_to_receivers as usize));
     let proxy = settings.proxy.as_ref().and_then(|proxy| OutboundProxy::parse(proxy.reveal()));
     let no_proxy = settings.no_proxy.0.clone();

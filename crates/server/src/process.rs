@@ -71,7 +71,7 @@ fn startup_error(error: impl std::fmt::Display) -> ProcessError {
 pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<StopReason, ProcessError> {
     let mut stop_signals = StopSignals::new().map_err(startup_error)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(startup_error)?;
-    settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
+    settings.warnings().iter().chain(onceward_tls::default_ca_warnings()).for_each(|warning| warn!("{warning}"));
     onceward_cli::DEBUG_BUILD_WARNING.iter().for_each(|warning| warn!("{warning}"));
     let schedule = BackupSchedule::new(&settings).map_err(ProcessError::Start)?;
     let budget = DescriptorBudget::raise_limit_and_fit_settings(&mut settings);

@@ -73,7 +73,7 @@ impl CollectorClient {
         tcp.enforce_http(false);
         let connector = HttpsConnector::from((
             tcp,
-            TrustRoots::WithDefaults.client_with_file("traces.ca", settings.traces.ca.as_deref())?,
+            TrustRoots::WithDefaults.client_config_with_file("traces.ca", settings.traces.ca.as_deref())?,
         ));
         Ok(CollectorClient {
             client: Client::builder(TokioExecutor::new()).build(connector),

@@ -49,14 +49,14 @@ static DEFAULT_ROOTS: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| 
 
 /// Loads the default CAs, and returns warnings about the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name. These are
 /// not errors, because the variables may be meant for another program.
-pub fn warnings() -> &'static [String] {
+pub fn default_ca_warnings() -> &'static [String] {
     &DEFAULT_ROOTS.1
 }
 
 /// Returns the crypto provider for all TLS connections, including those of listeners and peers. It has no post-quantum
 /// key exchange.
 #[allow(deprecated, reason = "the alternative, aws-lc, would be a second library for cryptography in every build")]
-pub fn provider() -> Arc<CryptoProvider> {
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
@@ -69,25 +69,26 @@ pub enum TrustRoots {
 
 impl TrustRoots {
     /// Returns a client configuration that trusts the CAs in `given`, plus the default ones if `self` includes them.
-    pub fn client(self, given: &[CertificateDer<'static>]) -> Result<ClientConfig, rustls::Error> {
+    pub fn client_config(self, given: &[CertificateDer<'static>]) -> Result<ClientConfig, rustls::Error> {
         let mut roots = if self == TrustRoots::WithDefaults { DEFAULT_ROOTS.0.clone() } else { RootCertStore::empty() };
         given.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-        Ok(ClientConfig::builder_with_provider(provider())
+        Ok(ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth())
     }
 
-    /// Works like [`TrustRoots::client`] with the CAs in the PEM file `ca`. `setting` names the option in error
+    /// Works like [`TrustRoots::client_config`] with the CAs in the PEM file `ca`. `setting` names the option in error
     /// messages.
-    pub fn client_with_file(self, setting: &str, ca: Option<&Path>) -> Result<ClientConfig, String> {
-        let Some(ca) = ca else { return self.client(&[]).map_err(|error| error.to_string()) };
-        self.client(&certificates(setting, ca)?).map_err(|error| format!("{setting}: {}: {error}", ca.display()))
+    pub fn client_config_with_file(self, setting: &str, ca: Option<&Path>) -> Result<ClientConfig, String> {
+        let Some(ca) = ca else { return self.client_config(&[]).map_err(|error| error.to_string()) };
+        self.client_config(&read_certificates(setting, ca)?)
+            .map_err(|error| format!("{setting}: {}: {error}", ca.display()))
     }
 }
 
 /// Reads the certificates in a PEM file, and fails if it has none. `setting` names the option in error messages.
-pub fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let error = |detail: String| format!("{setting}: {}: {detail}", path.display());
     let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(|e| error(e.to_string()))?.collect();
     let chain = chain.map_err(|e| error(e.to_string()))?;

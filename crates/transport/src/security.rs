@@ -79,7 +79,7 @@ impl PeerTls {
             roots.add(certificate).map_err(|error| tls(format!("authority: {error}")))?;
         }
         let roots = Arc::new(roots);
-        let provider = onceward_tls::provider();
+        let provider = onceward_tls::crypto_provider();
         Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsEndpoints {
             acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone(), provider.clone())?,
             connector: connector(chain, key, roots, provider)?,

@@ -17,7 +17,7 @@ static STATE: AtomicU64 = AtomicU64::new(0);
 /// map depend on the first numbers that its thread drew. Returns an error if `work` panics.
 pub fn seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> thread::Result<T> {
     // This reads the machine's CAs, which takes more hash maps on some machines than on others.
-    onceward_tls::warnings();
+    onceward_tls::default_ca_warnings();
     STATE.store(seed.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1), Ordering::Relaxed);
     let work = || {
         crate::real_time::stop();

@@ -41,7 +41,7 @@ pub(super) struct S3HttpConnector(Client<HttpsConnector<Dialer>, HttpRequestBody
 impl S3HttpConnector {
     /// Creates a client that trusts the default CAs and those in the file `ca`.
     pub(super) fn new(ca: Option<&Path>, proxy: Option<OutboundProxy>) -> Result<S3HttpConnector, String> {
-        let tls = TrustRoots::WithDefaults.client_with_file("its CAs", ca)?;
+        let tls = TrustRoots::WithDefaults.client_config_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

@@ -37,7 +37,7 @@ fn key(made: &CertifiedKey<KeyPair>) -> PrivateKeyDer<'static> {
 
 /// Returns a receiver's TLS configuration. With `clients`, it requires a client certificate signed by that one.
 fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) -> ServerConfig {
-    let provider = onceward_tls::provider();
+    let provider = onceward_tls::crypto_provider();
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().unwrap();
     let builder = match clients {
         None => builder.with_no_client_auth(),
@@ -125,7 +125,7 @@ async fn configured_client_certificate_is_sent_for_mutual_tls() {
     let receiver = TestReceiver::start_with(|_, _| ok(200), Some(acceptor)).await;
     let url = format!("https://hooks.example:{}/", receiver.address.port());
     let plain = TransportConfig { extra_cas: vec![made.cert.der().clone()], ..TransportConfig::default() };
-    let provider = onceward_tls::provider();
+    let provider = onceward_tls::crypto_provider();
     let client = sign::CertifiedKey::from_der(vec![mine.cert.der().clone()], key(&mine), &provider).unwrap();
     let client = Arc::new(SingleCertAndKey::from(client));
     let known = sender_over(&TransportConfig { client: Some(client), ..plain.clone() }).post(&post(&url)).await;

@@ -103,7 +103,7 @@ impl UpstreamClient {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
             own_ports: settings.cluster_ports(),
-            tls: Arc::new(TrustRoots::WithDefaults.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
+            tls: Arc::new(TrustRoots::WithDefaults.client_config_with_file("gates.ca", settings.gates.ca.as_deref())?),
             pool: Pool::new(UPSTREAM_IDLE_TIMEOUT, settings.http.max_connections as usize),
         })
     }

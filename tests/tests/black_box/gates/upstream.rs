@@ -41,7 +41,7 @@ impl Ca {
     pub fn certify(&self, name: &str) -> Tls {
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &self.0).unwrap();
-        let config = ServerConfig::builder_with_provider(onceward_tls::provider())
+        let config = ServerConfig::builder_with_provider(onceward_tls::crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -56,7 +56,7 @@ use tokio_rustls::{
 
 /// Returns a TLS client that trusts these CAs.
 pub fn tls_client_trusting(roots: RootCertStore) -> TlsConnector {
-    let config = ClientConfig::builder_with_provider(onceward_tls::provider())
+    let config = ClientConfig::builder_with_provider(onceward_tls::crypto_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
