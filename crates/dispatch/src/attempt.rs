@@ -357,13 +357,13 @@ fn annotate_span(
     span: &Span,
     DeliveryOutcome { app, endpoint, message, tries_before, response: answer, .. }: &DeliveryOutcome,
 ) {
-    span.set("onceward.app", app.to_string());
-    span.set("onceward.endpoint", endpoint.to_string());
-    span.set("onceward.message", message.to_string());
-    span.set("onceward.attempt", i64::from(tries_before.saturating_add(1)));
+    span.set_attribute("onceward.app", app.to_string());
+    span.set_attribute("onceward.endpoint", endpoint.to_string());
+    span.set_attribute("onceward.message", message.to_string());
+    span.set_attribute("onceward.attempt", i64::from(tries_before.saturating_add(1)));
     match answer.status_code {
-        0 => span.fail(answer.body.clone()),
-        status => span.set("http.response.status_code", i64::from(status)),
+        0 => span.set_error(answer.body.clone()),
+        status => span.set_attribute("http.response.status_code", i64::from(status)),
     }
 }
 

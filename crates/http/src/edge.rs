@@ -269,12 +269,12 @@ impl RequestHandler for HttpService {
 fn annotate_span(span: &Span, operation: Option<&Operation>, status: StatusCode) {
     if let Some(Operation { method, path, .. }) = operation {
         span.rename(format!("{method} {path}"));
-        span.set("http.request.method", *method);
-        span.set("http.route", *path);
+        span.set_attribute("http.request.method", *method);
+        span.set_attribute("http.route", *path);
     }
-    span.set("http.response.status_code", i64::from(status.as_u16()));
+    span.set_attribute("http.response.status_code", i64::from(status.as_u16()));
     if status.is_server_error() {
-        span.fail("");
+        span.set_error("");
     }
 }
 

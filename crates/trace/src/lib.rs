@@ -82,13 +82,13 @@ impl Span {
         }
     }
 
-    pub fn set(&self, attribute: &'static str, value: impl Into<Value>) {
+    pub fn set_attribute(&self, attribute: &'static str, value: impl Into<Value>) {
         if let Some(context) = &self.0 {
             context.span().set_attribute(KeyValue::new(attribute, value));
         }
     }
 
-    pub fn fail(&self, why: impl Into<Cow<'static, str>>) {
+    pub fn set_error(&self, why: impl Into<Cow<'static, str>>) {
         if let Some(context) = &self.0 {
             context.span().set_status(Status::error(why));
         }

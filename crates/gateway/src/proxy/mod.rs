@@ -207,8 +207,8 @@ impl Proxy {
             None => "passed",
         };
         traced.rename("gate");
-        traced.set("http.response.status_code", i64::from(response.status().as_u16()));
-        traced.set("onceward.outcome", outcome);
+        traced.set_attribute("http.response.status_code", i64::from(response.status().as_u16()));
+        traced.set_attribute("onceward.outcome", outcome);
         if let Some(route) = extras.route {
             self.0.gateway.traffic.record(route, response.status(), self.0.gateway.api.clock.wall_ms());
         }

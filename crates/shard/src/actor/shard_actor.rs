@@ -278,7 +278,7 @@ impl Shard {
             self.context.stats.checks_logged_first.add(1);
         }
         let span = Span::child("log", SpanKind::Internal);
-        span.set("onceward.shard", i64::from(self.id.0));
+        span.set_attribute("onceward.shard", i64::from(self.id.0));
         let ticket = CancelTicket::default();
         let mut answer = match self.enqueue(command, deadline, ticket.clone()) {
             Ok(answer) => answer,

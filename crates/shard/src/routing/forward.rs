@@ -363,7 +363,7 @@ impl ForwardedChecksCall {
 /// Starts a tracing span for a call to the leader on `node`, as a child of the current span.
 pub(crate) fn forward_span(node: NodeId) -> Span {
     let span = Span::child("forward", SpanKind::Client);
-    span.set("onceward.node", i64::from(node.0));
+    span.set_attribute("onceward.node", i64::from(node.0));
     span
 }
 
