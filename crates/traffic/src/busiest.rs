@@ -99,7 +99,7 @@ impl BusiestKeys {
     }
 
     /// Returns the rates of the most checked keys and of the most denied keys, each highest first.
-    pub(crate) fn rates(&self, now_ms: u64) -> (Vec<KeyRate>, Vec<KeyRate>) {
+    pub(crate) fn top_rates(&self, now_ms: u64) -> (Vec<KeyRate>, Vec<KeyRate>) {
         let recent = self.windows.iter().filter(|window| now_ms.abs_diff(window.began_ms) < 2 * WINDOW_MS);
         let recent: Vec<&SketchWindow> = recent.collect();
         // Divide by at least half a window, so that a burst that has just begun isn't shown as a high rate.
@@ -131,7 +131,7 @@ fn keep_top(rates: &mut Vec<KeyRate>, count: usize) {
 }
 
 /// Merges another node's key rates into `sum`, adding up those of the same key.
-pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
+pub(crate) fn merge_rates(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
     let indexes =
         sum.iter().enumerate().map(|(index, rate)| ((rate.policy.clone(), rate.key.clone(), rate.reason), index));
     let indexes: HashMap<_, usize> = indexes.collect();
@@ -169,7 +169,7 @@ mod tests {
                 );
             }
         }
-        let (checked, refused) = busiest.rates(AT + 5_000);
+        let (checked, refused) = busiest.top_rates(AT + 5_000);
         assert!(names(&checked[..10]).iter().all(|name| name.starts_with("frequent-")), "{:?}", &checked[..10]);
         assert!((150.0..=250.0).contains(&checked[0].per_s), "1 000 in five seconds: {:?}", checked[0]);
         let mut refused = names(&refused);
@@ -181,13 +181,13 @@ mod tests {
     fn a_key_appears_at_once_and_is_gone_twenty_seconds_after_its_last_check() {
         let mut busiest = BusiestKeys::default();
         busiest.record("api", "early", DENIED, AT);
-        assert_eq!(names(&busiest.rates(AT).1), ["early"]);
+        assert_eq!(names(&busiest.top_rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
             busiest.record("api", "steady", CheckOutcome::Allowed, AT + later);
         }
-        assert_eq!(names(&busiest.rates(AT + 21_500).0), ["steady"]);
-        assert_eq!(names(&busiest.rates(AT + 60_000).0), [""; 0]);
-        assert_eq!(names(&busiest.rates(AT + 21_500).1), [""; 0]);
+        assert_eq!(names(&busiest.top_rates(AT + 21_500).0), ["steady"]);
+        assert_eq!(names(&busiest.top_rates(AT + 60_000).0), [""; 0]);
+        assert_eq!(names(&busiest.top_rates(AT + 21_500).1), [""; 0]);
     }
 
     #[test]
@@ -196,14 +196,14 @@ mod tests {
         busiest.record("api", "first", CheckOutcome::Allowed, AT);
         busiest.record("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);
         busiest.record("api", "late", CheckOutcome::Allowed, AT + WINDOW_MS - 1);
-        assert_eq!(names(&busiest.rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
+        assert_eq!(names(&busiest.top_rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
     }
 
     #[test]
     fn the_rates_of_several_nodes_add_up() {
         let rate = |key: &str, per_s| KeyRate { policy: "api".to_owned(), key: key.to_owned(), per_s, reason: None };
         let mut sum = vec![rate("a", 5.0), rate("b", 3.0)];
-        add(&mut sum, vec![rate("b", 4.0), rate("c", 1.0)]);
+        merge_rates(&mut sum, vec![rate("b", 4.0), rate("c", 1.0)]);
         assert_eq!(sum, [rate("b", 7.0), rate("a", 5.0), rate("c", 1.0)]);
     }
 }

@@ -58,7 +58,7 @@ impl CountsRing {
     }
 
     /// Returns the counts of all slots up to `now_ms`, oldest first.
-    pub(crate) fn until(&self, now_ms: u64) -> Vec<CheckCounts> {
+    pub(crate) fn counts_until(&self, now_ms: u64) -> Vec<CheckCounts> {
         let (now, len) = (now_ms / self.slot_ms, self.slots.len() as u64);
         let slot = |number: u64| {
             let is_known = number <= self.newest && self.newest - number < len;
@@ -69,7 +69,7 @@ impl CountsRing {
 }
 
 /// Adds another node's counts to `sum`, slot by slot.
-pub(crate) fn add(sum: &mut Vec<CheckCounts>, other: &[CheckCounts]) {
+pub(crate) fn merge_counts(sum: &mut Vec<CheckCounts>, other: &[CheckCounts]) {
     if sum.len() < other.len() {
         sum.resize(other.len(), CheckCounts::default());
     }
@@ -86,7 +86,7 @@ mod tests {
     fn ring_keeps_the_most_recent_slots_and_clears_old_ones() {
         let mut counts = CountsRing::new(3, 10);
         let allowed =
-            |counts: &CountsRing, now| counts.until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
+            |counts: &CountsRing, now| counts.counts_until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
         for at in [100, 105, 110, 129] {
             counts.record(true, at);
         }

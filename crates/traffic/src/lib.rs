@@ -120,7 +120,7 @@ impl Default for TrafficStats {
 impl TrafficStats {
     /// Records the outcome of each item of a request. The request counts as denied if any item is.
     pub fn record<'c>(&self, items: impl IntoIterator<Item = CheckedItem<'c>>, now_ms: u64) {
-        self.buffer(now_ms, |pending| {
+        self.with_thread_buffer(now_ms, |pending| {
             let mut is_allowed = true;
             for checked in items {
                 is_allowed &= checked.outcome == CheckOutcome::Allowed;
@@ -132,10 +132,10 @@ impl TrafficStats {
 
     /// Records an item that was checked separately from its request, without counting another request.
     pub fn record_separate_item(&self, checked: CheckedItem<'_>, now_ms: u64) {
-        self.buffer(now_ms, |pending| pending.push_item(checked, now_ms));
+        self.with_thread_buffer(now_ms, |pending| pending.push_item(checked, now_ms));
     }
 
-    fn buffer(&self, now_ms: u64, push: impl FnOnce(&mut CheckBuffer)) {
+    fn with_thread_buffer(&self, now_ms: u64, push: impl FnOnce(&mut CheckBuffer)) {
         let own = self.pending.get_or_default();
         let mut pending = own.lock();
         // Buffers are drained whole, in the order of their first checks. That keeps all checks roughly in order only if
@@ -147,7 +147,7 @@ impl TrafficStats {
             if let Some(mut aggregates) =
                 if must_wait { Some(self.aggregates.lock()) } else { self.aggregates.try_lock() }
             {
-                aggregates.count(&self.pending);
+                aggregates.drain_buffers(&self.pending);
             }
             pending = own.lock();
         }
@@ -157,33 +157,33 @@ impl TrafficStats {
     /// Drains all buffers, and returns the locked statistics, which then include every recorded check.
     fn aggregates(&self) -> MutexGuard<'_, Aggregates> {
         let mut aggregates = self.aggregates.lock();
-        aggregates.count(&self.pending);
+        aggregates.drain_buffers(&self.pending);
         aggregates
     }
 
     pub fn refusals(&self, search: &RefusalSearch, now_ms: u64) -> RefusalList {
-        self.aggregates().refusals.list(search, now_ms)
+        self.aggregates().refusals.find_matching(search, now_ms)
     }
 
-    pub fn now(&self, now_ms: u64) -> LiveReport {
+    pub fn live_report(&self, now_ms: u64) -> LiveReport {
         let aggregates = self.aggregates();
-        let (busiest, refused) = aggregates.busiest.rates(now_ms);
-        LiveReport { seconds: aggregates.seconds.until(now_ms), busiest, refused }
+        let (busiest, refused) = aggregates.busiest.top_rates(now_ms);
+        LiveReport { seconds: aggregates.seconds.counts_until(now_ms), busiest, refused }
     }
 
     /// Returns the allowed and denied checks of each policy in the last hour, by policy name.
     pub fn policies(&self, now_ms: u64) -> BTreeMap<String, CheckCounts> {
         let total = |(name, policy_stats): (&String, &PolicyStats)| {
-            (name.clone(), policy_stats.minutes.until(now_ms).into_iter().sum::<CheckCounts>())
+            (name.clone(), policy_stats.minutes.counts_until(now_ms).into_iter().sum::<CheckCounts>())
         };
         self.aggregates().policies.iter().map(total).collect()
     }
 
     /// Returns the report of a policy's last hour. It is empty if the policy was not checked.
-    pub fn hour(&self, policy: &str, now_ms: u64) -> HourReport {
+    pub fn hour_report(&self, policy: &str, now_ms: u64) -> HourReport {
         let aggregates = self.aggregates();
         aggregates.policies.get(policy).map_or_else(HourReport::default, |policy_stats| HourReport {
-            minutes: policy_stats.minutes.until(now_ms),
+            minutes: policy_stats.minutes.counts_until(now_ms),
             sample: policy_stats.sample.clone(),
         })
     }
@@ -191,7 +191,7 @@ impl TrafficStats {
 
 impl Aggregates {
     /// Drains the buffers of all threads into the statistics. Each is locked only while it is swapped for an empty one.
-    fn count(&mut self, buffers: &ThreadLocal<Mutex<CheckBuffer>>) {
+    fn drain_buffers(&mut self, buffers: &ThreadLocal<Mutex<CheckBuffer>>) {
         let mut taken = std::mem::take(&mut self.spares);
         for (at, buffer) in buffers.iter().enumerate() {
             if at == taken.len() {
@@ -239,23 +239,23 @@ impl Aggregates {
 
 impl LiveReport {
     /// Merges another node's report into this one.
-    pub fn add(&mut self, other: LiveReport) {
-        counts::add(&mut self.seconds, &other.seconds);
-        busiest::add(&mut self.busiest, other.busiest);
-        busiest::add(&mut self.refused, other.refused);
+    pub fn merge(&mut self, other: LiveReport) {
+        counts::merge_counts(&mut self.seconds, &other.seconds);
+        busiest::merge_rates(&mut self.busiest, other.busiest);
+        busiest::merge_rates(&mut self.refused, other.refused);
     }
 }
 
 impl HourReport {
     /// Merges another node's report into this one.
-    pub fn add(&mut self, other: HourReport) {
-        counts::add(&mut self.minutes, &other.minutes);
-        self.sample.add(other.sample);
+    pub fn merge(&mut self, other: HourReport) {
+        counts::merge_counts(&mut self.minutes, &other.minutes);
+        self.sample.merge(other.sample);
     }
 
     /// Estimates, from a sample of the keys, what `policy` would have done to the requests of the last hour.
-    pub fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
-        self.sample.estimate(policy, now_ms)
+    pub fn simulate_policy(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
+        self.sample.simulate_policy(policy, now_ms)
     }
 }
 
@@ -295,8 +295,8 @@ mod tests {
         one.record([checked("api", "a/b", CheckOutcome::Denied(Some(DenialReason::Quota)))], at + 1);
         other.record([checked("api", "a/b", CheckOutcome::Denied(Some(DenialReason::Quota)))], at + 500);
         other.record([checked("login", "x", CheckOutcome::Allowed)], at + 1_000);
-        let mut now = one.now(at + 1_000);
-        now.add(other.now(at + 1_000));
+        let mut now = one.live_report(at + 1_000);
+        now.merge(other.live_report(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
         assert_eq!(refused, [("api", "a/b")]);
         assert_eq!(now.busiest.len(), 2);
@@ -305,10 +305,10 @@ mod tests {
             [CheckCounts { allowed: 1, refused: 2 }, CheckCounts { allowed: 1, refused: 0 }]
         );
         assert_eq!(other.policies(at + 1_000)["login"], CheckCounts { allowed: 1, refused: 0 });
-        let mut hour = one.hour("api", at);
-        hour.add(other.hour("api", at));
+        let mut hour = one.hour_report("api", at);
+        hour.merge(other.hour_report("api", at));
         assert_eq!(hour.minutes.iter().copied().sum::<CheckCounts>(), CheckCounts { allowed: 1, refused: 2 });
-        assert_eq!(one.hour("unknown", at), HourReport::default());
+        assert_eq!(one.hour_report("unknown", at), HourReport::default());
     }
 
     #[test]
@@ -321,7 +321,7 @@ mod tests {
             CheckOutcome::Allowed,
         ];
         traffic.record(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
-        let now = traffic.now(1_000_000);
+        let now = traffic.live_report(1_000_000);
         assert_eq!(now.seconds.into_iter().sum::<CheckCounts>(), CheckCounts { allowed: 0, refused: 1 });
         assert_eq!(
             now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),

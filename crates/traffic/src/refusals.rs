@@ -66,14 +66,14 @@ pub struct RefusalFilter {
 
 impl RefusalSearch {
     /// Returns the search terms in lower case. A matching key contains at least one of them.
-    pub fn texts(&self) -> Vec<String> {
-        let SearchTerms { given, client_keys } = SearchTerms::of(self);
+    pub fn search_terms(&self) -> Vec<String> {
+        let SearchTerms { given, client_keys } = SearchTerms::from_search(self);
         client_keys.into_iter().chain([given]).collect()
     }
 
     /// Returns how well a key matches the search, or `None` if it doesn't.
-    pub fn match_in(&self, key: &str) -> Option<KeyMatch> {
-        SearchTerms::of(self).match_in(key).filter(|it| *it == KeyMatch::WholeSegment || !self.only_parts)
+    pub fn match_key(&self, key: &str) -> Option<KeyMatch> {
+        SearchTerms::from_search(self).match_key(key).filter(|it| *it == KeyMatch::WholeSegment || !self.only_parts)
     }
 }
 
@@ -82,15 +82,15 @@ impl RefusalFilter {
         *self == RefusalFilter::default()
     }
 
-    fn has(&self, policy: &str) -> bool {
+    fn matches_policy(&self, policy: &str) -> bool {
         self.policy.as_deref().is_none_or(|wanted| wanted.trim_start_matches('=') == policy.trim_start_matches('='))
     }
 
-    fn has_rows(&self, policy: &str, is_shadow: bool) -> bool {
-        self.has(policy) && (is_shadow || !self.only_shadow)
+    fn matches_policy_and_mode(&self, policy: &str, is_shadow: bool) -> bool {
+        self.matches_policy(policy) && (is_shadow || !self.only_shadow)
     }
 
-    fn rank(&self, count: u64, last_ms: u64) -> Reverse<(u64, u64)> {
+    fn sort_key(&self, count: u64, last_ms: u64) -> Reverse<(u64, u64)> {
         Reverse((if self.by_count { count } else { 0 }, last_ms))
     }
 }
@@ -139,7 +139,7 @@ fn is_recent(at_ms: u64, now_ms: u64) -> bool {
     at_ms > now_ms.saturating_sub(REFUSALS_KEPT_MS)
 }
 
-fn bytes_of(key: &str, plan: Option<&str>) -> usize {
+fn row_size_bytes(key: &str, plan: Option<&str>) -> usize {
     ROW_BYTES + key.len() + plan.map_or(0, str::len)
 }
 
@@ -165,13 +165,16 @@ impl RefusalTable {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (bool, &String, &LimitRefusals)> {
+    fn iter_limits(&self) -> impl Iterator<Item = (bool, &String, &LimitRefusals)> {
         let sides = [false, true].into_iter().zip(&self.shares);
         sides.flat_map(|(is_shadow, shares)| shares.iter().map(move |(policy, share)| (is_shadow, policy, share)))
     }
 
     fn evict_limit_if_full(&mut self) {
-        let oldest = self.all().min_by_key(|(.., share)| share.last_ms).filter(|_| self.all().count() >= LIMITS_MAX);
+        let oldest = self
+            .iter_limits()
+            .min_by_key(|(.., share)| share.last_ms)
+            .filter(|_| self.iter_limits().count() >= LIMITS_MAX);
         let Some((side, policy)) = oldest.map(|(is_shadow, policy, _)| (usize::from(is_shadow), policy.clone())) else {
             return;
         };
@@ -181,19 +184,19 @@ impl RefusalTable {
         }
     }
 
-    pub(crate) fn list(&self, search: &RefusalSearch, now_ms: u64) -> RefusalList {
-        let (text, mut list, mut found) = (SearchTerms::of(search), RefusalList::default(), Vec::new());
+    pub(crate) fn find_matching(&self, search: &RefusalSearch, now_ms: u64) -> RefusalList {
+        let (text, mut list, mut found) = (SearchTerms::from_search(search), RefusalList::default(), Vec::new());
         let selection = &search.selection;
         for (is_shadow, policy, share) in
-            self.all().filter(|(is_shadow, policy, _)| selection.has_rows(policy, *is_shadow))
+            self.iter_limits().filter(|(is_shadow, policy, _)| selection.matches_policy_and_mode(policy, *is_shadow))
         {
             if is_recent(share.forgotten_ms, now_ms) {
                 list.record_eviction(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
-                let key_match = text.match_in(key).filter(|it| *it == KeyMatch::WholeSegment || !search.only_parts);
+                let key_match = text.match_key(key).filter(|it| *it == KeyMatch::WholeSegment || !search.only_parts);
                 found.extend(key_match.map(|key_match| {
-                    ((key_match, selection.rank(row.count, row.last_ms)), is_shadow, policy, key, row)
+                    ((key_match, selection.sort_key(row.count, row.last_ms)), is_shadow, policy, key, row)
                 }));
             }
         }
@@ -226,14 +229,14 @@ impl LimitRefusals {
                 last_ms: now_ms,
             };
             self.rows.insert(key.into(), row);
-            self.bytes += bytes_of(key, plan);
+            self.bytes += row_size_bytes(key, plan);
             return;
         };
         if !is_recent(row.last_ms, now_ms) {
             (row.count, row.first_ms) = (0, now_ms);
         }
         if row.plan.as_deref() != plan {
-            self.bytes = self.bytes - bytes_of(key, row.plan.as_deref()) + bytes_of(key, plan);
+            self.bytes = self.bytes - row_size_bytes(key, row.plan.as_deref()) + row_size_bytes(key, plan);
             row.plan = plan.map(Box::from);
         }
         (row.names_plan, row.reason, row.count) = (names_plan, reason, row.count + 1);
@@ -247,7 +250,7 @@ impl LimitRefusals {
         rows.select_nth_unstable_by_key(kept, |(_, row)| Reverse(row.last_ms));
         self.forgotten_ms = self.forgotten_ms.max(rows[kept].1.last_ms);
         rows.truncate(kept);
-        self.bytes = rows.iter().map(|(key, row)| bytes_of(key, row.plan.as_deref())).sum();
+        self.bytes = rows.iter().map(|(key, row)| row_size_bytes(key, row.plan.as_deref())).sum();
         self.rows = rows.into_iter().collect();
     }
 }
@@ -269,7 +272,7 @@ struct SearchTerms {
 }
 
 impl SearchTerms {
-    fn of(search: &RefusalSearch) -> SearchTerms {
+    fn from_search(search: &RefusalSearch) -> SearchTerms {
         let keys = AddressKeys::parse(&search.text).into_iter();
         let client_keys = keys.flat_map(|it| [it.at_gate.replace(':', "%3A"), it.at_gate, it.in_middleware]);
         SearchTerms {
@@ -278,14 +281,14 @@ impl SearchTerms {
         }
     }
 
-    fn match_in(&self, key: &str) -> Option<KeyMatch> {
-        let has_client = self.client_keys.iter().any(|text| match_of(key, text) == Some(KeyMatch::WholeSegment));
-        if has_client { Some(KeyMatch::WholeSegment) } else { match_of(key, &self.given) }
+    fn match_key(&self, key: &str) -> Option<KeyMatch> {
+        let has_client = self.client_keys.iter().any(|text| match_term(key, text) == Some(KeyMatch::WholeSegment));
+        if has_client { Some(KeyMatch::WholeSegment) } else { match_term(key, &self.given) }
     }
 }
 
 /// Returns how closely `key` matches `text`, which must be in lower case.
-fn match_of(key: &str, text: &str) -> Option<KeyMatch> {
+fn match_term(key: &str, text: &str) -> Option<KeyMatch> {
     if text.is_empty() {
         return Some(KeyMatch::Substring);
     }
@@ -301,9 +304,9 @@ fn match_of(key: &str, text: &str) -> Option<KeyMatch> {
 impl RefusalList {
     /// Merges another node's result of the same search into this one. It applies the filter again, because a node of an
     /// older release ignores it.
-    pub fn add(&mut self, other: RefusalList, search: &RefusalSearch) {
+    pub fn merge(&mut self, other: RefusalList, search: &RefusalSearch) {
         let selection = &search.selection;
-        for row in other.rows.into_iter().filter(|row| selection.has_rows(&row.policy, row.is_shadow)) {
+        for row in other.rows.into_iter().filter(|row| selection.matches_policy_and_mode(&row.policy, row.is_shadow)) {
             let name = (&row.policy, &row.key, row.is_shadow);
             let Some(known) = self.rows.iter_mut().find(|it| (&it.policy, &it.key, it.is_shadow) == name) else {
                 self.rows.push(row);
@@ -315,14 +318,14 @@ impl RefusalList {
                 known.names_plan = row.names_plan;
             }
         }
-        let text = SearchTerms::of(search);
-        self.rows.sort_by_cached_key(|row| (text.match_in(&row.key), selection.rank(row.count, row.last_ms)));
+        let text = SearchTerms::from_search(search);
+        self.rows.sort_by_cached_key(|row| (text.match_key(&row.key), selection.sort_key(row.count, row.last_ms)));
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
         other
             .forgotten
             .into_iter()
-            .filter(|(policy, _)| selection.has(policy))
+            .filter(|(policy, _)| selection.matches_policy(policy))
             .for_each(|(policy, at_ms)| self.record_eviction(policy, at_ms));
         self.limits_forgotten_ms = self.limits_forgotten_ms.max(other.limits_forgotten_ms);
     }
@@ -363,16 +366,16 @@ mod tests {
         refuse(&mut one, "api", "ann", AT + 2);
         refuse(&mut other, "api", "ann", AT);
         refuse(&mut other, "api", "bob", AT + 3);
-        let mut list = one.list(&all, AT + 3);
-        list.add(other.list(&all, AT + 3), &all);
+        let mut list = one.find_matching(&all, AT + 3);
+        list.merge(other.find_matching(&all, AT + 3), &all);
         let rows = Vec::from_iter(list.rows.iter().map(|it| (&*it.key, it.count, it.first_ms, it.last_ms)));
         assert_eq!(rows, [("bob", 1, AT + 3, AT + 3), ("ann", 3, AT, AT + 2)]);
 
         let tomorrow = AT + 2 + REFUSALS_KEPT_MS;
-        assert_eq!(keys(&one.list(&all, tomorrow - 1)), ["ann"]);
-        assert_eq!(one.list(&all, tomorrow), RefusalList::default());
+        assert_eq!(keys(&one.find_matching(&all, tomorrow - 1)), ["ann"]);
+        assert_eq!(one.find_matching(&all, tomorrow), RefusalList::default());
         refuse(&mut one, "api", "ann", tomorrow);
-        assert_eq!(one.list(&all, tomorrow).rows[0].count, 1);
+        assert_eq!(one.find_matching(&all, tomorrow).rows[0].count, 1);
     }
 
     #[test]
@@ -386,10 +389,10 @@ mod tests {
         refuse(&mut refusals, "=5/d", "View:cus_1", AT);
         (0..1_000).for_each(|n| refuse(&mut refusals, "=5/d", &format!("View:cus_1{n}"), AT + 1));
         ["cus_1_eu", "eu-cus_1", "cus_1@b.example"].into_iter().for_each(|key| refuse(&mut refusals, "=5/d", key, AT));
-        let list = refusals.list(&search("CUS_1"), AT + 1);
+        let list = refusals.find_matching(&search("CUS_1"), AT + 1);
         assert_eq!((keys(&list)[0], list.rows.len(), list.has_more), ("View:cus_1", REFUSALS_SHOWN, true));
         assert_eq!(
-            keys(&refusals.list(&RefusalSearch { only_parts: true, ..search("cus_1") }, AT + 1)),
+            keys(&refusals.find_matching(&RefusalSearch { only_parts: true, ..search("cus_1") }, AT + 1)),
             ["View:cus_1"]
         );
     }
@@ -403,17 +406,19 @@ mod tests {
         for n in 0..1_000_000 {
             refuse(&mut refusals, "flooded", &format!("bot-{n}"), AT + n);
         }
-        let tables =
-            refusals.all().map(|(.., it)| it.rows.capacity() * 8 / 7 * (size_of::<(Box<str>, RefusalRow)>() + 1));
-        let texts = refusals.all().flat_map(|(.., it)| it.rows.keys()).map(|key| key.len().next_multiple_of(16));
+        let tables = refusals
+            .iter_limits()
+            .map(|(.., it)| it.rows.capacity() * 8 / 7 * (size_of::<(Box<str>, RefusalRow)>() + 1));
+        let texts =
+            refusals.iter_limits().flat_map(|(.., it)| it.rows.keys()).map(|key| key.len().next_multiple_of(16));
         assert!(tables.chain(texts).sum::<usize>() <= BYTES_MAX);
-        let found = |text| refusals.list(&RefusalSearch { only_parts: true, ..search(text) }, AT + 1_000_000);
+        let found = |text| refusals.find_matching(&RefusalSearch { only_parts: true, ..search(text) }, AT + 1_000_000);
         assert_eq!([found("7").rows.len(), found("bot-999999").rows.len(), found("bot-0").rows.len()], [200, 1, 0]);
-        assert!(refusals.all().all(|(_, policy, share)| policy == "flooded" || share.rows.len() == 100));
+        assert!(refusals.iter_limits().all(|(_, policy, share)| policy == "flooded" || share.rows.len() == 100));
         assert_eq!(Vec::from_iter(found("7").forgotten.into_keys()), ["flooded"]);
         assert_eq!(found("7").limits_forgotten_ms, None);
 
         refuse(&mut refusals, "one-more", "k", AT + 1_000_000);
-        assert_eq!(refusals.list(&search("k"), AT + 1_000_000).limits_forgotten_ms, Some(AT));
+        assert_eq!(refusals.find_matching(&search("k"), AT + 1_000_000).limits_forgotten_ms, Some(AT));
     }
 }

@@ -109,7 +109,7 @@ impl KeySample {
     }
 
     /// Merges another node's sample into this one.
-    pub(crate) fn add(&mut self, other: KeySample) {
+    pub(crate) fn merge(&mut self, other: KeySample) {
         self.up_to = self.up_to.min(other.up_to);
         for (hash, requests) in other.keys {
             let known = self.keys.entry(hash).or_insert_with(|| KeyRequests { key: requests.key, seconds: Vec::new() });
@@ -119,7 +119,7 @@ impl KeySample {
         self.keys.retain(|hash, _| *hash <= self.up_to);
     }
 
-    pub(crate) fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
+    pub(crate) fn simulate_policy(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
         let mut estimate = PolicyEstimate::default();
         for requests in self.keys.values() {
             let recent = requests.seconds.iter().filter(|second| second.at_s + SAMPLE_S > now_ms / 1_000);
@@ -130,7 +130,7 @@ impl KeySample {
             estimate.refused += match policy.resolve_rule(&requests.key, None) {
                 EffectiveRule::Exempt => 0,
                 EffectiveRule::Deny => checks,
-                EffectiveRule::Limit(effective_limit) => refused(&effective_limit, &recent),
+                EffectiveRule::Limit(effective_limit) => simulate_denials(&effective_limit, &recent),
             };
         }
         let part = self.up_to as f64 / u64::MAX as f64;
@@ -140,7 +140,7 @@ impl KeySample {
 }
 
 /// Simulates these requests against a bucket that starts full, and returns how many it would have denied.
-fn refused(effective_limit: &EffectiveLimit, seconds: &[SecondTotals]) -> u64 {
+fn simulate_denials(effective_limit: &EffectiveLimit, seconds: &[SecondTotals]) -> u64 {
     let Some(first) = seconds.first() else { return 0 };
     let mut bucket = LocalBucket::new(effective_limit, 0);
     // A new bucket starts empty, so begin the simulation after it has had time to fill.
@@ -182,14 +182,14 @@ mod tests {
         (0..600).for_each(|n| sample.record("busy", 1, AT + n * 100));
         sample.record("calm", 1, AT);
         let now = AT + 60_000;
-        let refused = |rate, burst| sample.estimate(&policy(rate, burst), now).refused;
+        let refused = |rate, burst| sample.simulate_policy(&policy(rate, burst), now).refused;
         assert_eq!((refused("10/s", 10), refused("1000/s", 1_000)), (0, 0));
         // The burst admits 5 at first, and then the rate admits 5 per second.
         assert!((290..=300).contains(&refused("5/s", 5)), "{}", refused("5/s", 5));
         assert_eq!(refused("1/d", 100), 500);
-        let estimate = sample.estimate(&policy("5/s", 5), now);
+        let estimate = sample.simulate_policy(&policy("5/s", 5), now);
         assert_eq!((estimate.keys, estimate.keys_in_all, estimate.checks), (2, 2, 601));
-        assert_eq!(sample.estimate(&policy("5/s", 5), now + 3_600_000), PolicyEstimate::default());
+        assert_eq!(sample.simulate_policy(&policy("5/s", 5), now + 3_600_000), PolicyEstimate::default());
     }
 
     #[test]
@@ -201,10 +201,10 @@ mod tests {
             if n % 3 == 0 { one.record(&key, 1, at) } else { other.record(&key, 1, at) }
         }
         assert!([&all, &one, &other].iter().all(|sample| sample.bytes <= BYTES_MAX && sample.keys.len() > 100));
-        one.add(other);
+        one.merge(other);
         let now = AT + 100_000 * 20;
         let limit = policy("1/h", 2);
-        let (together, alone) = (one.estimate(&limit, now), all.estimate(&limit, now));
+        let (together, alone) = (one.simulate_policy(&limit, now), all.simulate_policy(&limit, now));
         for estimate in [together, alone] {
             assert!((15_000..=25_000).contains(&estimate.keys_in_all), "{estimate:?}");
             let refused = estimate.refused as f64 / estimate.checks as f64;
@@ -219,7 +219,7 @@ mod tests {
             (0..3).for_each(|key| sample.record(&format!("key-{key}"), 1, AT + second * 1_000));
         }
         let now = AT + SAMPLE_S * 2_000;
-        assert!(sample.estimate(&policy("1/s", 1), now).checks >= SAMPLE_S - 1);
+        assert!(sample.simulate_policy(&policy("1/s", 1), now).checks >= SAMPLE_S - 1);
         sample.record("later", 1, now + 2 * SAMPLE_S * 1_000);
         assert!(sample.keys.values().any(|requests| requests.key == "later"));
     }

@@ -102,7 +102,7 @@ pub async fn handle_list_request(
     if let Some(name) = &policy {
         reset::resolve_policy(app, name, deadline).await?;
     }
-    let texts = text.map(|text| RefusalSearch { text, ..RefusalSearch::default() }.texts()).unwrap_or_default();
+    let texts = text.map(|text| RefusalSearch { text, ..RefusalSearch::default() }.search_terms()).unwrap_or_default();
     find_bans(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
 }
 

@@ -147,7 +147,7 @@ pub async fn collect_refusals(app: &App, search: &RefusalSearch) -> Result<Refus
         if answer.started_ms + REFUSALS_KEPT_MS > now_ms() {
             late_starts.push(format!("node {node} at {}", Instant::from_wall_ms(answer.started_ms)));
         }
-        sum.add(answer.list, search);
+        sum.merge(answer.list, search);
     }
     if !late_starts.is_empty() {
         incomplete.push(format!("a node knows no refusal from before its start: {}", late_starts.join(", ")));

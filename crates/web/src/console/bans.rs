@@ -57,13 +57,13 @@ pub async fn find(app: &App, session: &ConsoleSession, searches: &[RefusalSearch
     if !session.may(Permission::Policies) && !session.may(Permission::Support) {
         return CustomerBans::default();
     }
-    let texts = searches.iter().flat_map(RefusalSearch::texts).collect();
+    let texts = searches.iter().flat_map(RefusalSearch::search_terms).collect();
     let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
     let BansBody { data: mut bans, done, .. } = match ban_list::find_bans(app, query, deadline).await {
         Ok(found) => found,
         Err(problem) => return CustomerBans { bans: Vec::new(), incomplete: Some(problem.detail) },
     };
-    let best_match = |ban: &BannedBody| searches.iter().filter_map(|search| search.match_in(&ban.key)).min();
+    let best_match = |ban: &BannedBody| searches.iter().filter_map(|search| search.match_key(&ban.key)).min();
     bans.retain(|ban| best_match(ban).is_some());
     bans.sort_by_cached_key(best_match);
     let incomplete = (!done || bans.len() > BANS_SHOWN)

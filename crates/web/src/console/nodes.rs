@@ -93,14 +93,14 @@ pub fn response(console: &Console, query: &[u8]) -> Bytes {
     match codec::decode(query) {
         _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
         Ok(NodeQuery::Now) => {
-            let mut now = console.api.traffic.now(now_ms());
+            let mut now = console.api.traffic.live_report(now_ms());
             if !console.api.service.format().supports(Capability::Explanations) {
                 now.refused.iter_mut().for_each(|rate| rate.reason = None);
             }
             codec::encode(&now)
         }
         Ok(NodeQuery::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
-        Ok(NodeQuery::Policy(name)) => codec::encode(&console.api.traffic.hour(&name, now_ms())),
+        Ok(NodeQuery::Policy(name)) => codec::encode(&console.api.traffic.hour_report(&name, now_ms())),
         Ok(NodeQuery::Node) => codec::encode(&report(console)),
         Ok(NodeQuery::Failing) => codec::encode(&failing_here(console)),
         Ok(NodeQuery::Activity) => codec::encode(&console.history.until(now_ms())),
@@ -166,7 +166,7 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
 
 pub async fn now(console: &Console) -> LiveReport {
     let mut sum = LiveReport::default();
-    query_all_nodes::<LiveReport>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.add(now));
+    query_all_nodes::<LiveReport>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.merge(now));
     sum
 }
 
@@ -185,7 +185,7 @@ pub async fn policies(console: &Console) -> BTreeMap<String, CheckCounts> {
 pub async fn hour(console: &Console, policy: &str) -> HourReport {
     let mut hours = query_all_nodes::<HourReport>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
-    hours.for_each(|hour| sum.add(hour));
+    hours.for_each(|hour| sum.merge(hour));
     sum
 }
 

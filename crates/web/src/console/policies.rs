@@ -228,7 +228,10 @@ async fn preview_or_confirmation(
             return Ok(Some(ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.")));
         }
         let (hour, now_ms) = (nodes::hour(console, before.name.as_str()).await, now_ms());
-        return Ok(Some(pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(wanted, now_ms))));
+        return Ok(Some(pages::policy::estimate(
+            hour.simulate_policy(&before.spec, now_ms),
+            hour.simulate_policy(wanted, now_ms),
+        )));
     }
     let plans = dropped_plans(console, before, wanted, deadline).await?;
     let counts = lost_counts::describe_counts_lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
