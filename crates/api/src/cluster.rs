@@ -146,7 +146,7 @@ fn cluster_body(status: ClusterStatus) -> ClusterBody {
         detail: node.not_ready.flatten(),
         slow_disk: node.slow_disk,
         damaged_file: node.damaged_file,
-        version: node.build.map(|build| build.name()),
+        version: node.build.map(|build| build.version_string()),
         max_format: node.build.map(|build| build.max_format.0),
         wall_clock_offset_ms: node.wall_clock_offset_ms,
         zone: member(node.id).map(|member| member.zone.clone()).filter(|zone| !zone.is_empty()),
@@ -324,7 +324,11 @@ pub async fn finish_upgrade(
         UpgradeOutcome::Blocked { to, members } => {
             let reasons = members.into_iter().map(|(node, build)| match build {
                 Some(build) => {
-                    format!("node {node} (version {}) supports formats up to {}", build.name(), build.max_format)
+                    format!(
+                        "node {node} (version {}) supports formats up to {}",
+                        build.version_string(),
+                        build.max_format
+                    )
                 }
                 None => format!("node {node} can't be reached"),
             });

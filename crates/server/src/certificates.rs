@@ -41,7 +41,7 @@ impl WatchedCertificate {
     pub fn for_peer_tls(settings: &PeerSettings, tls: PeerTls) -> Option<WatchedCertificate> {
         let certificates = vec![("cert", settings.cert.clone()?), ("ca", settings.ca.clone()?)];
         let (key, settings) = (settings.key.clone()?, settings.clone());
-        let reload = Box::new(move || node::peer_tls(&settings).map(|newer| tls.replace(&newer)));
+        let reload = Box::new(move || node::peer_tls(&settings).map(|newer| tls.replace_certificates(&newer)));
         Some(WatchedCertificate { section: "peers".to_owned(), certificates, key, reload, last_contents: None })
     }
 

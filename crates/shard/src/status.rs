@@ -167,7 +167,7 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
 /// Returns whether this node can call `node`. A link may carry heartbeats although calls over it fail.
 fn can_call(context: &MemberContext, node: NodeId) -> bool {
     let (me, next) = (context.me.node, context.mesh.relay_to(node).unwrap_or(node));
-    node == me || context.links.connected(node) && !context.mesh.map.load().carries_only_heartbeats(me, next)
+    node == me || context.links.is_connected(node) && !context.mesh.map.load().carries_only_heartbeats(me, next)
 }
 
 /// Returns whether the shard has reached the format with which the cluster was bootstrapped. The shards of a new

@@ -38,13 +38,13 @@ impl CallerClock {
 
     /// Returns the timestamp for requests that are sent now, or `None` if it equals the last one. A timestamp is never
     /// 0.
-    pub fn next(&mut self, now: Instant) -> Option<u64> {
+    pub fn next_stamp(&mut self, now: Instant) -> Option<u64> {
         let ms = millis(self.read(now)).max(1);
         (std::mem::replace(&mut self.last_ms, ms) != ms).then_some(ms)
     }
 
     /// Advances the clock to the lower bound that the listener has reported, if it is behind that.
-    pub fn catch_up(&mut self, bound_ms: u64, now: Instant) {
+    pub fn advance_to(&mut self, bound_ms: u64, now: Instant) {
         (self.time, self.at) = (self.read(now).max(Duration::from_millis(bound_ms)), now);
     }
 }
@@ -63,7 +63,7 @@ impl DelayEstimator {
         DelayEstimator { at: now, time: Duration::ZERO, last_stamp: None }
     }
 
-    fn bound(&self, now: Instant) -> Duration {
+    fn caller_clock_lower_bound(&self, now: Instant) -> Duration {
         let passed = now - self.at;
         self.time.saturating_add(passed - passed / CLOCK_DRIFT_DIVISOR)
     }
@@ -71,14 +71,15 @@ impl DelayEstimator {
     /// Records the timestamp of the requests that follow. If it is late, returns the bound to report to the caller.
     pub fn record_stamp(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
         let stamp = Duration::from_millis(stamp_ms);
-        *self = DelayEstimator { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
+        *self =
+            DelayEstimator { at: now, time: self.caller_clock_lower_bound(now).max(stamp), last_stamp: Some(stamp) };
         (!self.delay(now).is_zero()).then(|| millis(self.time))
     }
 
     /// Returns a lower bound on the delay of a request that arrives now.
     pub fn delay(&self, now: Instant) -> Duration {
         self.last_stamp
-            .map_or(Duration::ZERO, |stamp| self.bound(now).saturating_sub(stamp))
+            .map_or(Duration::ZERO, |stamp| self.caller_clock_lower_bound(now).saturating_sub(stamp))
             .saturating_sub(DELAY_TOLERANCE)
     }
 }
@@ -120,9 +121,9 @@ mod tests {
         let start = Instant::now();
         let (mut stamps, mut delays) = (CallerClock::new(start), DelayEstimator::new(start));
         let (caller, listener) = (start + ms(100), start + ms(5_100));
-        let bound_ms = delays.record_stamp(stamps.next(caller).unwrap(), listener).unwrap();
-        stamps.catch_up(bound_ms, caller + ms(2));
-        assert_eq!(delays.record_stamp(stamps.next(caller + ms(2)).unwrap(), listener + ms(2)), None);
+        let bound_ms = delays.record_stamp(stamps.next_stamp(caller).unwrap(), listener).unwrap();
+        stamps.advance_to(bound_ms, caller + ms(2));
+        assert_eq!(delays.record_stamp(stamps.next_stamp(caller + ms(2)).unwrap(), listener + ms(2)), None);
     }
 
     proptest! {
@@ -138,7 +139,7 @@ mod tests {
             for (pause_ms, latency_ms) in calls {
                 sent += ms(pause_ms);
                 arrived = arrived.max(sent + ms(latency_ms));
-                if let Some(stamp_ms) = stamps.next(start + sent.mul_f64(rate)) {
+                if let Some(stamp_ms) = stamps.next_stamp(start + sent.mul_f64(rate)) {
                     delays.record_stamp(stamp_ms, start + arrived);
                 }
                 prop_assert!(delays.delay(start + arrived) <= (arrived - sent).mul_f64(rate));

@@ -30,14 +30,14 @@ use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 pub(crate) struct PeerLinks {
     node: NodeId,
     address: Mutex<Arc<PeerAddress>>,
-    links: [ClassLink; 4],
+    links: [TrafficClassLink; 4],
     /// The reason that the peer gave when it last refused this node. It is reset once the peer admits this node.
     refusal: Mutex<Option<String>>,
     /// Cancelled when the peer is removed, which stops its dialling tasks.
     pub removed: CancellationToken,
 }
 
-struct ClassLink {
+struct TrafficClassLink {
     class: TrafficClass,
     state: watch::Sender<LinkState>,
     /// Notified by calls that find the snapshot connection down.
@@ -54,7 +54,7 @@ impl PeerLinks {
     pub fn new(node: NodeId, address: String) -> PeerLinks {
         let links = TrafficClass::ALL.map(|class| {
             let reason = format!("not yet connected to node {node}").into();
-            ClassLink {
+            TrafficClassLink {
                 class,
                 state: watch::Sender::new(LinkState::Down { reason, failures: 0 }),
                 wanted: Notify::new(),
@@ -69,7 +69,7 @@ impl PeerLinks {
         }
     }
 
-    fn link(&self, class: TrafficClass) -> &ClassLink {
+    fn link(&self, class: TrafficClass) -> &TrafficClassLink {
         let [data, control, snapshot, log] = &self.links;
         match class {
             TrafficClass::Data => data,
@@ -133,14 +133,14 @@ impl PeerLinks {
         }
         let calls = match class {
             TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => self.link(class).calls(),
-            TrafficClass::Snapshot => self.link(class).calls_on_demand(deadline).await,
+            TrafficClass::Snapshot => self.link(class).call_queue_or_dial(deadline).await,
         };
         let calls = calls.map_err(|reason| CallError::NotSent(reason.to_string()))?;
         calls.call(method, shard, body, deadline, on_part).await
     }
 }
 
-impl ClassLink {
+impl TrafficClassLink {
     fn calls(&self) -> Result<Arc<CallQueue>, Arc<str>> {
         match &*self.state.borrow() {
             LinkState::Up { calls, .. } => Ok(calls.clone()),
@@ -149,7 +149,7 @@ impl ClassLink {
     }
 
     /// Returns the connection's call queue. If the connection is down, this triggers a dial and waits for that attempt.
-    async fn calls_on_demand(&self, deadline: Instant) -> Result<Arc<CallQueue>, Arc<str>> {
+    async fn call_queue_or_dial(&self, deadline: Instant) -> Result<Arc<CallQueue>, Arc<str>> {
         let mut state = self.state.subscribe();
         let failures_before = match &*state.borrow_and_update() {
             LinkState::Up { calls, .. } if calls.is_open() => return Ok(calls.clone()),
@@ -195,7 +195,7 @@ pub(crate) async fn maintain_connection(shared: Arc<LinkContext>, peer: Arc<Peer
         match connect(&shared, &peer, class).await {
             Ok((hello, reader, writer)) => {
                 peer.set_refusal(None);
-                let reason = run(&shared, link, &own, hello, began, reader, writer).await;
+                let reason = run_connection(&shared, link, &own, hello, began, reader, writer).await;
                 tracing::debug!(node = %peer.node, lane = %class, "connection over: {reason}");
             }
             Err(error) => on_dial_failure(&shared, &peer, link, &error),
@@ -209,7 +209,7 @@ pub(crate) async fn maintain_connection(shared: Arc<LinkContext>, peer: Arc<Peer
     }
 }
 
-fn on_dial_failure(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &HandshakeError) {
+fn on_dial_failure(shared: &LinkContext, peer: &PeerLinks, link: &TrafficClassLink, error: &HandshakeError) {
     let (node, address) = (peer.node, peer.address().text.clone());
     link.set_down(&format!("no connection to node {node}: {}", sanitize(&error.to_string())), true);
     match error {
@@ -247,7 +247,7 @@ async fn connect(
             }
             PeerAuth::Mtls(tls) => {
                 let mut stream = tls.connector().connect(certificate_name(peer.node), stream).await?;
-                let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
+                let certificate = handshake::peer_leaf_certificate(stream.get_ref().1.peer_certificates())?;
                 let proofs = Credentials::Certificate(certificate);
                 let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
                 let (read, write) = tokio::io::split(stream);
@@ -261,9 +261,9 @@ async fn connect(
 }
 
 /// Carries calls until the connection ends. Returns why it ended.
-async fn run(
+async fn run_connection(
     shared: &LinkContext,
-    link: &ClassLink,
+    link: &TrafficClassLink,
     own: &Hello,
     peer: Hello,
     dialled: Instant,
@@ -287,7 +287,7 @@ async fn run(
         TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => None,
     };
     let reason = tokio::select! {
-        reason = read(reader, &calls) => reason,
+        reason = read_responses(reader, &calls) => reason,
         ended = &mut writer => match ended {
             Ok(Ok(())) => "closed by this node".to_owned(),
             Ok(Err(reason)) => reason,
@@ -303,7 +303,7 @@ async fn run(
 }
 
 struct ConnectedGuard<'a> {
-    link: &'a ClassLink,
+    link: &'a TrafficClassLink,
     calls: &'a CallQueue,
 }
 
@@ -318,18 +318,20 @@ impl Drop for ConnectedGuard<'_> {
 }
 
 /// Reads the peer's responses and completes the matching calls, until the connection ends. Returns why it ended.
-async fn read(mut reader: FrameReader, calls: &CallQueue) -> String {
+async fn read_responses(mut reader: FrameReader, calls: &CallQueue) -> String {
     loop {
         match reader.next().await {
             Ok(Frame::Response { id, body }) => calls.complete(id, Ok(body)),
             Ok(Frame::Part { id, body }) => calls.deliver_part(id, body),
             Ok(Frame::Refused { id, code, message }) => {
-                let CallRefusal { code, message } = CallRefusal { code, message: text(&message) };
+                let CallRefusal { code, message } = CallRefusal { code, message: sanitize_peer_message(&message) };
                 calls.complete(id, Err(CallError::Refused { code, message }));
             }
-            Ok(Frame::Lost { id, message }) => calls.complete(id, Err(CallError::Lost(text(&message)))),
+            Ok(Frame::Lost { id, message }) => {
+                calls.complete(id, Err(CallError::Lost(sanitize_peer_message(&message))))
+            }
             Ok(Frame::Pong) => {}
-            Ok(Frame::Late { bound_ms }) => calls.catch_up(bound_ms),
+            Ok(Frame::Late { bound_ms }) => calls.advance_clock_to(bound_ms),
             Ok(Frame::Request { .. } | Frame::Ping | Frame::Stamp { .. }) => {
                 return "it called back on a connection that it serves".to_owned();
             }
@@ -338,17 +340,17 @@ async fn read(mut reader: FrameReader, calls: &CallQueue) -> String {
     }
 }
 
-fn text(message: &[u8]) -> String {
+fn sanitize_peer_message(message: &[u8]) -> String {
     sanitize(&String::from_utf8_lossy(message))
 }
 
 /// Closes the connection and returns once it has had no call for `limit`. Without a limit, it never returns.
 async fn close_when_idle(limit: Option<Duration>, calls: &CallQueue) {
     let Some(limit) = limit else { return std::future::pending().await };
-    let mut count = calls.count();
+    let mut count = calls.total_calls();
     loop {
         sleep(limit).await;
-        let now = calls.count();
+        let now = calls.total_calls();
         if now == count && calls.close_if_idle("idle") {
             return;
         }

@@ -72,7 +72,7 @@ type Nonce = [u8; 32];
 type MacTag = [u8; 32];
 
 #[derive(Serialize, Deserialize)]
-struct Opening {
+struct OpeningMessage {
     hello: Hello,
     to: NodeId,
     class: TrafficClass,
@@ -86,7 +86,7 @@ struct Challenge {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Proof {
+struct AuthProof {
     mac: Option<MacTag>,
 }
 
@@ -114,7 +114,7 @@ async fn read_magic(stream: &mut (impl AsyncRead + Unpin)) -> Result<[u8; PREAMB
     Ok(theirs)
 }
 
-fn compare(theirs: [u8; PREAMBLE_BYTES], ours: [u8; PREAMBLE_BYTES]) -> Result<(), HandshakeError> {
+fn check_preambles_match(theirs: [u8; PREAMBLE_BYTES], ours: [u8; PREAMBLE_BYTES]) -> Result<(), HandshakeError> {
     let version = u16::from_be_bytes([theirs[4], theirs[5]]);
     if version != PROTOCOL_VERSION {
         let text = format!("it speaks version {version} of the peer protocol, this node version {PROTOCOL_VERSION}");
@@ -134,7 +134,7 @@ pub(crate) async fn dial_preamble(
 ) -> Result<(), HandshakeError> {
     let ours = preamble(security);
     stream.write_all(&ours).await?;
-    compare(read_magic(stream).await?, ours)
+    check_preambles_match(read_magic(stream).await?, ours)
 }
 
 /// Exchanges the protocol preamble, as the listener. A client of another protocol gets no response. A peer with another
@@ -146,11 +146,11 @@ pub(crate) async fn accept_preamble(
     let ours = preamble(security);
     let theirs = read_magic(stream).await?;
     stream.write_all(&ours).await?;
-    compare(theirs, ours)
+    check_preambles_match(theirs, ours)
 }
 
 /// Returns the peer's leaf certificate from the chain that TLS has verified.
-pub(crate) fn certificate(
+pub(crate) fn peer_leaf_certificate(
     chain: Option<&[CertificateDer<'static>]>,
 ) -> Result<CertificateDer<'static>, HandshakeError> {
     let own = chain.and_then(|chain| chain.first());
@@ -166,14 +166,17 @@ pub(crate) async fn dial(
     class: TrafficClass,
 ) -> Result<Hello, HandshakeError> {
     let own = authorizer.hello();
-    let opening =
-        encode_with_introduction(&Opening { hello: own, to, class, nonce: nonce()? }, &own, authorizer.start_seen(to));
+    let opening = encode_with_introduction(
+        &OpeningMessage { hello: own, to, class, nonce: nonce()? },
+        &own,
+        authorizer.start_seen(to),
+    );
     send(stream, &opening).await?;
     let challenge_bytes = receive(stream).await?;
     let (mut challenge, introduction) = decode_with_introduction::<Challenge>(&challenge_bytes)?;
     challenge.hello.introduction = introduction;
     let transcript = Transcript { opening: &opening, challenge: &challenge_bytes };
-    send(stream, &encode(&Proof { mac: transcript.mac(credentials, DIALLER, None) })).await?;
+    send(stream, &encode(&AuthProof { mac: transcript.mac(credentials, DIALLER, None) })).await?;
 
     let verdict: HandshakeVerdict = decode(&receive(stream).await?)?;
     let refusal = verdict.refusal.as_deref().map(sanitize);
@@ -206,7 +209,7 @@ pub(crate) async fn accept(
     authorizer: &dyn PeerAuthorizer,
 ) -> Result<(Hello, TrafficClass), HandshakeError> {
     let opening_bytes = receive(stream).await?;
-    let (mut opening, introduction) = decode_with_introduction::<Opening>(&opening_bytes)?;
+    let (mut opening, introduction) = decode_with_introduction::<OpeningMessage>(&opening_bytes)?;
     opening.hello.introduction = introduction;
     let own = authorizer.hello();
     let seen = authorizer.start_seen(opening.hello.node);
@@ -214,7 +217,7 @@ pub(crate) async fn accept(
     send(stream, &challenge).await?;
     let transcript = Transcript { opening: &opening_bytes, challenge: &challenge };
 
-    let proof: Proof = decode(&receive(stream).await?)?;
+    let proof: AuthProof = decode(&receive(stream).await?)?;
     if let Err(error) = transcript.verify(credentials, DIALLER, None, proof.mac, opening.hello.node) {
         let refusal = Some(error.to_string());
         send(stream, &encode(&HandshakeVerdict { mac: None, refusal })).await?;
@@ -332,16 +335,16 @@ fn encode_with_introduction(message: &impl Serialize, own: &Hello, start_seen: O
 fn decode_with_introduction<T: DeserializeOwned>(
     mut bytes: &[u8],
 ) -> Result<(T, Option<Introduction>), HandshakeError> {
-    let message = rmp_serde::from_read(&mut bytes).map_err(unreadable)?;
+    let message = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
     Ok((message, (!bytes.is_empty()).then(|| decode(bytes)).transpose()?))
 }
 
-fn unreadable(_: rmp_serde::decode::Error) -> HandshakeError {
+fn decode_error(_: rmp_serde::decode::Error) -> HandshakeError {
     HandshakeError::Incompatible("an unreadable handshake".to_owned())
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HandshakeError> {
-    rmp_serde::from_slice(bytes).map_err(unreadable)
+    rmp_serde::from_slice(bytes).map_err(decode_error)
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), HandshakeError> {

@@ -69,13 +69,13 @@ pub struct BuildInfo {
 
 impl BuildInfo {
     /// Returns this program's version, with its supported formats limited to `max_format`.
-    pub fn own(max_format: Format) -> BuildInfo {
+    pub fn of_this_binary(max_format: Format) -> BuildInfo {
         let parts = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
         BuildInfo { version: parts.map(|part| part.parse().expect("a version has small numbers")), max_format }
     }
 
     /// Formats the version as `major.minor.patch`.
-    pub fn name(&self) -> String {
+    pub fn version_string(&self) -> String {
         let [major, minor, patch] = self.version;
         format!("{major}.{minor}.{patch}")
     }
@@ -208,7 +208,7 @@ pub enum CallError {
 
 impl CallError {
     /// Returns whether the request was certainly not executed, and never will be.
-    pub fn is_definite(&self) -> bool {
+    pub fn is_definitely_unexecuted(&self) -> bool {
         matches!(self, CallError::NotSent(_) | CallError::Refused { .. })
     }
 }
@@ -269,7 +269,7 @@ pub trait Links: Send + Sync + 'static {
 
     /// Returns whether the connections to `to` are up in all traffic classes but the one for snapshots, which is
     /// dialled on demand.
-    fn connected(&self, to: NodeId) -> bool;
+    fn is_connected(&self, to: NodeId) -> bool;
 }
 
 /// Extends [`Links`] with the management of peers and connections, which only the node itself needs.

@@ -95,7 +95,7 @@ async fn authenticate(
         }
         PeerAuth::Mtls(tls) => {
             let mut stream = tls.acceptor().accept(stream).await?;
-            let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
+            let certificate = handshake::peer_leaf_certificate(stream.get_ref().1.peer_certificates())?;
             let (hello, class) =
                 handshake::accept(&mut stream, &Credentials::Certificate(certificate), authorizer).await?;
             let (read, write) = tokio::io::split(stream);
@@ -131,7 +131,7 @@ async fn serve(
         bytes: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
     };
     let reason = tokio::select! {
-        reason = service.read(reader) => reason,
+        reason = service.read_requests(reader) => reason,
         ended = &mut writer => match ended {
             Ok(Ok(())) if responses.overflowed() => "it doesn't read its answers".to_owned(),
             Ok(Ok(())) => "closed".to_owned(),
@@ -156,7 +156,7 @@ struct InboundConnection {
 }
 
 impl InboundConnection {
-    async fn read(&self, mut reader: FrameReader) -> String {
+    async fn read_requests(&self, mut reader: FrameReader) -> String {
         let mut delays = DelayEstimator::new(Instant::now());
         loop {
             self.responses.space_available().await;
@@ -243,7 +243,7 @@ impl RemoteCaller {
         self.permits.lock().take()
     }
 
-    fn fits(&self, body: &Bytes) -> bool {
+    fn fits_body_limit(&self, body: &Bytes) -> bool {
         let fits = body.len() <= body_bytes_max(self.class);
         if !fits {
             tracing::error!(lane = %self.class, "an answer of {} bytes is too long for its lane", body.len());
@@ -255,7 +255,7 @@ impl RemoteCaller {
 impl CallerHandle for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         // An oversized part is dropped. The caller then doesn't learn its outcome, as after a lost response.
-        if self.fits(&body) {
+        if self.fits_body_limit(&body) {
             self.responses.push(Frame::Part { id: self.id, body }, None);
         }
     }
@@ -274,7 +274,7 @@ struct Responder {
 impl Responder {
     fn respond(mut self, body: Bytes) {
         let id = self.caller.id;
-        if self.caller.fits(&body) {
+        if self.caller.fits_body_limit(&body) {
             self.send(Frame::Response { id, body });
         } else {
             self.send(Frame::Lost { id, message: Bytes::from_static(b"the answer is too long for its lane") });

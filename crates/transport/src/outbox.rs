@@ -167,9 +167,9 @@ impl CallQueue {
     }
 
     /// Advances the clock for timestamps to `bound_ms`, which the peer has reported after a late timestamp.
-    pub fn catch_up(&self, bound_ms: u64) {
+    pub fn advance_clock_to(&self, bound_ms: u64) {
         if let Some(stamps) = &mut self.state().stamps {
-            stamps.catch_up(bound_ms, Instant::now());
+            stamps.advance_to(bound_ms, Instant::now());
         }
     }
 
@@ -204,7 +204,7 @@ impl CallQueue {
     }
 
     /// Returns the number of calls so far.
-    pub fn count(&self) -> u64 {
+    pub fn total_calls(&self) -> u64 {
         self.state().next_id
     }
 
@@ -246,7 +246,7 @@ impl Outbox for CallQueue {
             // Round up, so that the peer doesn't give up before the caller does.
             let timeout_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
             let (method, shard, body) = (call.method, call.shard, call.body);
-            batch.extend(state.stamps.as_mut().and_then(|stamps| stamps.next(now)).map(|ms| Frame::Stamp { ms }));
+            batch.extend(state.stamps.as_mut().and_then(|stamps| stamps.next_stamp(now)).map(|ms| Frame::Stamp { ms }));
             batch.push(Frame::Request { id, method, shard, timeout_ms, body });
         }
         state.closed.is_none()

@@ -35,7 +35,7 @@ pub enum PeerAuth {
 }
 
 impl PeerAuth {
-    pub(crate) fn check(&self) -> Result<(), TransportError> {
+    pub(crate) fn validate(&self) -> Result<(), TransportError> {
         match self {
             PeerAuth::Hmac { secret, .. } if secret.len() < SECRET_BYTES_MIN => {
                 Err(TransportError::SecretTooShort { actual: secret.len(), min: SECRET_BYTES_MIN })
@@ -61,9 +61,9 @@ impl fmt::Debug for PeerAuth {
 /// `node-N.onceward`, where N is the node in the peer's Hello. Revocation lists are not read: to revoke a certificate,
 /// replace the CA.
 #[derive(Clone)]
-pub struct PeerTls(Arc<ArcSwap<TlsEndpoints>>);
+pub struct PeerTls(Arc<ArcSwap<TlsAcceptorAndConnector>>);
 
-struct TlsEndpoints {
+struct TlsAcceptorAndConnector {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
@@ -72,22 +72,22 @@ impl PeerTls {
     /// Builds the configuration from PEM texts: this node's certificate chain (with its own certificate first), its
     /// private key, and the CAs that sign the nodes' certificates.
     pub fn from_pem(chain: &[u8], key: &[u8], authority: &[u8]) -> Result<PeerTls, TransportError> {
-        let chain = certificates(chain, "certificate chain")?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls(format!("private key: {error}")))?;
+        let chain = parse_certificates(chain, "certificate chain")?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls_error(format!("private key: {error}")))?;
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(authority, "authority")? {
-            roots.add(certificate).map_err(|error| tls(format!("authority: {error}")))?;
+        for certificate in parse_certificates(authority, "authority")? {
+            roots.add(certificate).map_err(|error| tls_error(format!("authority: {error}")))?;
         }
         let roots = Arc::new(roots);
         let provider = onceward_tls::crypto_provider();
-        Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsEndpoints {
+        Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsAcceptorAndConnector {
             acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone(), provider.clone())?,
             connector: connector(chain, key, roots, provider)?,
         }))))
     }
 
     /// Makes this configuration and its clones use the certificates of `newer` for all further connections.
-    pub fn replace(&self, newer: &PeerTls) {
+    pub fn replace_certificates(&self, newer: &PeerTls) {
         self.0.store(newer.0.load_full());
     }
 
@@ -106,13 +106,13 @@ fn acceptor(
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 ) -> Result<TlsAcceptor, TransportError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().map_err(tls)?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().map_err(tls_error)?;
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(tls)?
+        .map_err(tls_error)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)
-        .map_err(tls)?;
+        .map_err(tls_error)?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
@@ -124,23 +124,23 @@ fn connector(
 ) -> Result<TlsConnector, TransportError> {
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(tls)?
+        .map_err(tls_error)?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)
-        .map_err(tls)?;
+        .map_err(tls_error)?;
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-fn certificates(pem: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>, TransportError> {
+fn parse_certificates(pem: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>, TransportError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match read {
-        Ok(certificates) if certificates.is_empty() => Err(tls(format!("{what}: no certificate in it"))),
+        Ok(certificates) if certificates.is_empty() => Err(tls_error(format!("{what}: no certificate in it"))),
         Ok(certificates) => Ok(certificates),
-        Err(error) => Err(tls(format!("{what}: {error}"))),
+        Err(error) => Err(tls_error(format!("{what}: {error}"))),
     }
 }
 
-fn tls(error: impl fmt::Display) -> TransportError {
+fn tls_error(error: impl fmt::Display) -> TransportError {
     TransportError::Tls(error.to_string())
 }
 

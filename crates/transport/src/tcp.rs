@@ -50,7 +50,7 @@ impl TcpLinks {
         authorizer: Arc<dyn PeerAuthorizer>,
         handler: Arc<dyn RequestHandler>,
     ) -> Result<Arc<TcpLinks>, TransportError> {
-        config.security.check()?;
+        config.security.validate()?;
         let cannot_listen = |source| TransportError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(cannot_listen)?;
         let local = listener.local_addr().map_err(cannot_listen)?;
@@ -106,7 +106,7 @@ impl Links for TcpLinks {
         self.call_peer(to, request, None)
     }
 
-    fn connected(&self, to: NodeId) -> bool {
+    fn is_connected(&self, to: NodeId) -> bool {
         self.peer(to).is_some_and(|peer| {
             [TrafficClass::Data, TrafficClass::Control, TrafficClass::Log].into_iter().all(|class| peer.is_up(class))
         })

@@ -173,7 +173,7 @@ async fn pair_of(
 async fn connected_pair() -> Pair {
     let pair =
         pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
-    eventually("connected", || pair.one.connected(NodeId(2))).await;
+    eventually("connected", || pair.one.is_connected(NodeId(2))).await;
     pair
 }
 
@@ -297,7 +297,7 @@ async fn node_with_a_wrong_secret_is_refused_and_gets_the_reason() {
     let pair = pair_of(one, two, secret(SECRET), secret("a secret of somebody else")).await;
     eventually("refused", || pair.one.last_refusal(NodeId(2)).is_some()).await;
     assert!(pair.one.last_refusal(NodeId(2)).unwrap().contains("secrets of the two nodes differ"));
-    assert!(!pair.one.connected(NodeId(2)) && pair.one.peer_hello(NodeId(2)).is_none());
+    assert!(!pair.one.is_connected(NodeId(2)) && pair.one.peer_hello(NodeId(2)).is_none());
     let not_sent = pair.call(TrafficClass::Snapshot, ECHO, b"").await;
     assert!(matches!(not_sent, Err(CallError::NotSent(text)) if text.contains("secrets")));
     pair.stop().await;
@@ -318,7 +318,7 @@ async fn node_of_another_cluster_is_refused_and_gets_the_reason() {
     let reason = || pair.one.last_refusal(NodeId(2));
     eventually("refused", || reason().is_some()).await;
     assert_eq!(reason().unwrap(), "it belongs to another cluster");
-    assert!(!pair.one.connected(NodeId(2)));
+    assert!(!pair.one.is_connected(NodeId(2)));
     pair.stop().await;
 }
 
@@ -331,9 +331,9 @@ async fn authorizer_can_revoke_and_restore_the_admission_of_a_peer() {
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
     pair.two.drop_connections_of(NodeId(1));
     eventually("kept out", || pair.one.last_refusal(NodeId(2)).as_deref() == Some("replaced")).await;
-    eventually("all lanes down", || !pair.one.connected(NodeId(2))).await;
+    eventually("all lanes down", || !pair.one.is_connected(NodeId(2))).await;
     *pair.authorizer_two.also.lock().unwrap() = Ok(());
-    eventually("back", || pair.one.connected(NodeId(2))).await;
+    eventually("back", || pair.one.is_connected(NodeId(2))).await;
     assert_eq!(pair.one.last_refusal(NodeId(2)), None);
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
     pair.stop().await;
@@ -350,14 +350,14 @@ async fn calls_resume_after_a_peer_restarts_or_changes_its_address() {
     assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
 
     let again = start(&TestAuthorizer::new(2, 9, 22), &Arc::default(), secret(SECRET), address, &[]).await;
-    eventually("back", || pair.one.connected(NodeId(2))).await;
+    eventually("back", || pair.one.is_connected(NodeId(2))).await;
     assert_eq!(pair.one.peer_hello(NodeId(2)).unwrap().incarnation, 22);
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"a").await, Ok(Bytes::from_static(b"a")));
 
     let elsewhere = start(&TestAuthorizer::new(2, 9, 222), &Arc::default(), secret(SECRET), any_port(), &[]).await;
     pair.one.set_peer(NodeId(2), elsewhere.local_addr().to_string());
     let moved = || pair.one.peer_hello(NodeId(2)).is_some_and(|hello| hello.incarnation == 222);
-    eventually("moved", || moved() && pair.one.connected(NodeId(2))).await;
+    eventually("moved", || moved() && pair.one.is_connected(NodeId(2))).await;
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"b").await, Ok(Bytes::from_static(b"b")));
     again.stop().await;
     elsewhere.stop().await;
@@ -392,7 +392,7 @@ async fn nodes_with_certificates_from_the_same_ca_connect() {
     let authority = TestCa::new("ours");
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
     let pair = pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), first, second).await;
-    eventually("connected", || pair.one.connected(NodeId(2))).await;
+    eventually("connected", || pair.one.is_connected(NodeId(2))).await;
     let mut call = request(TrafficClass::Data, ECHO, b"", WAIT_MAX);
     call.body = vec![3; 4 << 20].into();
     assert_eq!(pair.one.call(NodeId(2), call.clone()).await, Ok(call.body));
@@ -414,7 +414,7 @@ async fn certificate_from_another_ca_or_for_another_node_is_refused() {
         let outcome = pair.call(TrafficClass::Snapshot, ECHO, b"").await;
         let Err(CallError::NotSent(text)) = outcome else { panic!("{case}: {outcome:?}") };
         assert!(text.contains(reason), "{case}: {text}");
-        assert!(!pair.one.connected(NodeId(2)), "{case}");
+        assert!(!pair.one.is_connected(NodeId(2)), "{case}");
         pair.stop().await;
     }
 }
@@ -481,7 +481,7 @@ async fn network_delay_counts_against_the_timeout_of_data_calls_but_not_raft_cal
     let two = start(&TestAuthorizer::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
     let (address, hold) = proxy(two.local_addr()).await;
     let one = start(&TestAuthorizer::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;
-    eventually("connected", || one.connected(NodeId(2))).await;
+    eventually("connected", || one.is_connected(NodeId(2))).await;
     // The listener can't detect a delay that is shorter than its handshake took.
     let unseen = began.elapsed();
 

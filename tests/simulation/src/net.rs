@@ -562,7 +562,7 @@ impl Links for MachineLinks {
         self.call_node(to, request, None)
     }
 
-    fn connected(&self, to: NodeId) -> bool {
+    fn is_connected(&self, to: NodeId) -> bool {
         self.peer_hello(to).is_some()
     }
 }

@@ -212,7 +212,7 @@ impl Links for TestLinks {
         })
     }
 
-    fn connected(&self, to: NodeId) -> bool {
+    fn is_connected(&self, to: NodeId) -> bool {
         self.network.reachable_group(self.me.node, to).is_some()
     }
 }

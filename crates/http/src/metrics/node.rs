@@ -148,7 +148,7 @@ pub fn build_registry(stats: &NodeStats) -> Registry {
     }
     let build = Family::<[(&str, String); 2], Gauge>::default();
     if let Some(own) = stats.build {
-        build.get_or_create(&[("version", own.name()), ("max_format", own.max_format.to_string())]).set(1);
+        build.get_or_create(&[("version", own.version_string()), ("max_format", own.max_format.to_string())]).set(1);
     }
     registry.register("build_info", "Always 1, with this node's version and the newest format that it supports", build);
     let format = ConstGauge::new(i64::from(stats.format.map_or(0, |format| format.0)));

@@ -200,7 +200,7 @@ impl ClusterCalls for Node {
         stats.sync_times = self.local.config.log_writer.sync_times();
         stats.store = self.local.config.store.stats();
         stats.disk_free_bytes = self.local.disk.free_bytes();
-        stats.build = Some(BuildInfo::own(self.local.config.tuning.max_format));
+        stats.build = Some(BuildInfo::of_this_binary(self.local.config.tuning.max_format));
         stats.disk_is_low = self.local.disk.is_low();
         stats.disk_is_damaged = self.local.config.store.integrity().damaged_file().is_some();
         let readiness = self.readiness();

@@ -38,7 +38,7 @@ pub(crate) fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), Stri
     if build.max_format < format {
         return Err(format!(
             "the cluster has format {format}, and node {node} (version {}) supports formats up to {}: upgrade it",
-            build.name(),
+            build.version_string(),
             build.max_format
         ));
     }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 pub(super) fn local_hello(node: &LocalNode) -> Hello {
-    let (identity, build) = (node.identity.lock(), BuildInfo::own(node.config.tuning.max_format));
+    let (identity, build) = (node.identity.lock(), BuildInfo::of_this_binary(node.config.tuning.max_format));
     Hello {
         version: PROTOCOL_VERSION,
         cluster_id: identity.joined_cluster_id(),

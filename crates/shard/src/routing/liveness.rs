@@ -128,7 +128,7 @@ impl Router {
         loop {
             let (local, now) = (self.settled_replica(shard), Instant::now());
             let grace = liveness.overload_grace_period(now.saturating_duration_since(due), now);
-            let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
+            let is_linked = leader == self.context.me.node || self.context.links.is_connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.time_since_leader_contact()?));
             let heard_at = liveness.0.lock().replied_at.max(by_raft);

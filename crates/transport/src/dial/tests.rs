@@ -121,7 +121,7 @@ async fn blocked_data_connection_delays_no_other_class_and_fails_calls_as_lost_o
     let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (clogged, others) = accept_connections(&mut peer).await;
     others.into_iter().for_each(|(class, stream)| echo(stream, class));
-    eventually("connected", || links.connected(NodeId(2))).await;
+    eventually("connected", || links.is_connected(NodeId(2))).await;
 
     // These calls exceed the socket buffers but fit in the queue, so the first is being sent while the last is still
     // queued.
@@ -198,7 +198,7 @@ async fn garbage_before_or_after_the_handshake_does_not_affect_other_connections
     let one = node(1, &[], LinkTiming::default()).await;
     let address = one.local_addr().to_string();
     let two = node(2, &[(1, address.clone())], LinkTiming::default()).await;
-    eventually("connected", || two.connected(NodeId(1))).await;
+    eventually("connected", || two.is_connected(NodeId(1))).await;
 
     for seed in 0..200_u64 {
         let mut noise: Vec<u8> =
@@ -239,7 +239,7 @@ async fn silent_unauthenticated_connections_are_limited_and_timed_out() {
         let _ = timeout(WAIT_MAX, stream.read_to_end(&mut Vec::new())).await.expect("cut off");
     }
     let two = node(2, &[(1, address)], LinkTiming::default()).await;
-    eventually("connected", || two.connected(NodeId(1))).await;
+    eventually("connected", || two.is_connected(NodeId(1))).await;
     one.stop().await;
     two.stop().await;
 }
@@ -249,7 +249,7 @@ async fn stop_fails_sent_calls_as_lost_and_new_calls_as_not_sent() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (data, _others) = accept_connections(&mut peer).await;
-    eventually("connected", || links.connected(NodeId(2))).await;
+    eventually("connected", || links.is_connected(NodeId(2))).await;
     let sent = tokio::spawn(links.call(NodeId(2), request(TrafficClass::Data, vec![1])));
     data.peek(&mut [0]).await.unwrap();
     links.stop().await;

@@ -68,9 +68,9 @@ fn assert_refused(admitted: Result<impl Debug, HandshakeError>) {
 /// # Panics
 /// Panics if the new encoding decodes to a different value.
 pub fn handshake_messages(bytes: &[u8]) {
-    assert_round_trip::<Opening>(bytes);
+    assert_round_trip::<OpeningMessage>(bytes);
     assert_round_trip::<Challenge>(bytes);
-    assert_round_trip::<Proof>(bytes);
+    assert_round_trip::<AuthProof>(bytes);
     assert_round_trip::<HandshakeVerdict>(bytes);
 }
 
@@ -95,8 +95,8 @@ mod tests {
     fn well_formed_handshake_with_a_wrong_mac_is_refused() {
         let preamble = preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None });
         let hello = Hello { node: NodeId(2), ..AdmitAll.hello() };
-        let opening = Opening { hello, to: NodeId(1), class: TrafficClass::Data, nonce: [0; 32] };
-        let proof = Proof { mac: Some([0; 32]) };
+        let opening = OpeningMessage { hello, to: NodeId(1), class: TrafficClass::Data, nonce: [0; 32] };
+        let proof = AuthProof { mac: Some([0; 32]) };
         stranger_dials(&[&preamble[..], &framed(&opening), &framed(&proof)].concat());
         let challenge = Challenge { hello, nonce: [0; 32] };
         let verdict = HandshakeVerdict { mac: Some([0; 32]), refusal: None };

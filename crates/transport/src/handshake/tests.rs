@@ -134,9 +134,9 @@ async fn reflected_proof_fails_authentication() {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let one = TestAuthorizer::for_node(1);
     let attacker = async {
-        let opening: Opening = decode(&receive(&mut right).await.unwrap()).unwrap();
+        let opening: OpeningMessage = decode(&receive(&mut right).await.unwrap()).unwrap();
         send(&mut right, &encode(&Challenge { hello: hello(2), nonce: opening.nonce })).await.unwrap();
-        let proof: Proof = decode(&receive(&mut right).await.unwrap()).unwrap();
+        let proof: AuthProof = decode(&receive(&mut right).await.unwrap()).unwrap();
         send(&mut right, &encode(&HandshakeVerdict { mac: proof.mac, refusal: None })).await.unwrap();
     };
     let (dialled, ()) = tokio::join!(dial(&mut left, &SECRET, &one, NodeId(2), TrafficClass::Data), attacker);
@@ -200,7 +200,7 @@ async fn build_info_reaches_the_peer_and_is_ignored_by_the_format_2_release() {
     assert_eq!(run_handshake(&one, &two, 2, (&SECRET, &SECRET)).await.1.unwrap().0, newer);
     let (dialled, accepted) = run_handshake(&two, &one, 1, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap().build(), build);
-    assert_eq!(accepted.unwrap().0.build().name(), "0.1.0");
+    assert_eq!(accepted.unwrap().0.build().version_string(), "0.1.0");
 
     let challenge = Challenge { hello: newer, nonce: [1; 32] };
     let bytes = encode_with_introduction(&challenge, &newer, Some(NodeStart { incarnation: 3, number: 9 }));

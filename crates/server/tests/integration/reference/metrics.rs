@@ -45,7 +45,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     api.call("GET", "/livez", "").await;
     let backlogs =
         vec![InboxBacklog { inbox: QualifiedInboxName::from_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
-    let build = Some(BuildInfo::own(Format::NEWEST));
+    let build = Some(BuildInfo::of_this_binary(Format::NEWEST));
     let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.api.service.stats() };
     let text = metrics.render(&stats, &DispatchStats { backlogs, ..DispatchStats::default() });
 

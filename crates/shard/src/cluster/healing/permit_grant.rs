@@ -101,7 +101,10 @@ impl HealingCandidate<'_> {
         let live = replacement::live_nodes(router, members, id).await;
         replacement::check_majorities_without(router, id, &live)?;
         let builds = live.iter().filter_map(|other| format_upgrade::member_build_info(&router.context, *other));
-        if builds.chain([self.hello.build()]).any(|build| build != BuildInfo::own(router.context.tuning.max_format)) {
+        if builds
+            .chain([self.hello.build()])
+            .any(|build| build != BuildInfo::of_this_binary(router.context.tuning.max_format))
+        {
             return Err("the nodes run different versions".to_owned());
         }
         if matches!(self.cause, HealingCause::Damaged(_)) {

@@ -82,7 +82,7 @@ pub async fn await_quarantine_order(
     max_format: Format,
     give_up: impl Future<Output = ()>,
 ) -> Result<bool, TransportError> {
-    let introduction = Some(Introduction { build: BuildInfo::own(max_format), start: 0, start_seen: None });
+    let introduction = Some(Introduction { build: BuildInfo::of_this_binary(max_format), start: 0, start_seen: None });
     let hello = Hello {
         version: PROTOCOL_VERSION,
         cluster_id: None,

@@ -51,7 +51,7 @@ pub enum UpgradeOutcome {
 /// Returns the build of a member, if it is connected.
 pub(crate) fn member_build_info(context: &MemberContext, node: NodeId) -> Option<BuildInfo> {
     if node == context.me.node {
-        return Some(BuildInfo::own(context.tuning.max_format));
+        return Some(BuildInfo::of_this_binary(context.tuning.max_format));
     }
     context.links.peer_hello(node).map(|hello| hello.build())
 }

@@ -90,8 +90,8 @@ impl Links for RelayingLinks {
         self.route(to, request, |next, request| self.direct.call(next, request))
     }
 
-    fn connected(&self, to: NodeId) -> bool {
-        self.direct.connected(self.mesh.relay_to(to).unwrap_or(to))
+    fn is_connected(&self, to: NodeId) -> bool {
+        self.direct.is_connected(self.mesh.relay_to(to).unwrap_or(to))
     }
 }
 

@@ -207,7 +207,7 @@ fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mark
                             @else { (badge(Tone::Good, "Ready")) }
                         }
                         @if has_zones { td data-label="Zone" { (zone(node.id)) } }
-                        td data-label="Version" { @if let Some(build) = node.build { (build.name()) } }
+                        td data-label="Version" { @if let Some(build) = node.build { (build.version_string()) } }
                         @if let Some(report) = report {
                             @let led = report.replicas.iter().filter(|replica| replica.leader == Some(node.id.0)).count();
                             td.number data-label="Leads" { (count(led as u64, "shard")) }
