@@ -15,8 +15,8 @@ pub use console::Console;
 use onceward_http::Routes;
 
 pub fn routes(console: &Arc<Console>) -> Routes {
-    console::pages()
+    console::page_routes()
         .with_state(console.clone())
-        .merge(portal::pages().with_state(console.api.clone()))
+        .merge(portal::page_routes().with_state(console.api.clone()))
         .merge(reference::routes())
 }

@@ -16,13 +16,13 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
 
 pub fn routes() -> Routes {
     PageRouter::default()
-        .route("/docs", get(reference), Unaudited)
-        .route("/docs/", get(reference), Unaudited)
-        .route("/docs/assets/{file}", get(page::asset), Unaudited)
+        .route("/docs", get(swagger_ui_page), Unaudited)
+        .route("/docs/", get(swagger_ui_page), Unaudited)
+        .route("/docs/assets/{file}", get(page::serve_asset), Unaudited)
         .with_state(())
 }
 
-async fn reference() -> impl IntoResponse {
+async fn swagger_ui_page() -> impl IntoResponse {
     let page = html! {
         (DOCTYPE)
         html lang="en" {

@@ -12,7 +12,7 @@ use onceward_core::{
 };
 use onceward_dispatch::{DispatchService, SlowedEndpoint};
 
-use crate::page::text::decimal;
+use crate::page::text::format_decimal;
 
 /// The prefix of the request to other nodes, which is followed by an optional application id. A node of an older
 /// release returns nothing for it.
@@ -32,7 +32,7 @@ pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
 
 /// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
 /// all deliver to an operational endpoint.
-pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
+pub async fn query_throttled_endpoints(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
     let responses = app.service.query_all_nodes([REQUEST_PREFIX, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
     for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
@@ -46,6 +46,6 @@ pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, Slow
 pub fn describe_throttling(slowed: &SlowedEndpoint) -> Markup {
     html! {
         @if slowed.paused_ms > 0 { "paused for up to a minute" }
-        @else { "limited to " (decimal(slowed.per_second)) " messages a second" }
+        @else { "limited to " (format_decimal(slowed.per_second)) " messages a second" }
     }
 }

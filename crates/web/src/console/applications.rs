@@ -57,7 +57,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Webhooks))?;
+    session.authorize(Unbound(Permission::Webhooks))?;
     let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
     // An exact id or uid finds its application even if the search didn't read that far back.
     let named = find(&console.api, shown.q.trim(), deadline).await?;
@@ -66,7 +66,7 @@ pub async fn list(
     items.sort_by_cached_key(|app| (app.spec.name.to_lowercase(), app.id));
     let (found, first) = (items.len(), shown.after.parse::<usize>().unwrap_or(0).min(items.len()));
     let items = items.into_iter().skip(first).take(APPLICATIONS_SHOWN).collect();
-    Ok(session.page(
+    Ok(session.render_page(
         pages::APPLICATIONS,
         pages::applications::content(&ApplicationListPage { items, first, found, older }, &shown),
     ))
@@ -113,27 +113,27 @@ pub struct ApplicationWithEndpoints {
     pub health: Vec<EndpointHealth>,
 }
 
-pub async fn with_endpoints(
+pub async fn load_with_endpoints(
     app: &App,
     name: &str,
     deadline: Instant,
 ) -> Result<Option<ApplicationWithEndpoints>, Problem> {
     let Some(view) = find(app, name, deadline).await? else { return Ok(None) };
-    let (endpoints, health) = portal::deliveries::endpoints(app, view.id, None, deadline).await?;
+    let (endpoints, health) = portal::deliveries::list_endpoints_with_health(app, view.id, None, deadline).await?;
     Ok(Some(ApplicationWithEndpoints { view, endpoints, health }))
 }
 
 /// Opens the portal of an application, with its endpoints, messages and attempts.
-pub async fn open(
+pub async fn open_portal(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Permission::Webhooks))?;
-    let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
-    audit::add_event_detail("application", form.one("app").trim());
+    session.authorize(Unbound(Permission::Webhooks))?;
+    let owner = AppRef::parse(form.first_value("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
+    audit::add_event_detail("application", form.first_value("app").trim());
     let flags = Vec::new();
     let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
-    Ok(portal::enter(&console.api, &token)?)
+    Ok(portal::set_cookie_and_redirect(&console.api, &token)?)
 }

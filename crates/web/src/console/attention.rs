@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Console, failing_endpoints, keys::UNSETTLED_MAX, nodes, pages, session::ConsoleSession};
 use crate::page::{
-    text::{count, duration},
+    text::{format_duration, pluralize},
     ui::Tone,
 };
 
@@ -35,14 +35,18 @@ pub struct AttentionItem {
 }
 
 /// Returns all findings, the most urgent first.
-pub async fn findings(console: &Console, session: &ConsoleSession, status: &ClusterStatus) -> Vec<AttentionItem> {
+pub async fn collect_findings(
+    console: &Console,
+    session: &ConsoleSession,
+    status: &ClusterStatus,
+) -> Vec<AttentionItem> {
     let (reports, keys, inboxes, endpoints) = tokio::join!(
-        nodes::reports(console),
+        nodes::query_node_reports(console),
         indeterminate_keys_finding(console, session),
         inbox_findings(console, session),
         endpoint_findings(console, session)
     );
-    let nodes = pages::cluster::problems(status, &reports).into_iter();
+    let nodes = pages::cluster::describe_problems(status, &reports).into_iter();
     let nodes = nodes.map(|text| AttentionItem {
         tone: Tone::Bad,
         text,
@@ -57,7 +61,7 @@ pub async fn findings(console: &Console, session: &ConsoleSession, status: &Clus
 /// Returns the time of the last backup if the session may see it. The API reveals it in the backup status and as a
 /// metric, so either permission is enough.
 fn last_backup_ms(console: &Console, session: &ConsoleSession) -> Option<u64> {
-    let may_see = session.may(Permission::Backups) || session.may(Permission::Metrics);
+    let may_see = session.has_permission(Permission::Backups) || session.has_permission(Permission::Metrics);
     console.api.service.stats().last_backup_ms.filter(|_| may_see)
 }
 
@@ -65,13 +69,13 @@ fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
     let age_ms = Some(now_ms.saturating_sub(began_ms)).filter(|age_ms| *age_ms > BACKUP_AGE_MS_MAX)?;
     Some(AttentionItem {
         tone: Tone::Warning,
-        text: format!("The last good backup is {} old.", duration(age_ms)),
+        text: format!("The last good backup is {} old.", format_duration(age_ms)),
         link: None,
     })
 }
 
 async fn indeterminate_keys_finding(console: &Console, session: &ConsoleSession) -> Option<AttentionItem> {
-    session.check(Permission::Keys).ok()?;
+    session.authorize(Permission::Keys).ok()?;
     let text = match console
         .api
         .service
@@ -89,10 +93,11 @@ async fn indeterminate_keys_finding(console: &Console, session: &ConsoleSession)
 }
 
 async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<AttentionItem> {
-    if session.check(Unbound(Permission::Webhooks)).is_err() {
+    if session.authorize(Unbound(Permission::Webhooks)).is_err() {
         return Vec::new();
     }
-    let (reports, gates) = (nodes::gates(console).await, console.api.service.local_gates().unwrap_or_default());
+    let (reports, gates) =
+        (nodes::query_gate_reports(console).await, console.api.service.local_gates().unwrap_or_default());
     let finding = |tone, inbox: &QualifiedInboxName, text| AttentionItem {
         tone,
         text,
@@ -103,12 +108,12 @@ async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<Atte
         by_inbox.entry(&of_node.inbox).or_default().push(of_node);
     }
     let refusing = gates.inboxes().filter_map(|inbox| {
-        let why = &worrying_refusal(by_inbox.get(&inbox)?, now_ms())?.last_detail;
+        let why = &latest_suspected_event_loss(by_inbox.get(&inbox)?, now_ms())?.last_detail;
         Some(finding(Tone::Bad, &inbox, format!("The inbox {inbox} has refused webhooks: {why}.")))
     });
     let old = reports.iter().flat_map(|report| &report.backlogs).filter(|backlog| backlog.oldest_s > WAITING_S_MAX);
     let waiting = old.map(|backlog| {
-        let (events, age) = (count(backlog.events, "waiting event"), duration(backlog.oldest_s * 1_000));
+        let (events, age) = (pluralize(backlog.events, "waiting event"), format_duration(backlog.oldest_s * 1_000));
         finding(
             Tone::Warning,
             &backlog.inbox,
@@ -119,7 +124,7 @@ async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<Atte
 }
 
 /// Returns an inbox's latest refusal that may have lost a real event.
-fn worrying_refusal<'v>(of_nodes: &[&'v VerificationStats], now_ms: u64) -> Option<&'v RejectionStats> {
+fn latest_suspected_event_loss<'v>(of_nodes: &[&'v VerificationStats], now_ms: u64) -> Option<&'v RejectionStats> {
     let verified_ms = of_nodes.iter().map(|of_node| of_node.last_verified_wall_ms).max()?;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < REFUSAL_SHOWN_MS;
     let worrying = of_nodes.iter().flat_map(|of_node| &of_node.refusals).filter(|(cause, refused)| match cause {
@@ -135,7 +140,7 @@ fn worrying_refusal<'v>(of_nodes: &[&'v VerificationStats], now_ms: u64) -> Opti
 }
 
 async fn endpoint_findings(console: &Console, session: &ConsoleSession) -> Vec<AttentionItem> {
-    if !session.may(Permission::Webhooks) {
+    if !session.has_permission(Permission::Webhooks) {
         return Vec::new();
     }
     let list = failing_endpoints::list(console).await;
@@ -143,7 +148,7 @@ async fn endpoint_findings(console: &Console, session: &ConsoleSession) -> Vec<A
     let findings = kinds.into_iter().filter_map(|(is_disabled, state)| {
         let rows = list.rows.iter().filter(|row| row.is_disabled == is_disabled).count() as u64;
         let (least, verb) = (if list.has_more { "At least " } else { "" }, if rows == 1 { "is" } else { "are" });
-        let text = format!("{least}{} {verb} {state}.", count(rows, "endpoint"));
+        let text = format!("{least}{} {verb} {state}.", pluralize(rows, "endpoint"));
         (rows > 0).then_some(AttentionItem {
             tone: Tone::Warning,
             text,
@@ -165,7 +170,8 @@ mod tests {
                 [(cause, RejectionStats { last_wall_ms: at_ms(refused_ago), ..RejectionStats::default() })].into();
             let (inbox, last_verified_wall_ms) =
                 (QualifiedInboxName::from_url("inbox:a/b").unwrap(), at_ms(verified_ago));
-            worrying_refusal(&[&VerificationStats { inbox, last_verified_wall_ms, refusals }], at_ms(0)).is_some()
+            latest_suspected_event_loss(&[&VerificationStats { inbox, last_verified_wall_ms, refusals }], at_ms(0))
+                .is_some()
         };
         let times = [[5, 1], [5, 900], [300, 900], [300, 200]];
         assert_eq!(times.map(|ago| worries(RejectionCause::Secret, ago)), [true, true, true, false]);

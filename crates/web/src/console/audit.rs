@@ -24,7 +24,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Cluster)?;
+    session.authorize(Permission::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), AuditSection::parse(&shown.section));
     // An audit event may refer to an application by its id or by its uid, so search for both.
     let application = applications::find(app, text, deadline).await.ok().flatten();
@@ -39,7 +39,7 @@ pub async fn list(
             AuditQuery { section, from: older.map_or(AuditCursor::NEWEST, AuditCursor::Before), limit: PAGE_MAX };
         let page = onceward_api::audit::read_page(app, query, deadline).await?;
         older = page.last().filter(|_| page.len() == PAGE_MAX as usize).map(|last| last.number);
-        entries.extend(page.into_iter().filter(|entry| mentions(&entry.event, &texts)));
+        entries.extend(page.into_iter().filter(|entry| event_matches_search(&entry.event, &texts)));
         if older.is_none() || entries.len() > EVENTS_SHOWN || Instant::now() >= half_time {
             break;
         }
@@ -49,11 +49,11 @@ pub async fn list(
         older = entries.last().map(|last| last.number);
     }
     let page = pages::audit::AuditPage { entries: &entries, section, text, older, frontend: &app.frontend };
-    Ok(session.page(pages::AUDIT, page.content()))
+    Ok(session.render_page(pages::AUDIT, page.content()))
 }
 
 /// Returns whether the event's path, subjects or actor contain one of the lower-case `texts`.
-fn mentions(event: &AuditEvent, texts: &[String]) -> bool {
+fn event_matches_search(event: &AuditEvent, texts: &[String]) -> bool {
     let path = percent_decode_str(&event.path).decode_utf8_lossy();
     let names = event.about.iter().map(|(_, value)| value.as_str());
     let own = names.chain([&*path]).chain(event.actor.account()).chain(event.actor.token_name());

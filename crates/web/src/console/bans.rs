@@ -43,18 +43,23 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Either(Permission::Policies, Permission::Support))?;
+    session.authorize(Either(Permission::Policies, Permission::Support))?;
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();
     let parameters = given.filter(|(_, value)| !value.is_empty()).map(|(name, it)| (name.to_owned(), it.to_owned()));
     let found = ban_list::handle_list_request(&console.api, parameters.collect(), deadline).await?;
     let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     let bannable = Vec::from_iter(policies.iter().filter(|it| session.may_ban(it)).map(|it| it.name.as_str()));
-    Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
+    Ok(session.render_page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
-pub async fn find(app: &App, session: &ConsoleSession, searches: &[RefusalSearch], deadline: Instant) -> CustomerBans {
-    if !session.may(Permission::Policies) && !session.may(Permission::Support) {
+pub async fn find_customer_bans(
+    app: &App,
+    session: &ConsoleSession,
+    searches: &[RefusalSearch],
+    deadline: Instant,
+) -> CustomerBans {
+    if !session.has_permission(Permission::Policies) && !session.has_permission(Permission::Support) {
         return CustomerBans::default();
     }
     let texts = searches.iter().flat_map(RefusalSearch::search_terms).collect();
@@ -79,13 +84,15 @@ pub async fn ban(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Permission::Policies))?;
-    let key = if form.has("key") { form.one("key") } else { form.one("typed_key").trim() };
-    audit::add_event_detail("policy", form.one("policy"));
+    session.authorize(Unbound(Permission::Policies))?;
+    let key = if form.has("key") { form.first_value("key") } else { form.first_value("typed_key").trim() };
+    audit::add_event_detail("policy", form.first_value("policy"));
     audit::add_event_detail("key", key);
-    let ResetCommand { policy, key, .. } = reset::build_reset_command(form.one("policy").to_owned(), key.to_owned())?;
-    let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
-    let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
+    let ResetCommand { policy, key, .. } =
+        reset::build_reset_command(form.first_value("policy").to_owned(), key.to_owned())?;
+    let (app, ban_ms) = (&console.api, duration::parse_ban_duration(form.first_value("for"))?);
+    let before =
+        customers::read_usage_meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
     let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusals::has_refused(app, &policy, &key).await;
     Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))

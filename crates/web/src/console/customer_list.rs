@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use super::{
     Console, ConsoleQuery, applications, bans,
-    customers::{READ_CONCURRENCY, meter, meters},
+    customers::{READ_CONCURRENCY, read_customer_usage, read_usage_meter},
     pages::{self, ErrorPage, customers::OtherSearchResults},
     refusals,
     session::ConsoleSession,
@@ -64,9 +64,9 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(OrSupport(Permission::Limits))?;
+    session.authorize(OrSupport(Permission::Limits))?;
     let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());
-    let sees_names = session.may(Permission::Webhooks) || session.may(Permission::Support);
+    let sees_names = session.has_permission(Permission::Webhooks) || session.has_permission(Permission::Support);
     let mut policies = app.service.list_policies(deadline).await.map_err(Problem::from)?;
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
@@ -89,10 +89,10 @@ pub async fn list(
         let named = Vec::from_iter(named.map(|(key, _)| key.as_str()));
         let (looked_up, left_out) = named.split_at(named.len().min(NAMES_LOOKED_UP));
         let keys = BTreeSet::from_iter(exact_keys.iter().map(String::as_str).chain(looked_up.iter().copied()));
-        let searches = &refusals::searches(Some(typed), looked_up);
+        let searches = &refusals::build_searches(Some(typed), looked_up);
         let (bans, used, refused) = tokio::join!(
-            bans::find(app, &session, searches, deadline),
-            try_join_all(keys.iter().map(|key| most_used(app, key, deadline))),
+            bans::find_customer_bans(app, &session, searches, deadline),
+            try_join_all(keys.iter().map(|key| most_used_meter(app, key, deadline))),
             session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline))
         );
         (found.bans, found.refusals) = (bans, refused.transpose()?);
@@ -115,13 +115,18 @@ pub async fn list(
         more_after = by_key.keys().next_back().cloned();
     }
     join_all(by_key.iter_mut().map(|(key, customer)| customer.load_details(app, key, sees_names, deadline))).await;
-    let content =
-        pages::customers::content(&CustomerListPage { by_key, more_after }, &found, &policies, &gates(app), &shown);
-    Ok(session.page(pages::CUSTOMERS, content))
+    let content = pages::customers::content(
+        &CustomerListPage { by_key, more_after },
+        &found,
+        &policies,
+        &gates_with_opaque_account_ids(app),
+        &shown,
+    );
+    Ok(session.render_page(pages::CUSTOMERS, content))
 }
 
 /// Returns the gates whose account ids don't reveal the API key, and so are safe to put in a URL.
-fn gates(app: &App) -> Vec<Arc<Gate>> {
+fn gates_with_opaque_account_ids(app: &App) -> Vec<Arc<Gate>> {
     let here = app.service.local_gates();
     here.iter()
         .flat_map(|gates| gates.all())
@@ -137,16 +142,22 @@ pub async fn find_by_credential(
     session: ConsoleSession,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Either(Permission::Limits, Permission::Support))?;
-    let gate = gates(&console.api).into_iter().find(|gate| gate.name.as_str() == form.one("gate"));
+    session.authorize(Either(Permission::Limits, Permission::Support))?;
+    let gate = gates_with_opaque_account_ids(&console.api)
+        .into_iter()
+        .find(|gate| gate.name.as_str() == form.first_value("gate"));
     let gate = gate.ok_or_else(|| Problem::not_found("there is no such gate that knows customers by API keys"))?;
-    let account = account_of(&console.gateway, gate.name.as_str(), form.one("credential").trim()).await?;
+    let account = account_of(&console.gateway, gate.name.as_str(), form.first_value("credential").trim()).await?;
     Ok(Redirect::to(&pages::customer_path(&account)))
 }
 
 /// Returns the meter under which this exact key has the smallest share left, if it has used any.
-async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<UsageMeter>, Problem> {
-    let enforced = meters(app, key, deadline).await?.policies.into_iter().filter(|(policy, _)| !policy.spec.is_shadow);
+async fn most_used_meter(app: &App, key: &str, deadline: Instant) -> Result<Option<UsageMeter>, Problem> {
+    let enforced = read_customer_usage(app, key, deadline)
+        .await?
+        .policies
+        .into_iter()
+        .filter(|(policy, _)| !policy.spec.is_shadow);
     let used = enforced.filter_map(|(_, meter)| meter.ok()).filter(UsageMeter::is_used);
     Ok(used.min_by_key(|it| u128::from(it.usage.remaining) * 1_000 / u128::from(it.usage.limit.max(1))))
 }
@@ -185,7 +196,7 @@ impl CustomerRow<'_> {
         }
         let metered = self.plans.values().flatten().copied().min_by_key(|policy| policy.spec.kind.calendar().is_none());
         if let Some(policy) = metered.filter(|_| self.meter.is_none()) {
-            self.meter = meter(app, policy, key, deadline).await.ok();
+            self.meter = read_usage_meter(app, policy, key, deadline).await.ok();
         }
     }
 }

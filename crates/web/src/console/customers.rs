@@ -52,26 +52,26 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    if !session.may(Permission::Keys) && !session.may(Permission::Webhooks) {
-        session.check(OrSupport(Permission::Limits))?;
+    if !session.has_permission(Permission::Keys) && !session.has_permission(Permission::Webhooks) {
+        session.authorize(OrSupport(Permission::Limits))?;
     }
     let (app, key) = (&console.api, shown.key.as_str());
     if key.is_empty() {
         return Err(Problem::invalid("enter the key or account of a customer").into());
     }
-    let searches = &refusals::searches(None, &[key]);
+    let searches = &refusals::build_searches(None, &[key]);
     let (bans, refusals, usage, keys, application) = tokio::join!(
-        bans::find(app, &session, searches, deadline),
+        bans::find_customer_bans(app, &session, searches, deadline),
         session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline)),
-        session.if_permitted_or_support(Permission::Limits, meters(app, key, deadline)),
-        session.if_permitted_or_support(Permission::Keys, records(app, key, deadline)),
-        session.if_permitted_or_support(Permission::Webhooks, applications::with_endpoints(app, key, deadline)),
+        session.if_permitted_or_support(Permission::Limits, read_customer_usage(app, key, deadline)),
+        session.if_permitted_or_support(Permission::Keys, list_idempotency_records(app, key, deadline)),
+        session.if_permitted_or_support(Permission::Webhooks, applications::load_with_endpoints(app, key, deadline)),
     );
     let page = CustomerPage { key, bans, refusals, usage, keys, application, session: &session };
-    Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
+    Ok(session.render_subpage(pages::CUSTOMERS, key, page.content(&shown.done)))
 }
 
-pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
+pub async fn read_usage_meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
     let key = reset::build_reset_command(policy.name.to_string(), key.to_owned())?.key;
     UsageMeter::read(app, policy, &key, deadline).await
 }
@@ -82,20 +82,24 @@ pub struct CustomerUsage {
     pub left_out: usize,
 }
 
-pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
+pub async fn read_customer_usage(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
     let mut policies = app.service.list_policies(deadline).await?;
     policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
     let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
     policies.truncate(POLICIES_SHOWN);
     let mut meters = Vec::new();
     for batch in policies.chunks(READ_CONCURRENCY) {
-        meters.extend(join_all(batch.iter().map(|policy| meter(app, policy, key, deadline))).await);
+        meters.extend(join_all(batch.iter().map(|policy| read_usage_meter(app, policy, key, deadline))).await);
     }
     Ok(CustomerUsage { policies: policies.into_iter().zip(meters).collect(), left_out })
 }
 
 /// Returns some idempotency keys of an account, and whether there are more. Indeterminate keys come first.
-async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<RecordSummary>, bool), Problem> {
+async fn list_idempotency_records(
+    app: &App,
+    account: &str,
+    deadline: Instant,
+) -> Result<(Vec<RecordSummary>, bool), Problem> {
     let Ok(account) = Account::parse(account) else { return Ok((Vec::new(), false)) };
     let read = |state| app.service.list_records(account.clone(), state, None, KEYS_SHOWN, deadline);
     let (waiting, all) = tokio::try_join!(read(Some(RecordState::Indeterminate)), read(None))?;
@@ -107,14 +111,14 @@ async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<Rec
 }
 
 /// Gives a customer a plan or an anchor, in one policy or in all to which it applies.
-pub async fn assign(
+pub async fn assign_plan_or_anchor(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Permission::Policies))?;
-    let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.one(name));
+    session.authorize(Unbound(Permission::Policies))?;
+    let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.first_value(name));
     for (name, value) in [("key", key), ("plan", plan), ("anchor", anchor), ("policy", only)] {
         if !value.is_empty() {
             audit::add_event_detail(name, value);
@@ -122,7 +126,7 @@ pub async fn assign(
     }
     let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     let chosen = policies.iter().filter(|policy| only.is_empty() || policy.name.as_str() == only);
-    let mut changes: Vec<_> = chosen.map(|policy| (policy, change(policy, plan, anchor))).collect();
+    let mut changes: Vec<_> = chosen.map(|policy| (policy, assignment_fields(policy, plan, anchor))).collect();
     changes.retain(|(_, change)| !change.is_empty());
     let is_applied = |name: &str, value: &str| value.is_empty() || changes.iter().any(|(_, it)| it.contains_key(name));
     let fault = match (is_applied("plan", plan), is_applied("anchor", anchor)) {
@@ -139,11 +143,11 @@ pub async fn assign(
         let body = Value::from(change).to_string();
         assignments::assign_key(&console.api, policy.name.as_str(), key.to_owned(), body.as_bytes(), deadline).await?;
     }
-    Ok(Redirect::to(&format!("/console/customer?{}", page::query(&[("key", key), ("done", "assigned")]))))
+    Ok(Redirect::to(&format!("/console/customer?{}", page::query_string(&[("key", key), ("done", "assigned")]))))
 }
 
 /// Returns the part of the form that applies to a policy, as a body for the API.
-fn change(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
+fn assignment_fields(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
     let (spec, mut change) = (&policy.spec, Map::new());
     if plan == NO_PLAN && !spec.plans.is_empty() {
         change.insert("plan".to_owned(), Value::Null);

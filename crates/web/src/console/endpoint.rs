@@ -35,7 +35,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Either(Permission::Webhooks, Permission::Support))?;
+    session.authorize(Either(Permission::Webhooks, Permission::Support))?;
     let (app, (owner, endpoint)) = (&console.api, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
         run_query(app, WebhookQuery::App { app: owner.clone() }, deadline),
@@ -48,10 +48,10 @@ pub async fn show(
         deliveries.attempts_before(&shown.after, ATTEMPTS_SHOWN),
         deliveries.health(),
     )?;
-    let sees_urls = session.may(Permission::Webhooks);
+    let sees_urls = session.has_permission(Permission::Webhooks);
     let page =
         EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, health, shown: &shown, sees_urls };
-    Ok(session.page_in(pages::CUSTOMERS, "Endpoint", page.content()))
+    Ok(session.render_subpage(pages::CUSTOMERS, "Endpoint", page.content()))
 }
 
 pub async fn resend(
@@ -60,8 +60,8 @@ pub async fn resend(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Either(Permission::Webhooks, Permission::Support))?;
-    let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.one(name));
+    session.authorize(Either(Permission::Webhooks, Permission::Support))?;
+    let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.first_value(name));
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
         audit::add_event_detail(name, value);
     }

@@ -17,7 +17,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     Console, nodes,
-    pages::endpoint::{address, origin},
+    pages::endpoint::{display_url, origin},
 };
 use crate::slowed_endpoints;
 
@@ -61,7 +61,7 @@ struct CacheState {
 /// Identifies a report: an endpoint, and the time of its last failure.
 type ReportKey = (EndpointId, u64);
 
-fn key(report: &FailingEndpoint) -> ReportKey {
+fn report_key(report: &FailingEndpoint) -> ReportKey {
     (report.endpoint, report.last_wall_ms)
 }
 
@@ -70,12 +70,12 @@ pub async fn list(console: &Console) -> FailingEndpointList {
     if let Some((_, list)) = checked.last.as_ref().filter(|(at, _)| at.elapsed() < nodes::CACHE_TTL) {
         return list.clone();
     }
-    let mut reports = nodes::failing(console).await;
-    checked.outdated = reports.iter().map(key).filter(|key| checked.outdated.contains(key)).collect();
-    reports.retain(|report| !checked.outdated.contains(&key(report)));
+    let mut reports = nodes::query_failing_endpoints(console).await;
+    checked.outdated = reports.iter().map(report_key).filter(|key| checked.outdated.contains(key)).collect();
+    reports.retain(|report| !checked.outdated.contains(&report_key(report)));
     let (mut rows, deadline) = (Vec::new(), Instant::now() + CHECKS_TIMEOUT);
     for batch in reports.chunks(CHECK_CONCURRENCY) {
-        let results = join_all(batch.iter().map(|report| check(&console.api, report, deadline))).await;
+        let results = join_all(batch.iter().map(|report| recheck_report(&console.api, report, deadline))).await;
         for (report, answer) in batch.iter().zip(results) {
             match answer {
                 Ok(Some(row)) => rows.push(row),
@@ -89,7 +89,7 @@ pub async fn list(console: &Console) -> FailingEndpointList {
                         is_disabled: false,
                     });
                 }
-                Ok(None) | Err(_) => drop(checked.outdated.insert(key(report))),
+                Ok(None) | Err(_) => drop(checked.outdated.insert(report_key(report))),
             }
         }
         if rows.len() > ROWS_MAX {
@@ -105,8 +105,12 @@ pub async fn list(console: &Console) -> FailingEndpointList {
 
 /// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, and
 /// a `not_found` error if it is deleted.
-async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result<Option<FailingEndpointRow>, Problem> {
-    let app = owner(report.app);
+async fn recheck_report(
+    api: &App,
+    report: &FailingEndpoint,
+    deadline: Instant,
+) -> Result<Option<FailingEndpointRow>, Problem> {
+    let app = app_ref(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
     let found: EndpointView = run_query(api, query, deadline).await?;
@@ -120,11 +124,11 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
         return Ok(None);
     }
     let view: AppView = run_query(api, WebhookQuery::App { app }, deadline).await?;
-    let (address, account) = (address(&found, true), Some(view.account()));
+    let (address, account) = (display_url(&found, true), Some(view.account()));
     Ok(Some(FailingEndpointRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
 }
 
-pub struct SlowedEndpointRow {
+pub struct ThrottledEndpointRow {
     pub slowed: SlowedEndpoint,
     pub address: String,
     /// The endpoint's account, or `None` for an operational endpoint.
@@ -132,22 +136,27 @@ pub struct SlowedEndpointRow {
 }
 
 /// Returns the first throttled endpoints, and how many more there are.
-pub async fn slowed_rows(api: &App) -> (Vec<SlowedEndpointRow>, usize) {
-    let (all, deadline) = (slowed_endpoints::find(api, None).await, Instant::now() + CHECKS_TIMEOUT);
+pub async fn throttled_endpoint_rows(api: &App) -> (Vec<ThrottledEndpointRow>, usize) {
+    let (all, deadline) =
+        (slowed_endpoints::query_throttled_endpoints(api, None).await, Instant::now() + CHECKS_TIMEOUT);
     let row = async |slowed: &SlowedEndpoint| {
-        let (app, endpoint) = (owner(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
+        let (app, endpoint) = (app_ref(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
         let found: EndpointView =
             run_query(api, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
         let account = match app {
             AppRef::Operational => None,
             app => Some(run_query::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
         };
-        (!found.spec.disabled).then(|| SlowedEndpointRow { slowed: *slowed, address: address(&found, true), account })
+        (!found.spec.disabled).then(|| ThrottledEndpointRow {
+            slowed: *slowed,
+            address: display_url(&found, true),
+            account,
+        })
     };
     let rows = join_all(all.values().take(SLOWED_ROWS_MAX).map(row)).await;
     (rows.into_iter().flatten().collect(), all.len().saturating_sub(SLOWED_ROWS_MAX))
 }
 
-fn owner(app: AppId) -> AppRef {
+fn app_ref(app: AppId) -> AppRef {
     if app == AppId::OPERATIONAL { AppRef::Operational } else { AppRef::Id(app) }
 }

@@ -2,7 +2,7 @@
 
 use std::{array, collections::BTreeSet};
 
-use super::policy_form::{PLAIN_FIELDS, key_lines, keys, plans};
+use super::policy_form::{PLAIN_FIELDS, format_key_lines, parse_key_lines, plan_cells};
 use crate::page::Form;
 
 const PLAN: [&str; 4] = ["plan_name", "plan_limit", "plan_burst", "plan_overage"];
@@ -17,7 +17,7 @@ enum PolicySetting {
 }
 
 impl PolicySetting {
-    fn is_version_of(&self, other: &PolicySetting) -> bool {
+    fn is_same_setting(&self, other: &PolicySetting) -> bool {
         match (self, other) {
             (PolicySetting::Field(own, _), PolicySetting::Field(other, _)) => own == other,
             (PolicySetting::Plan([own, ..]), PolicySetting::Plan([other, ..])) => own == other,
@@ -27,8 +27,8 @@ impl PolicySetting {
 
     /// Merges a plan cell by cell, taking `theirs` wherever this one is unchanged from `original`. Any other setting is
     /// returned as it is.
-    fn on_top_of(&self, original: &[PolicySetting], theirs: &[PolicySetting]) -> PolicySetting {
-        match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
+    fn merge_plan_cells(&self, original: &[PolicySetting], theirs: &[PolicySetting]) -> PolicySetting {
+        match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_same_setting(self)))) {
             (PolicySetting::Plan(mine), [Some(PolicySetting::Plan(original)), Some(PolicySetting::Plan(theirs))]) => {
                 PolicySetting::Plan(array::from_fn(|at| {
                     if mine[at] == original[at] { theirs[at].clone() } else { mine[at].clone() }
@@ -57,17 +57,18 @@ impl PolicySetting {
 }
 
 /// Returns the form's non-empty settings.
-fn settings(form: &Form) -> Vec<PolicySetting> {
-    let names = PLAIN_FIELDS.into_iter().chain(["burst", "notify_at"]).filter(|name| !form.one(name).trim().is_empty());
-    let fields = names.map(|name| PolicySetting::Field(name, form.one(name).trim().to_owned()));
-    let listed = LISTS
-        .into_iter()
-        .flat_map(|list| keys(form.one(list)).into_iter().map(move |key| PolicySetting::Key(list, key)));
-    fields.chain(listed).chain(plans(form).map(|row| PolicySetting::Plan(row.map(str::to_owned)))).collect()
+fn settings_from_form(form: &Form) -> Vec<PolicySetting> {
+    let names =
+        PLAIN_FIELDS.into_iter().chain(["burst", "notify_at"]).filter(|name| !form.first_value(name).trim().is_empty());
+    let fields = names.map(|name| PolicySetting::Field(name, form.first_value(name).trim().to_owned()));
+    let listed = LISTS.into_iter().flat_map(|list| {
+        parse_key_lines(form.first_value(list)).into_iter().map(move |key| PolicySetting::Key(list, key))
+    });
+    fields.chain(listed).chain(plan_cells(form).map(|row| PolicySetting::Plan(row.map(str::to_owned)))).collect()
 }
 
 /// Returns the settings in `all` that are not in `others`.
-fn without<'s>(all: &'s [PolicySetting], others: &[PolicySetting]) -> Vec<&'s PolicySetting> {
+fn difference<'s>(all: &'s [PolicySetting], others: &[PolicySetting]) -> Vec<&'s PolicySetting> {
     let others = BTreeSet::from_iter(others);
     all.iter().filter(|setting| !others.contains(setting)).collect()
 }
@@ -76,17 +77,17 @@ fn without<'s>(all: &'s [PolicySetting], others: &[PolicySetting]) -> Vec<&'s Po
 /// change. Returns `None` if there are no concurrent changes.
 pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
     let original = typed.original()?;
-    let [original, mine, theirs] = [&original, typed, stored].map(settings);
-    let (added, removed) = (without(&theirs, &original), without(&original, &theirs));
+    let [original, mine, theirs] = [&original, typed, stored].map(settings_from_form);
+    let (added, removed) = (difference(&theirs, &original), difference(&original, &theirs));
     if added.is_empty() && removed.is_empty() {
         return None;
     }
-    let gone = removed.into_iter().filter(|setting| !added.iter().any(|it| it.is_version_of(setting)));
+    let gone = removed.into_iter().filter(|setting| !added.iter().any(|it| it.is_same_setting(setting)));
     let changes = added.iter().map(|it| it.describe(true)).chain(gone.map(|it| it.describe(false))).collect();
 
-    let (added, removed) = (without(&mine, &original), without(&original, &mine));
-    let kept = theirs.iter().filter(|setting| !added.iter().chain(&removed).any(|it| it.is_version_of(setting)));
-    let merged = Vec::from_iter(kept.cloned().chain(added.iter().map(|it| it.on_top_of(&original, &theirs))));
+    let (added, removed) = (difference(&mine, &original), difference(&original, &mine));
+    let kept = theirs.iter().filter(|setting| !added.iter().chain(&removed).any(|it| it.is_same_setting(setting)));
+    let merged = Vec::from_iter(kept.cloned().chain(added.iter().map(|it| it.merge_plan_cells(&original, &theirs))));
     let mut fields = Vec::new();
     for setting in &merged {
         match setting {
@@ -100,7 +101,7 @@ pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
             PolicySetting::Key(own, key) if *own == list => Some(key.as_str()),
             _ => None,
         });
-        fields.push((list.to_owned(), key_lines(listed)));
+        fields.push((list.to_owned(), format_key_lines(listed)));
     }
     Some((Form(fields), changes))
 }

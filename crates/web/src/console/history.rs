@@ -64,7 +64,7 @@ impl ActivityHistory {
     }
 
     /// Returns the most recent finished slots, oldest first.
-    pub fn until(&self, now_ms: u64) -> Vec<Activity> {
+    pub fn finished_slots(&self, now_ms: u64) -> Vec<Activity> {
         let now = now_ms / 1_000 / SLOT_S;
         let state = self.0.lock();
         (now.saturating_sub(SLOTS)..now).map(|number| state.slots.get(&number).copied().unwrap_or_default()).collect()
@@ -94,7 +94,7 @@ mod tests {
         for (after_ms, delivered) in [(0, 2), (4_000, 3), (10_000, 10)] {
             history.record_totals(Activity { delivered, ..Activity::default() }, at_ms + after_ms);
         }
-        let delivered: Vec<u64> = history.until(at_ms + 15_000).iter().map(|slot| slot.delivered).collect();
+        let delivered: Vec<u64> = history.finished_slots(at_ms + 15_000).iter().map(|slot| slot.delivered).collect();
         assert_eq!(delivered[SLOTS as usize - 4..], [0, 3, 0, 7]);
         history.record_totals(Activity::default(), at_ms + 3_600_000);
         assert_eq!(history.0.lock().slots.len(), 1);

@@ -43,14 +43,14 @@ async fn find(
     deadline: Instant,
 ) -> Result<(QualifiedInboxName, Option<InboxView>), Problem> {
     let names = GateName::parse(gate).ok().zip(InboxName::parse(name).ok());
-    let (gate, name) = names.ok_or_else(no_inbox)?;
+    let (gate, name) = names.ok_or_else(inbox_not_found)?;
     let inbox = QualifiedInboxName::new(&gate, &name);
     let stored =
         inboxes::list_stored_inboxes(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
     Ok((inbox, stored))
 }
 
-fn no_inbox() -> Problem {
+fn inbox_not_found() -> Problem {
     Problem::not_found("there is no such inbox")
 }
 
@@ -62,7 +62,7 @@ async fn find_event(
 ) -> Result<(QualifiedInboxName, EndpointKey, MessageId), Problem> {
     let (inbox, stored) = find(console, gate, name, deadline).await?;
     let event = MessageId::parse(event).ok_or_else(|| Problem::not_found("there is no such event"))?;
-    Ok((inbox, stored.ok_or_else(no_inbox)?.endpoint, event))
+    Ok((inbox, stored.ok_or_else(inbox_not_found)?.endpoint, event))
 }
 
 pub async fn show(
@@ -72,7 +72,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Webhooks))?;
+    session.authorize(Unbound(Permission::Webhooks))?;
     let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
     let gates = api.service.local_gates().unwrap_or_default();
     let route = gates.get_by_name(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
@@ -85,12 +85,12 @@ pub async fn show(
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
         }
         None if route.is_some() => ListPage { items: Vec::new(), done: true, cursor: None },
-        None => return Err(no_inbox().into()),
+        None => return Err(inbox_not_found().into()),
     };
-    let refusals = nodes::refusals(&console, &inbox).await;
+    let refusals = nodes::query_inbox_rejections(&console, &inbox).await;
     let page =
         pages::inbox::InboxPage { inbox: &inbox, route, stored: stored.as_ref(), refusals: &refusals, events: &events };
-    Ok(session.page_in(pages::GATES, inbox.as_str(), page.content(&shown)))
+    Ok(session.render_subpage(pages::GATES, inbox.as_str(), page.content(&shown)))
 }
 
 pub async fn show_event(
@@ -100,14 +100,14 @@ pub async fn show_event(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Webhooks))?;
+    session.authorize(Unbound(Permission::Webhooks))?;
     let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
     let attempts = attempts_of_message(&console.api, (endpoint, event), &shown.before, deadline).await?;
     let event: MessageView =
         run_query(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
-    let content = pages::inbox::event(&inbox, &event, &attempts, &shown.done);
-    Ok(session.page_in(pages::GATES, event.event_type.as_str(), content))
+    let content = pages::inbox::render_event_page(&inbox, &event, &attempts, &shown.done);
+    Ok(session.render_subpage(pages::GATES, event.event_type.as_str(), content))
 }
 
 /// Resends an event, or skips it.
@@ -118,15 +118,15 @@ pub async fn resend_or_skip(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Permission::Webhooks))?;
+    session.authorize(Unbound(Permission::Webhooks))?;
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
-    let (action, done) = match form.one("action") {
+    let (action, done) = match form.first_value("action") {
         "resend" => (WebhookAction::Resend(Resend { app, message, endpoint }), "resent"),
         "skip" => (WebhookAction::Skip(SkipDelivery { app, message, endpoint }), "skipped"),
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
-    audit::add_event_detail("action", form.one("action"));
+    audit::add_event_detail("action", form.first_value("action"));
     submit_action::<()>(&console.api, action, None, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

@@ -33,9 +33,12 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(OrSupport(Permission::Keys))?;
+    session.authorize(OrSupport(Permission::Keys))?;
     let found = console.api.service.list_indeterminate(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
-    Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Permission::Policies))))
+    Ok(session.render_page(
+        pages::KEYS,
+        pages::keys::content(&found, &shown.done, session.has_permission(Permission::Policies)),
+    ))
 }
 
 pub async fn show(
@@ -44,14 +47,14 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(ConsoleQuery { account, key, .. }): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    let caller = session.check(OrSupport(Permission::Keys))?;
+    let caller = session.authorize(OrSupport(Permission::Keys))?;
     let found =
         match idempotency::read::fetch_record(&console.api, &caller, account.clone(), key.clone(), deadline).await {
             Err(problem) if problem.code == Code::NotFound => None,
             found => Some(found?),
         };
-    let content = pages::key::content(&account, &key, found.as_ref(), session.may(Permission::Keys));
-    Ok(session.page_in(pages::KEYS, "Idempotency key", content))
+    let content = pages::key::content(&account, &key, found.as_ref(), session.has_permission(Permission::Keys));
+    Ok(session.render_subpage(pages::KEYS, "Idempotency key", content))
 }
 
 /// Resolves an indeterminate key: `done` stores a response for it, and `free` releases it.
@@ -62,16 +65,17 @@ pub async fn settle(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let caller = session.check(Unbound(Permission::Policies))?;
-    let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
+    let caller = session.authorize(Unbound(Permission::Policies))?;
+    let (account, key) = (form.first_value("account").to_owned(), form.first_value("key").to_owned());
     audit::add_event_detail("account", &account);
     audit::add_event_detail("key", &key);
     match action.as_str() {
         "done" => {
-            let status =
-                form.one("status").parse::<u16>().map_err(|_| Problem::invalid("the status must be a number"))?;
-            let response =
-                json!({ "status": status, "headers": { "content-type": form.one("type") }, "body": form.one("body") });
+            let status = form
+                .first_value("status")
+                .parse::<u16>()
+                .map_err(|_| Problem::invalid("the status must be a number"))?;
+            let response = json!({ "status": status, "headers": { "content-type": form.first_value("type") }, "body": form.first_value("body") });
             let body = json!({ "account": account, "key": key, "response": response }).to_string();
             idempotency::settle::record_outcome(
                 &console.api,

@@ -70,29 +70,31 @@ impl Console {
     pub fn peer_request_handler(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
         history::start_recording(self);
         let console = Arc::downgrade(self);
-        move |peer_request| console.upgrade().map(|console| nodes::response(&console, peer_request)).unwrap_or_default()
+        move |peer_request| {
+            console.upgrade().map(|console| nodes::handle_query(&console, peer_request)).unwrap_or_default()
+        }
     }
 }
 
-pub fn pages() -> PageRouter<Arc<Console>> {
+pub fn page_routes() -> PageRouter<Arc<Console>> {
     PageRouter::default()
         .route("/console", get(overview_page), Unaudited)
-        .route("/console/overview", get(overview_part), Unaudited)
+        .route("/console/overview", get(overview_fragment), Unaudited)
         .route("/console/limits", get(limits_page), Unaudited)
-        .route("/console/now", get(limits_part), Unaudited)
+        .route("/console/now", get(limits_fragment), Unaudited)
         .route("/console/policies", get(policies::list), Unaudited)
-        .route("/console/policies/new", get(policies::new), Unaudited)
+        .route("/console/policies/new", get(policies::new_policy_page), Unaudited)
         .route("/console/policies/new", post(policies::create), Change(AuditSection::Cluster))
         .route("/console/policy/{policy}", get(policies::show), Unaudited)
-        .route("/console/policy/{policy}", post(policies::change), Change(AuditSection::Cluster))
-        .route("/console/policy/{policy}/fill", post(refusals::reset), Change(AuditSection::Cluster))
+        .route("/console/policy/{policy}", post(policies::submit_edit), Change(AuditSection::Cluster))
+        .route("/console/policy/{policy}/fill", post(refusals::reset_key), Change(AuditSection::Cluster))
         .route("/console/refusals", get(refusals::list), Unaudited)
         .route("/console/bans", get(bans::list), Unaudited)
         .route("/console/bans", post(bans::ban), Change(AuditSection::Cluster))
         .route("/console/customers", get(customer_list::list), Unaudited)
         .route("/console/customers", post(customer_list::find_by_credential), Unaudited)
         .route("/console/customer", get(customers::show), Unaudited)
-        .route("/console/customer/plan", post(customers::assign), Change(AuditSection::Cluster))
+        .route("/console/customer/plan", post(customers::assign_plan_or_anchor), Change(AuditSection::Cluster))
         .route("/console/endpoint", get(endpoint::show), Unaudited)
         .route("/console/endpoint/resend", post(endpoint::resend), Change(AuditSection::Cluster))
         .route("/console/key", get(keys::show), Unaudited)
@@ -105,20 +107,20 @@ pub fn pages() -> PageRouter<Arc<Console>> {
         .route("/console/inbox/{gate}/{inbox}/{event}", get(inbox::show_event), Unaudited)
         .route("/console/inbox/{gate}/{inbox}/{event}", post(inbox::resend_or_skip), Change(AuditSection::Cluster))
         .route("/console/webhooks", get(webhooks_page), Unaudited)
-        .route("/console/webhooks/failing", get(webhooks_part), Unaudited)
-        .route("/console/webhooks/open", post(applications::open), Change(AuditSection::Cluster))
+        .route("/console/webhooks/failing", get(webhooks_fragment), Unaudited)
+        .route("/console/webhooks/open", post(applications::open_portal), Change(AuditSection::Cluster))
         .route("/console/cluster", get(cluster_page), Unaudited)
-        .route("/console/cluster/now", get(cluster_part), Unaudited)
+        .route("/console/cluster/now", get(cluster_fragment), Unaudited)
         .route("/console/audit", get(audit::list), Unaudited)
-        .route("/console/session", post(session::open), Change(AuditSection::Cluster))
-        .route("/console/sign-out", post(session::close), Change(AuditSection::Cluster))
+        .route("/console/session", post(session::handle_sign_in), Change(AuditSection::Cluster))
+        .route("/console/sign-out", post(session::handle_sign_out), Change(AuditSection::Cluster))
         .with_guard(page::security_middleware)
-        .route("/console/assets/{file}", get(page::asset), Unaudited)
-        .route("/", get(root), Unaudited)
+        .route("/console/assets/{file}", get(page::serve_asset), Unaudited)
+        .route("/", get(redirect_to_console), Unaudited)
 }
 
 /// Redirects a browser to the console. Other clients get a 404.
-async fn root(headers: HeaderMap) -> Result<Redirect, Problem> {
+async fn redirect_to_console(headers: HeaderMap) -> Result<Redirect, Problem> {
     match headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()) {
         Some(accept) if accept.contains("text/html") => Ok(Redirect::to("/console")),
         _ => Err(Problem::not_found(
@@ -158,35 +160,40 @@ pub struct ConsoleQuery {
 }
 
 async fn overview_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Response {
-    if !session.may(Permission::Cluster) {
+    if !session.has_permission(Permission::Cluster) {
         return Redirect::to(pages::CUSTOMERS.address).into_response();
     }
-    session.page(pages::OVERVIEW, pages::overview::content(&overview_now(&console, &session).await)).into_response()
+    session
+        .render_page(pages::OVERVIEW, pages::overview::content(&render_overview_fragment(&console, &session).await))
+        .into_response()
 }
 
-async fn overview_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Cluster)?;
-    Ok(overview_now(&console, &session).await)
+async fn overview_fragment(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
+    session.authorize(Permission::Cluster)?;
+    Ok(render_overview_fragment(&console, &session).await)
 }
 
-async fn overview_now(console: &Console, session: &ConsoleSession) -> Markup {
+async fn render_overview_fragment(console: &Console, session: &ConsoleSession) -> Markup {
     let (status, checks, activity) = tokio::join!(
         console.api.service.cluster_status(false),
-        session.if_permitted(Permission::Limits, nodes::now(console)),
-        session.if_permitted(Permission::Webhooks, nodes::activity(console)),
+        session.if_permitted(Permission::Limits, nodes::query_live_report(console)),
+        session.if_permitted(Permission::Webhooks, nodes::query_activity(console)),
     );
-    let findings = attention::findings(console, session, &status).await;
-    pages::overview::now(&findings, &status, checks.as_ref(), activity.as_ref())
+    let findings = attention::collect_findings(console, session, &status).await;
+    pages::overview::render_live_fragment(&findings, &status, checks.as_ref(), activity.as_ref())
 }
 
 async fn limits_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Limits)?;
-    Ok(session.page(pages::TRAFFIC, pages::limits::content(&pages::limits::now(&nodes::now(&console).await))))
+    session.authorize(Permission::Limits)?;
+    Ok(session.render_page(
+        pages::TRAFFIC,
+        pages::limits::content(&pages::limits::render_live_fragment(&nodes::query_live_report(&console).await)),
+    ))
 }
 
-async fn limits_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Limits)?;
-    Ok(pages::limits::now(&nodes::now(&console).await))
+async fn limits_fragment(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
+    session.authorize(Permission::Limits)?;
+    Ok(pages::limits::render_live_fragment(&nodes::query_live_report(&console).await))
 }
 
 async fn gates_page(
@@ -194,9 +201,12 @@ async fn gates_page(
     session: ConsoleSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Gates))?;
+    session.authorize(Unbound(Permission::Gates))?;
     let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
-    Ok(session.page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &Form::default(), None)))
+    Ok(session.render_page(
+        pages::GATES,
+        pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &Form::default(), None),
+    ))
 }
 
 async fn explain_request(
@@ -205,52 +215,63 @@ async fn explain_request(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Gates))?;
+    session.authorize(Unbound(Permission::Gates))?;
     let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
-    let headers = form.one("headers").lines().filter_map(|line| line.split_once(':'));
+    let headers = form.first_value("headers").lines().filter_map(|line| line.split_once(':'));
     let headers: serde_json::Map<String, Value> =
         headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
-    let request = json!({ "method": form.one("method"), "path": form.one("path"), "headers": headers }).to_string();
-    let explained = explain::explain_request(&console.gateway, form.one("gate"), request.as_bytes(), deadline).await;
+    let request = json!({ "method": form.first_value("method"), "path": form.first_value("path"), "headers": headers })
+        .to_string();
+    let explained =
+        explain::explain_request(&console.gateway, form.first_value("gate"), request.as_bytes(), deadline).await;
     let result_markup = match &explained {
-        Ok(explained) => pages::gates::explanation(explained),
-        Err(problem) => ui::error(problem),
+        Ok(explained) => pages::gates::render_explanation(explained),
+        Err(problem) => ui::error_notice(problem),
     };
-    Ok(session
-        .page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &form, Some(&result_markup))))
+    Ok(session.render_page(
+        pages::GATES,
+        pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &form, Some(&result_markup)),
+    ))
 }
 
 async fn webhooks_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Webhooks)?;
-    Ok(session.page(pages::DELIVERIES, pages::webhooks::content(&webhooks_now(&console).await)))
+    session.authorize(Permission::Webhooks)?;
+    Ok(session.render_page(pages::DELIVERIES, pages::webhooks::content(&render_webhooks_fragment(&console).await)))
 }
 
-async fn webhooks_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Webhooks)?;
-    Ok(webhooks_now(&console).await)
+async fn webhooks_fragment(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
+    session.authorize(Permission::Webhooks)?;
+    Ok(render_webhooks_fragment(&console).await)
 }
 
-async fn webhooks_now(console: &Console) -> Markup {
+async fn render_webhooks_fragment(console: &Console) -> Markup {
     let (activity, failing, (slowed, more)) = tokio::join!(
-        nodes::activity(console),
+        nodes::query_activity(console),
         failing_endpoints::list(console),
-        failing_endpoints::slowed_rows(&console.api)
+        failing_endpoints::throttled_endpoint_rows(&console.api)
     );
-    pages::webhooks::now(&activity, &failing, &pages::webhooks::slowed(&slowed, more))
+    pages::webhooks::render_live_fragment(
+        &activity,
+        &failing,
+        &pages::webhooks::render_throttled_endpoints(&slowed, more),
+    )
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Cluster)?;
-    Ok(session.page(pages::CLUSTER, pages::cluster::content(&cluster_now(&console).await)))
+    session.authorize(Permission::Cluster)?;
+    Ok(session.render_page(pages::CLUSTER, pages::cluster::content(&render_cluster_fragment(&console).await)))
 }
 
-async fn cluster_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Cluster)?;
-    Ok(cluster_now(&console).await)
+async fn cluster_fragment(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
+    session.authorize(Permission::Cluster)?;
+    Ok(render_cluster_fragment(&console).await)
 }
 
-async fn cluster_now(console: &Console) -> Markup {
-    let (status, reports, activity) =
-        tokio::join!(console.api.service.cluster_status(false), nodes::reports(console), nodes::activity(console));
-    pages::cluster::now(&status, &reports, &activity)
+async fn render_cluster_fragment(console: &Console) -> Markup {
+    let (status, reports, activity) = tokio::join!(
+        console.api.service.cluster_status(false),
+        nodes::query_node_reports(console),
+        nodes::query_activity(console)
+    );
+    pages::cluster::render_live_fragment(&status, &reports, &activity)
 }

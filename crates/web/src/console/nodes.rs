@@ -84,7 +84,7 @@ type NodeResponses = Arc<BTreeMap<NodeId, Bytes>>;
 pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
-pub fn response(console: &Console, query: &[u8]) -> Bytes {
+pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
     let answerers =
         [refusal_list::handle_peer_request, slowed_endpoints::handle_peer_request, token_renewal::handle_peer_request];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
@@ -101,16 +101,16 @@ pub fn response(console: &Console, query: &[u8]) -> Bytes {
         }
         Ok(NodeQuery::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
         Ok(NodeQuery::Policy(name)) => codec::encode(&console.api.traffic.hour_report(&name, now_ms())),
-        Ok(NodeQuery::Node) => codec::encode(&report(console)),
-        Ok(NodeQuery::Failing) => codec::encode(&failing_here(console)),
-        Ok(NodeQuery::Activity) => codec::encode(&console.history.until(now_ms())),
+        Ok(NodeQuery::Node) => codec::encode(&local_node_report(console)),
+        Ok(NodeQuery::Failing) => codec::encode(&local_failing_endpoints(console)),
+        Ok(NodeQuery::Activity) => codec::encode(&console.history.finished_slots(now_ms())),
         Ok(NodeQuery::Refusals(inbox)) => codec::encode(&console.gateway.inboxes.refusals(&inbox)),
-        Ok(NodeQuery::Gates) => codec::encode(&gates_here(console)),
+        Ok(NodeQuery::Gates) => codec::encode(&local_gates_report(console)),
         Err(_) => Bytes::new(),
     }
 }
 
-fn report(console: &Console) -> NodeReport {
+fn local_node_report(console: &Console) -> NodeReport {
     let stats = console.api.service.stats();
     let replicas = console.api.service.shard_statuses().into_iter().filter(|shard| shard.term.is_some());
     NodeReport {
@@ -133,7 +133,7 @@ fn report(console: &Console) -> NodeReport {
     }
 }
 
-fn gates_here(console: &Console) -> GatesReport {
+fn local_gates_report(console: &Console) -> GatesReport {
     GatesReport {
         last_hour: console.gateway.traffic.last_hour(console.api.clock.wall_ms()),
         verifications: console.gateway.inboxes.verification_stats(),
@@ -143,7 +143,7 @@ fn gates_here(console: &Console) -> GatesReport {
 
 /// Returns all failing endpoints that this node knows. The list isn't truncated, because any number of them may have
 /// been deleted since.
-fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
+fn local_failing_endpoints(console: &Console) -> Vec<FailingEndpoint> {
     console.api.dispatch.get().map(DispatchService::failing_endpoints).unwrap_or_default()
 }
 
@@ -164,14 +164,14 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
     responses.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
 }
 
-pub async fn now(console: &Console) -> LiveReport {
+pub async fn query_live_report(console: &Console) -> LiveReport {
     let mut sum = LiveReport::default();
     query_all_nodes::<LiveReport>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.merge(now));
     sum
 }
 
 /// Returns the check counts of each policy in the last hour, summed over all nodes.
-pub async fn policies(console: &Console) -> BTreeMap<String, CheckCounts> {
+pub async fn query_policy_check_counts(console: &Console) -> BTreeMap<String, CheckCounts> {
     let mut sum: BTreeMap<String, CheckCounts> = BTreeMap::new();
     for (name, tally) in
         query_all_nodes::<BTreeMap<String, CheckCounts>>(console, NodeQuery::Policies).await.into_values().flatten()
@@ -182,39 +182,39 @@ pub async fn policies(console: &Console) -> BTreeMap<String, CheckCounts> {
     sum
 }
 
-pub async fn hour(console: &Console, policy: &str) -> HourReport {
+pub async fn query_policy_hour_report(console: &Console, policy: &str) -> HourReport {
     let mut hours = query_all_nodes::<HourReport>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.merge(hour));
     sum
 }
 
-pub async fn reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
+pub async fn query_node_reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
     query_all_nodes(console, NodeQuery::Node).await
 }
 
 /// The recent activity of each node, by time slot.
-pub type Activities = BTreeMap<NodeId, Vec<Activity>>;
+pub type ActivityByNode = BTreeMap<NodeId, Vec<Activity>>;
 
 /// Returns each node's recent activity. Before format 3, other nodes may not know the query, so only this node's is
 /// returned.
-pub async fn activity(console: &Console) -> Activities {
+pub async fn query_activity(console: &Console) -> ActivityByNode {
     if !console.api.service.format().supports(Capability::NodeActivity) {
-        return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
+        return [(NodeId(console.api.frontend.node), console.history.finished_slots(now_ms()))].into();
     }
     query_all_nodes(console, NodeQuery::Activity).await
 }
 
 /// Returns each node's gate statistics. Before format 5, only this node's are returned.
-pub async fn gates(console: &Console) -> Vec<GatesReport> {
+pub async fn query_gate_reports(console: &Console) -> Vec<GatesReport> {
     if !console.api.service.format().supports(Capability::GateTraffic) {
-        return vec![gates_here(console)];
+        return vec![local_gates_report(console)];
     }
     query_all_nodes(console, NodeQuery::Gates).await.into_values().collect()
 }
 
 /// Returns the requests that were refused for an inbox, summed over all nodes.
-pub async fn refusals(console: &Console, inbox: &QualifiedInboxName) -> RejectionsByCause {
+pub async fn query_inbox_rejections(console: &Console, inbox: &QualifiedInboxName) -> RejectionsByCause {
     let mut sum = RejectionsByCause::new();
     for (cause, mut refused) in
         query_all_nodes::<RejectionsByCause>(console, NodeQuery::Refusals(inbox.clone())).await.into_values().flatten()
@@ -232,7 +232,7 @@ pub async fn refusals(console: &Console, inbox: &QualifiedInboxName) -> Rejectio
 
 /// Returns the failing endpoints, longest failing first. If a previous leader still reports one too, the report with
 /// the latest attempt wins.
-pub async fn failing(console: &Console) -> Vec<FailingEndpoint> {
+pub async fn query_failing_endpoints(console: &Console) -> Vec<FailingEndpoint> {
     let mut all: Vec<FailingEndpoint> =
         query_all_nodes::<Vec<FailingEndpoint>>(console, NodeQuery::Failing).await.into_values().flatten().collect();
     all.sort_by_key(|found| (found.app, found.endpoint, std::cmp::Reverse(found.last_wall_ms)));

@@ -49,17 +49,22 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Limits)?;
+    session.authorize(Permission::Limits)?;
     let mut found = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
-    let (checks, may_create) = (nodes::policies(&console).await, session.may(Permission::Policies));
-    Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
+    let (checks, may_create) =
+        (nodes::query_policy_check_counts(&console).await, session.has_permission(Permission::Policies));
+    Ok(session.render_page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
 }
 
-pub async fn new(session: ConsoleSession) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Policies))?;
+pub async fn new_policy_page(session: ConsoleSession) -> Result<Markup, ErrorPage> {
+    session.authorize(Unbound(Permission::Policies))?;
     let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
-    Ok(session.page_in(pages::POLICIES, "Create policy", pages::policy_form::new(&form, None)))
+    Ok(session.render_subpage(
+        pages::POLICIES,
+        "Create policy",
+        pages::policy_form::render_new_policy_page(&form, None),
+    ))
 }
 
 pub async fn create(
@@ -68,32 +73,32 @@ pub async fn create(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Permission::Policies))?;
+    session.authorize(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
-    let name = form.one("name").trim();
+    let name = form.first_value("name").trim();
     audit::add_event_detail("policy", name);
     Ok(match store_new(&console, name, &form, deadline).await {
         Ok(()) => Redirect::to(&pages::policy_path(name, &[("done", "created")])).into_response(),
         Err(problem) => {
-            let content = pages::policy_form::new(&form, Some(&problem));
-            (problem.status, session.page_in(pages::POLICIES, "Create policy", content)).into_response()
+            let content = pages::policy_form::render_new_policy_page(&form, Some(&problem));
+            (problem.status, session.render_subpage(pages::POLICIES, "Create policy", content)).into_response()
         }
     })
 }
 
 async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<(), Problem> {
     let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    let spec = wanted(&name, &Value::Null, form)?;
+    let spec = spec_from_form(&name, &Value::Null, form)?;
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
-    policies::store_policy(&console.api, name, spec, condition(console, WriteCondition::Absent), deadline)
+    policies::store_policy(&console.api, name, spec, condition_if_supported(console, WriteCondition::Absent), deadline)
         .await
         .map(drop)
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
-fn wanted(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
+fn spec_from_form(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
     policies::parse(name, policy_form::apply_form(stored, form)?.to_string().as_bytes())
 }
 
@@ -108,14 +113,14 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Permission::Limits)?;
+    session.authorize(Permission::Limits)?;
     let policy = policies::stored_policy(&console.api, &policy, deadline).await?;
     let form = policy_form::from_policy(&as_json(&policy));
-    Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
+    Ok(render_policy_page(&console, &session, &policy, &form, &shown, None, deadline).await)
 }
 
 /// Renders a policy's page. `form_feedback` is the preview of an edit, or the reason why it wasn't saved.
-async fn render(
+async fn render_policy_page(
     console: &Console,
     session: &ConsoleSession,
     policy: &Policy,
@@ -128,23 +133,23 @@ async fn render(
         if shown.key.is_empty() {
             None
         } else {
-            Some(customers::meter(&console.api, policy, &shown.key, deadline).await)
+            Some(customers::read_usage_meter(&console.api, policy, &shown.key, deadline).await)
         }
     };
     let assignments = async {
-        if policy.spec.plans.is_empty() || !session.may(Permission::Limits) {
+        if policy.spec.plans.is_empty() || !session.has_permission(Permission::Limits) {
             return None;
         }
         Some(limits::assignments::list_page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
-        nodes::hour(console, policy.name.as_str()),
+        nodes::query_policy_hour_report(console, policy.name.as_str()),
         session.if_permitted(Permission::Support, refusals::most_refused_keys(&console.api, session, policy, deadline)),
         policy_warnings::all_warnings(&console.api, policy),
         meter,
         assignments
     );
-    let may_change = session.may(Permission::Policies);
+    let may_change = session.has_permission(Permission::Policies);
     let may_reset = session.may_reset(policy);
     let (minutes, original) = (&hour.minutes, &policy_form::from_policy(&as_json(policy)));
     let page = PolicyPage {
@@ -162,54 +167,54 @@ async fn render(
         may_reset,
         may_ban: session.may_ban(policy),
     };
-    session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
+    session.render_subpage(pages::POLICIES, policy.name.as_str(), page.content())
 }
 
-pub async fn change(
+pub async fn submit_edit(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
     PathSegments(name): PathSegments<String>,
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Permission::Policies))?;
+    session.authorize(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let (policy, merged, form_feedback, refused) = loop {
         let before = policies::stored_policy(&console.api, &name, deadline).await?;
         if let Some((merged, changes)) = form_merge::merge(&form, &policy_form::from_policy(&as_json(&before))) {
             audit::add_event_detail("saved", "no");
-            break (before, Some(merged), pages::policy::stale_warning(&changes), None);
+            break (before, Some(merged), pages::policy::render_concurrent_edit_warning(&changes), None);
         }
-        let wanted = match wanted(&before.name, &as_json(&before), &form) {
+        let wanted = match spec_from_form(&before.name, &as_json(&before), &form) {
             Ok(wanted) => wanted,
             // Attach the problem for the audit log, which can't take the outcome from the status, because the form is
             // shown again with 200.
-            Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
+            Err(problem) => break (before, None, ui::error_notice(&problem), Some(Extension(problem))),
         };
         if let Some(form_feedback) = preview_or_confirmation(&console, &before, &wanted, &form, deadline).await? {
             audit::add_event_detail("saved", "no");
             break (before, None, form_feedback, None);
         }
-        let unchanged = condition(&console, WriteCondition::Revisions(vec![before.revision]));
+        let unchanged = condition_if_supported(&console, WriteCondition::Revisions(vec![before.revision]));
         match policies::store_policy(&console.api, before.name, wanted, unchanged, deadline).await {
             Err(problem) if problem.code == Code::PreconditionFailed => continue,
             stored => stored?,
         };
-        let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
+        let back = pages::policy_path(&name, &[("key", form.first_value("key")), ("done", "changed")]);
         // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
         return Ok(Redirect::to(&format!("{back}#main")).into_response());
     };
-    let key = if session.may(Permission::Limits) { form.one("key") } else { "" };
+    let key = if session.has_permission(Permission::Limits) { form.first_value("key") } else { "" };
     let (shown, form) =
         (ConsoleQuery { key: key.to_owned(), ..ConsoleQuery::default() }, merged.as_ref().unwrap_or(&form));
-    Ok((refused, render(&console, &session, &policy, form, &shown, Some(form_feedback), deadline).await)
+    Ok((refused, render_policy_page(&console, &session, &policy, form, &shown, Some(form_feedback), deadline).await)
         .into_response())
 }
 
 /// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
 /// finished.
-fn condition(console: &Console, condition: WriteCondition) -> Option<WriteCondition> {
-    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition)
+fn condition_if_supported(console: &Console, condition_if_supported: WriteCondition) -> Option<WriteCondition> {
+    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition_if_supported)
 }
 
 /// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit
@@ -221,27 +226,27 @@ async fn preview_or_confirmation(
     form: &Form,
     deadline: Instant,
 ) -> Result<Option<Markup>, Problem> {
-    if form.one("try") == "true" {
+    if form.first_value("try") == "true" {
         // Only plain rates have a preview. The traffic sample doesn't include the keys' plans, their usage before that
         // hour, or their leases.
         if !(before.spec.is_plain_rate() && wanted.is_plain_rate()) {
             return Ok(Some(ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.")));
         }
-        let (hour, now_ms) = (nodes::hour(console, before.name.as_str()).await, now_ms());
-        return Ok(Some(pages::policy::estimate(
+        let (hour, now_ms) = (nodes::query_policy_hour_report(console, before.name.as_str()).await, now_ms());
+        return Ok(Some(pages::policy::render_edit_preview(
             hour.simulate_policy(&before.spec, now_ms),
             hour.simulate_policy(wanted, now_ms),
         )));
     }
-    let plans = dropped_plans(console, before, wanted, deadline).await?;
+    let plans = removed_plans_in_use(console, before, wanted, deadline).await?;
     let counts = lost_counts::describe_counts_lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
     let all = Vec::from_iter([plans.as_deref(), counts.as_deref()].into_iter().flatten()).join("; ");
-    let is_confirmed = all.is_empty() || all == form.one("drops");
-    Ok((!is_confirmed).then(|| pages::policy::drop_warning(plans.as_deref(), counts.as_deref(), &all)))
+    let is_confirmed = all.is_empty() || all == form.first_value("drops");
+    Ok((!is_confirmed).then(|| pages::policy::render_data_loss_warning(plans.as_deref(), counts.as_deref(), &all)))
 }
 
 /// Returns the names of the plans that an edit removes, if customers have them or may have them.
-async fn dropped_plans(
+async fn removed_plans_in_use(
     console: &Console,
     before: &Policy,
     wanted: &PolicySpec,

@@ -24,7 +24,7 @@ pub const PLAIN_FIELDS: [&str; 11] = [
     "ban_ms",
 ];
 
-fn text(value: &Value) -> String {
+fn json_to_field_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Bool(true) => "true".to_owned(),
@@ -34,25 +34,25 @@ fn text(value: &Value) -> String {
 }
 
 /// Parses a number. Anything else stays a string, so that the API's validation reports the field.
-fn number(text: &str) -> Value {
+fn parse_number_or_string(text: &str) -> Value {
     text.parse::<u64>().map_or_else(|_| text.into(), Value::from)
 }
 
 /// Returns the text of the burst field. It is empty for the default burst, so that the burst follows an edit of the
 /// rate.
-fn burst(limit: &Value) -> String {
+fn burst_field_text(limit: &Value) -> String {
     let amount = limit["rate"].as_str().and_then(|rate| rate.parse::<Rate>().ok()).map(|rate| rate.amount);
-    if limit["burst"].as_u64() == amount { String::new() } else { text(&limit["burst"]) }
+    if limit["burst"].as_u64() == amount { String::new() } else { json_to_field_text(&limit["burst"]) }
 }
 
 /// Writes one key on each line. A key that wouldn't survive that unchanged is written as a JSON string.
-pub fn key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
+pub fn format_key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
     let is_plain = |key: &str| key.trim() == key && !key.starts_with('"') && !key.contains(char::is_control);
     let line = |key: &str| if is_plain(key) { key.to_owned() } else { Value::from(key).to_string() };
     keys.map(line).collect::<Vec<_>>().join("\n")
 }
 
-pub fn keys(lines: &str) -> Vec<String> {
+pub fn parse_key_lines(lines: &str) -> Vec<String> {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
 }
@@ -60,42 +60,42 @@ pub fn keys(lines: &str) -> Vec<String> {
 /// Builds the form with a policy's editable fields. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst`
 /// and `plan_overage`.
 pub fn from_policy(stored: &Value) -> Form {
-    let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let list = |name: &str| stored[name].as_array().into_iter().flatten().map(json_to_field_text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
     let shown = |name: &str| match stored[name].as_u64() {
-        Some(ms @ 1..) if name == "ban_ms" => duration::write(ms),
-        _ => text(&stored[name]),
+        Some(ms @ 1..) if name == "ban_ms" => duration::format_ms(ms),
+        _ => json_to_field_text(&stored[name]),
     };
     let mut fields = PLAIN_FIELDS.map(|name| (name, shown(name))).to_vec();
     fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
-        ("burst", burst(stored)),
+        ("burst", burst_field_text(stored)),
         ("notify_at", list("notify_at").join(", ")),
-        ("exempt", key_lines(list("exempt").iter().map(String::as_str))),
-        ("deny", key_lines(denied.map(|(key, _)| key.as_str()))),
+        ("exempt", format_key_lines(list("exempt").iter().map(String::as_str))),
+        ("deny", format_key_lines(denied.map(|(key, _)| key.as_str()))),
     ]);
     for (name, plan) in stored["plans"].as_object().into_iter().flatten() {
-        let limit = text(plan.get("rate").or(plan.get("limit")).unwrap_or(plan));
-        fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", burst(plan))]);
-        fields.push(("plan_overage", text(&plan["overage"])));
+        let limit = json_to_field_text(plan.get("rate").or(plan.get("limit")).unwrap_or(plan));
+        fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", burst_field_text(plan))]);
+        fields.push(("plan_overage", json_to_field_text(&plan["overage"])));
     }
     Form(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
 /// Returns the name, limit, burst and overage of each plan row that has a name or a limit.
-pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 4]> {
-    let [bursts, overages] = ["plan_burst", "plan_overage"].map(|name| form.all(name).chain(std::iter::repeat("")));
-    let rows = form.all("plan_name").zip(form.all("plan_limit")).zip(bursts.zip(overages));
+pub fn plan_cells(form: &Form) -> impl Iterator<Item = [&str; 4]> {
+    let [bursts, overages] = ["plan_burst", "plan_overage"].map(|name| form.values(name).chain(std::iter::repeat("")));
+    let rows = form.values("plan_name").zip(form.values("plan_limit")).zip(bursts.zip(overages));
     let rows = rows.map(|((name, limit), (burst, overage))| [name, limit, burst, overage].map(str::trim));
     rows.filter(|row| row[..2] != ["", ""])
 }
 
 /// Builds a limit's JSON, with only the members that this algorithm supports.
-fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<String, Value> {
+fn limit_json(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<String, Value> {
     let members = match algorithm {
-        "concurrency" => vec![("limit", number(slots))],
-        "token_bucket" => vec![("rate", rate.into()), ("burst", number(burst))],
-        "calendar" => vec![("rate", rate.into()), ("overage", number(overage))],
+        "concurrency" => vec![("limit", parse_number_or_string(slots))],
+        "token_bucket" => vec![("rate", rate.into()), ("burst", parse_number_or_string(burst))],
+        "calendar" => vec![("rate", rate.into()), ("overage", parse_number_or_string(overage))],
         _ => vec![("rate", rate.into())],
     };
     members.into_iter().filter(|(_, value)| value != "").map(|(name, value)| (name.to_owned(), value)).collect()
@@ -104,17 +104,20 @@ fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<Strin
 /// Applies the form to the stored policy, and returns the result as a body for the API.
 pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     let mut policy = stored.as_object().cloned().unwrap_or_default();
-    let (algorithm, one) = (form.one("algorithm"), |name: &str| form.one(name).trim());
+    let (algorithm, one) = (form.first_value("algorithm"), |name: &str| form.first_value(name).trim());
     policy.insert("algorithm".to_owned(), algorithm.into());
     for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), one(name).into());
     }
     for name in ["keep_periods", "notify_below"].into_iter().filter(|name| form.has(name)) {
-        policy.insert(name.to_owned(), number(one(name)));
+        policy.insert(name.to_owned(), parse_number_or_string(one(name)));
     }
     if form.has("ban_ms") {
-        let ban =
-            if ["", "0"].contains(&one("ban_ms")) { "".into() } else { duration::read_ban(one("ban_ms"))?.into() };
+        let ban = if ["", "0"].contains(&one("ban_ms")) {
+            "".into()
+        } else {
+            duration::parse_ban_duration(one("ban_ms"))?.into()
+        };
         policy.insert("ban_ms".to_owned(), ban);
     }
     if form.has("shadow") {
@@ -122,7 +125,7 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     }
     if form.has("notify_at") {
         let percentages = one("notify_at").split([',', ' ', '%']).filter(|part| !part.is_empty());
-        policy.insert("notify_at".to_owned(), percentages.map(number).collect());
+        policy.insert("notify_at".to_owned(), percentages.map(parse_number_or_string).collect());
     }
     policy.retain(|name, value| match name.as_str() {
         "rate" | "burst" | "limit" | "overage" => false,
@@ -131,15 +134,15 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
         _ => value != "",
     });
     if !policy.contains_key("default") {
-        policy.extend(limit(algorithm, ["rate", "burst", "limit", "overage"].map(one)));
+        policy.extend(limit_json(algorithm, ["rate", "burst", "limit", "overage"].map(one)));
     }
     if form.has("plan_name") {
         let mut all = Map::new();
-        for [name, amount, burst, overage] in plans(form) {
+        for [name, amount, burst, overage] in plan_cells(form) {
             let plan = if amount == "deny" {
                 amount.into()
             } else {
-                limit(algorithm, [amount, burst, amount, overage]).into()
+                limit_json(algorithm, [amount, burst, amount, overage]).into()
             };
             if all.insert(name.to_owned(), plan).is_some() {
                 return Err(Problem::invalid(format!("two plans have the name {name:?}")));
@@ -149,9 +152,9 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     }
     let mut overrides = stored["overrides"].as_object().cloned().unwrap_or_default();
     overrides.retain(|_, value| value.is_object());
-    overrides.extend(keys(form.one("deny")).into_iter().map(|key| (key, "deny".into())));
+    overrides.extend(parse_key_lines(form.first_value("deny")).into_iter().map(|key| (key, "deny".into())));
     policy.insert("overrides".to_owned(), overrides.into());
-    policy.insert("exempt".to_owned(), keys(form.one("exempt")).into());
+    policy.insert("exempt".to_owned(), parse_key_lines(form.first_value("exempt")).into());
     Ok(policy.into())
 }
 
@@ -172,7 +175,10 @@ mod tests {
             "overrides": { "vip": { "rate": "9/s" }, "bad": "deny" }, "plans": { "pro": { "rate": "50/s" } },
         });
         let shown = from_policy(&stored);
-        assert_eq!((shown.one("burst"), shown.one("exempt"), shown.one("deny")), ("9", "a*", "bad"));
+        assert_eq!(
+            (shown.first_value("burst"), shown.first_value("exempt"), shown.first_value("deny")),
+            ("9", "a*", "bad")
+        );
         assert_eq!(apply_form(&stored, &shown).unwrap(), stored);
         let edited = form(&[
             ("algorithm", "sliding_window"),
@@ -191,7 +197,7 @@ mod tests {
     #[test]
     fn ban_duration_is_shown_and_entered_with_a_unit() {
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "ban_ms": 900_000 });
-        assert_eq!(from_policy(&stored).one("ban_ms"), "15min");
+        assert_eq!(from_policy(&stored).first_value("ban_ms"), "15min");
         let saved = |ban| apply_form(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
         let bans = ["2h", ""].map(|ban| saved(ban).unwrap()["ban_ms"].as_u64());
         assert_eq!((bans, saved("3600").is_err()), ([Some(7_200_000), None], true));
@@ -210,7 +216,7 @@ mod tests {
         let limit = json!({ "rate": "2/s", "burst": 2 });
         let shown =
             from_policy(&json!({ "algorithm": "token_bucket", "rate": "2/s", "burst": 2, "plans": { "pro": limit } }));
-        assert_eq!([shown.one("burst"), shown.one("plan_burst")], ["", ""]);
+        assert_eq!([shown.first_value("burst"), shown.first_value("plan_burst")], ["", ""]);
     }
 
     #[test]

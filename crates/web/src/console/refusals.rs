@@ -46,17 +46,22 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Permission::Support))?;
+    session.authorize(Unbound(Permission::Support))?;
     let selection = refusal_list::parse_filter(&shown.policy, &shown.order)?;
     let search = RefusalSearch { text: shown.q.trim().to_owned(), only_parts: false, selection };
-    let table =
-        table(&console.api, &session, refusal_list::collect_refusals(&console.api, &search).await?, deadline).await;
-    Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
+    let table = build_refusal_table(
+        &console.api,
+        &session,
+        refusal_list::collect_refusals(&console.api, &search).await?,
+        deadline,
+    )
+    .await;
+    Ok(session.render_page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
 /// Returns the searches for the keys that contain `text` anywhere, and for those that have one of the `customers` as a
 /// complete segment.
-pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<RefusalSearch> {
+pub fn build_searches(text: Option<&str>, customers: &[&str]) -> Vec<RefusalSearch> {
     let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
     wanted
         .map(|(text, only_parts)| RefusalSearch { text: text.to_owned(), only_parts, ..RefusalSearch::default() })
@@ -72,14 +77,14 @@ pub async fn find(
     let lists = try_join_all(searches.iter().map(|search| refusal_list::collect_refusals(app, search))).await?;
     let mut all = RefusalsBody::default();
     for RefusalsBody { data, incomplete, warnings } in lists {
-        add_new(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
-        add_new(&mut all.incomplete, incomplete, String::clone);
-        add_new(&mut all.warnings, warnings, String::clone);
+        extend_unique(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
+        extend_unique(&mut all.incomplete, incomplete, String::clone);
+        extend_unique(&mut all.warnings, warnings, String::clone);
     }
-    Ok(table(app, session, all, deadline).await)
+    Ok(build_refusal_table(app, session, all, deadline).await)
 }
 
-fn add_new<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T) -> K) {
+fn extend_unique<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T) -> K) {
     let known = Vec::from_iter(all.iter().map(&identity));
     all.extend(more.into_iter().filter(|it| !known.contains(&identity(it))));
 }
@@ -100,7 +105,7 @@ pub async fn most_refused_keys(
     found.data.truncate(POLICY_REFUSALS_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
     found.warnings.clear();
-    Ok((table(app, session, found, deadline).await, has_more))
+    Ok((build_refusal_table(app, session, found, deadline).await, has_more))
 }
 
 /// Returns whether a limit has refused exactly this key in the last day.
@@ -111,19 +116,25 @@ pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
     found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 
-async fn table(app: &App, session: &ConsoleSession, found: RefusalsBody, deadline: Instant) -> RefusalTable {
+async fn build_refusal_table(
+    app: &App,
+    session: &ConsoleSession,
+    found: RefusalsBody,
+    deadline: Instant,
+) -> RefusalTable {
     let state = async |row: &RefusedBody| {
         let Some(policy) = app.service.cached_policy(&row.policy) else {
             return RefusedKeyState { may_reset: false, may_ban: false, ban: BanState::Over };
         };
         let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;
-        let ban = if may_be_banned { ban_of(app, &policy, &row.key, deadline).await } else { BanState::Unknown };
+        let ban =
+            if may_be_banned { read_ban_state(app, &policy, &row.key, deadline).await } else { BanState::Unknown };
         RefusedKeyState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
     };
     RefusalTable { states: join_all(found.data.iter().map(state)).await, found }
 }
 
-async fn ban_of(app: &App, policy: &Policy, key: &str, deadline: Instant) -> BanState {
+async fn read_ban_state(app: &App, policy: &Policy, key: &str, deadline: Instant) -> BanState {
     match query_usage(app, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
         Ok(Some(left_ms)) if !policy.spec.is_shadow => BanState::Running { left_ms },
         Ok(_) => BanState::Over,
@@ -131,15 +142,15 @@ async fn ban_of(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Ban
     }
 }
 
-pub async fn reset(
+pub async fn reset_key(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let caller = session.check(Either(Permission::Policies, Permission::Support))?;
-    let key = form.one("key");
+    let caller = session.authorize(Either(Permission::Policies, Permission::Support))?;
+    let key = form.first_value("key");
     audit::add_event_detail("key", key);
     reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
     Ok(pages::key_actions::redirect_back(&form, key, "filled"))

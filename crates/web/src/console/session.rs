@@ -36,48 +36,50 @@ pub struct ConsoleSession {
 
 impl ConsoleSession {
     /// Checks that the session has the access that the equivalent API operation requires.
-    pub fn check(&self, access: impl Into<AccessRequirement>) -> Result<Caller, Problem> {
+    pub fn authorize(&self, access: impl Into<AccessRequirement>) -> Result<Caller, Problem> {
         self.caller.check_access(access.into())?;
         Ok(self.caller.clone())
     }
 
-    pub fn may(&self, right: Permission) -> bool {
+    pub fn has_permission(&self, right: Permission) -> bool {
         self.caller.check_access(AccessRequirement::Unbound(right)).is_ok()
     }
 
     pub fn may_reset(&self, policy: &Policy) -> bool {
-        self.may(Permission::Policies) || (self.may(Permission::Support) && policy.spec.kind.is_rate())
+        self.has_permission(Permission::Policies)
+            || (self.has_permission(Permission::Support) && policy.spec.kind.is_rate())
     }
 
     pub fn may_ban(&self, policy: &Policy) -> bool {
-        self.may(Permission::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
+        self.has_permission(Permission::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
     }
 
     /// Like [`ConsoleSession::if_permitted`], for a section of a customer's page, which the permission `support` may
     /// also see.
     pub async fn if_permitted_or_support<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
-        self.if_permitted(if self.may(right) { right } else { Permission::Support }, read).await
+        self.if_permitted(if self.has_permission(right) { right } else { Permission::Support }, read).await
     }
 
     /// Runs `read` only if the session has the permission, and otherwise returns `None`.
     pub async fn if_permitted<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
-        if self.may(right) { Some(read.await) } else { None }
+        if self.has_permission(right) { Some(read.await) } else { None }
     }
 
-    pub fn page(&self, link: NavLink, content: Markup) -> Markup {
-        self.page_in(link, link.name, content)
+    pub fn render_page(&self, link: NavLink, content: Markup) -> Markup {
+        self.render_subpage(link, link.name, content)
     }
 
     /// Renders a subpage of a navigation link. The navigation lists only the pages that the session may open.
-    pub fn page_in(&self, link: NavLink, title: &str, content: Markup) -> Markup {
+    pub fn render_subpage(&self, link: NavLink, title: &str, content: Markup) -> Markup {
         let links: Vec<NavLink> = pages::LINKS
             .iter()
-            .filter(|(_, rights)| rights.iter().any(|right| self.may(*right)))
+            .filter(|(_, rights)| rights.iter().any(|right| self.has_permission(*right)))
             .map(|(link, _)| *link)
             .chain([pages::REFERENCE])
             .collect();
         let sign_out = self.has_token.then(|| "/console/sign-out".to_owned());
-        PageLayout { links: &links, current: link.name, sign_out, ..pages::frame(title) }.around(&content)
+        PageLayout { links: &links, current: link.name, sign_out, ..pages::base_layout(title) }
+            .render_with_content(&content)
     }
 }
 
@@ -89,7 +91,7 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<ConsoleSession, Response> {
         let client = request_context(&parts.extensions).client;
         let mut headers = parts.headers.clone();
-        let token = page::cookie(&parts.headers, COOKIE_NAME).and_then(bearer);
+        let token = page::cookie(&parts.headers, COOKIE_NAME).and_then(bearer_header);
         let has_token = token.is_some();
         if let Some(token) = token {
             headers.insert(AUTHORIZATION, token);
@@ -104,32 +106,32 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
         };
         match caller {
             Ok(caller) => Ok(ConsoleSession { caller, has_token }),
-            Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in(None)),
-            Err(problem) => Err(sign_in(Some(&problem))),
+            Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in_page_response(None)),
+            Err(problem) => Err(sign_in_page_response(Some(&problem))),
         }
     }
 }
 
-fn bearer(token: &str) -> Option<HeaderValue> {
+fn bearer_header(token: &str) -> Option<HeaderValue> {
     HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).ok()
 }
 
-fn sign_in(why: Option<&Problem>) -> Response {
+fn sign_in_page_response(why: Option<&Problem>) -> Response {
     let status = why.map_or(StatusCode::UNAUTHORIZED, |problem| problem.status);
-    (status, pages::frame("Sign in").around(&pages::sign_in(why))).into_response()
+    (status, pages::base_layout("Sign in").render_with_content(&pages::render_sign_in_page(why))).into_response()
 }
 
 /// Stores the entered token in the cookie. It is validated when the next page loads.
-pub async fn open(State(console): State<Arc<Console>>, form: Form) -> Result<Response, ErrorPage> {
-    enter(&console, form.one("token").trim())
+pub async fn handle_sign_in(State(console): State<Arc<Console>>, form: Form) -> Result<Response, ErrorPage> {
+    set_cookie_and_redirect(&console, form.first_value("token").trim())
 }
 
-pub async fn close(State(console): State<Arc<Console>>) -> Result<Response, ErrorPage> {
-    enter(&console, "")
+pub async fn handle_sign_out(State(console): State<Arc<Console>>) -> Result<Response, ErrorPage> {
+    set_cookie_and_redirect(&console, "")
 }
 
-fn enter(console: &Console, token: &str) -> Result<Response, ErrorPage> {
-    let cookie = page::set_cookie(&console.api, "/console", COOKIE_NAME, token)?;
+fn set_cookie_and_redirect(console: &Console, token: &str) -> Result<Response, ErrorPage> {
+    let cookie = page::set_cookie_header(&console.api, "/console", COOKIE_NAME, token)?;
     Ok(([(SET_COOKIE, cookie)], Redirect::to("/console")).into_response())
 }
 
@@ -143,7 +145,7 @@ mod tests {
     fn session_cookie_is_converted_to_a_bearer_token() {
         let mut headers = HeaderMap::new();
         headers.insert("cookie", HeaderValue::from_static("a=b; onceward-console=secret; c=d"));
-        let token = page::cookie(&headers, COOKIE_NAME).and_then(bearer);
+        let token = page::cookie(&headers, COOKIE_NAME).and_then(bearer_header);
         assert_eq!(token, Some(HeaderValue::from_static("Bearer secret")));
         headers.insert("cookie", HeaderValue::from_static("onceward-console="));
         assert_eq!(page::cookie(&headers, COOKIE_NAME), None);

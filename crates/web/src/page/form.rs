@@ -44,25 +44,25 @@ impl Form {
 
     /// Returns the form as it was first shown, or `None` for a page from an older node, which doesn't include that.
     pub fn original(&self) -> Option<Form> {
-        serde_json::from_str(self.one(ORIGINAL_FIELD)).ok().map(Form)
+        serde_json::from_str(self.first_value(ORIGINAL_FIELD)).ok().map(Form)
     }
 
-    pub fn all<'f>(&'f self, name: &str) -> impl Iterator<Item = &'f str> {
+    pub fn values<'f>(&'f self, name: &str) -> impl Iterator<Item = &'f str> {
         self.0.iter().filter(move |(found, _)| found == name).map(|(_, value)| value.as_str())
     }
 
     pub fn has(&self, name: &str) -> bool {
-        self.all(name).next().is_some()
+        self.values(name).next().is_some()
     }
 
     /// Returns the first value of a field, or an empty string if there is none.
-    pub fn one(&self, name: &str) -> &str {
-        self.all(name).next().unwrap_or_default()
+    pub fn first_value(&self, name: &str) -> &str {
+        self.values(name).next().unwrap_or_default()
     }
 }
 
 /// Builds a query string from these parameters, leaving out the empty ones.
-pub fn query(parameters: &[(&str, &str)]) -> String {
+pub fn query_string(parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish()
 }

@@ -5,7 +5,7 @@ use onceward_api::limits::periods::KeyPeriodBody;
 use onceward_shard::time_zones;
 
 use super::{
-    text::{count, number},
+    text::{format_number, pluralize},
     ui::{Tone, badge, card},
     usage::UsageMeter,
 };
@@ -14,21 +14,21 @@ use super::{
 const PERIODS_SHOWN: usize = 13;
 
 /// Returns a card for each meter that has periods.
-pub fn cards<'m>(meters: impl IntoIterator<Item = &'m UsageMeter>) -> Markup {
+pub fn render_period_cards<'m>(meters: impl IntoIterator<Item = &'m UsageMeter>) -> Markup {
     html! {
         @for meter in meters.into_iter().filter(|meter| !meter.periods.is_empty()) {
             @let (latest, older) = meter.periods.split_at(meter.periods.len().min(PERIODS_SHOWN));
             (card(&format!("History of {}", meter.usage.policy), html! { span.quiet { "Time zone " (meter.zone) } }, html! {
-                (table(meter, latest))
+                (render_periods_table(meter, latest))
                 @if !older.is_empty() {
-                    details.fold { summary { (count(older.len() as u64, "older period")) } (table(meter, older)) }
+                    details.fold { summary { (pluralize(older.len() as u64, "older period")) } (render_periods_table(meter, older)) }
                 }
             }))
         }
     }
 }
 
-fn table(meter: &UsageMeter, periods: &[KeyPeriodBody]) -> Markup {
+fn render_periods_table(meter: &UsageMeter, periods: &[KeyPeriodBody]) -> Markup {
     let local = |instant: String| {
         let text = time_zones::format_local_time(&instant, &meter.zone).unwrap_or(instant);
         text.trim_end_matches(" 00:00:00").to_owned()
@@ -51,11 +51,11 @@ fn table(meter: &UsageMeter, periods: &[KeyPeriodBody]) -> Markup {
                         td data-label="From" { (local(period.start.to_string())) }
                         td data-label="Until" { (local(period.end.to_string())) }
                         td data-label="Plan" { (period.plan.as_deref().unwrap_or("–")) }
-                        td.number data-label="Included" { (number(period.limit)) }
-                        td.number data-label="Used" { (number(period.charged)) }
-                        @if has_debt { td.number data-label="Carried debt" { (number(period.carried_debt)) } }
-                        @if has_prepaid { td.number data-label="Credits" { (number(period.prepaid)) } }
-                        @if has_overage { td.number data-label="Overage" { (number(period.overage)) } }
+                        td.number data-label="Included" { (format_number(period.limit)) }
+                        td.number data-label="Used" { (format_number(period.charged)) }
+                        @if has_debt { td.number data-label="Carried debt" { (format_number(period.carried_debt)) } }
+                        @if has_prepaid { td.number data-label="Credits" { (format_number(period.prepaid)) } }
+                        @if has_overage { td.number data-label="Overage" { (format_number(period.overage)) } }
                         td data-label="Status" { @if period.is_final { "Final" } @else { (badge(Tone::Info, "Open")) } }
                     }
                 }

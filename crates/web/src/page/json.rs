@@ -7,7 +7,7 @@ use maud::{Markup, html};
 /// the text is shown as it is.
 const INDENTED_BYTES_MAX: usize = 4 << 20;
 
-pub fn json(text: &[u8]) -> Markup {
+pub fn render_pretty_json(text: &[u8]) -> Markup {
     let text = String::from_utf8_lossy(text);
     html! { pre tabindex="0" { (indented(&text).as_deref().unwrap_or(&text)) } }
 }
@@ -70,6 +70,6 @@ mod tests {
     #[test]
     fn json_is_not_indented_if_that_would_make_it_too_large() {
         let deep = format!("{}{}1{}", "[".repeat(120), "1,".repeat(20_000), "]".repeat(120));
-        assert_eq!(json(deep.as_bytes()).into_string(), format!("<pre tabindex=\"0\">{deep}</pre>"));
+        assert_eq!(render_pretty_json(deep.as_bytes()).into_string(), format!("<pre tabindex=\"0\">{deep}</pre>"));
     }
 }

@@ -35,7 +35,7 @@ pub struct PageLayout<'p> {
 }
 
 impl PageLayout<'_> {
-    pub fn around(&self, content: &Markup) -> Markup {
+    pub fn render_with_content(&self, content: &Markup) -> Markup {
         let file = |name: &str| format!("{}/assets/{name}", self.root);
         let layout = if self.links.is_empty() { "alone" } else { self.root.trim_start_matches('/') };
         html! {

@@ -25,8 +25,8 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-pub use form::{Form, query};
-pub use json::json;
+pub use form::{Form, query_string};
+pub use json::render_pretty_json;
 pub use layout::{NavLink, PageLayout};
 use onceward_api::App;
 use onceward_http::{
@@ -66,7 +66,7 @@ pub async fn security_middleware(request: Request, next: Next) -> Response {
 }
 
 /// Serves a static asset. The file names contain a version, so browsers may cache them.
-pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response, Problem> {
+pub async fn serve_asset(PathSegments(file): PathSegments<String>) -> Result<Response, Problem> {
     let (kind, text) = match file.as_str() {
         STYLE => ("text/css", include_str!("../../assets/style.css")),
         HTMX => ("text/javascript", include_str!("../../assets/htmx-2.0.11.min.js")),
@@ -93,7 +93,7 @@ pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 }
 
 /// Builds a `Set-Cookie` value that stores a token in an `HttpOnly` session cookie. An empty value removes the cookie.
-pub fn set_cookie(app: &App, root: &str, name: &str, value: &str) -> Result<HeaderValue, Problem> {
+pub fn set_cookie_header(app: &App, root: &str, name: &str, value: &str) -> Result<HeaderValue, Problem> {
     let is_https = app.frontend.settings.tls.cert.is_some()
         || app.webhooks.portal_url.as_ref().is_some_and(|url| url.starts_with("https:"));
     let secure = if is_https { "; Secure" } else { "" };

@@ -7,25 +7,25 @@ use onceward_api::{instant::Instant, now_ms};
 pub const NONE: &str = "–";
 
 /// Turns an error message into a sentence, with a capital letter and a full stop.
-pub fn sentence(text: &str) -> String {
+pub fn to_sentence(text: &str) -> String {
     let mut chars = text.chars();
     let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     format!("{first}{}.", chars.as_str())
 }
 
-pub fn time(wall_ms: u64) -> Markup {
-    instant(Instant::from_wall_ms(wall_ms))
+pub fn relative_time(wall_ms: u64) -> Markup {
+    relative_instant(Instant::from_wall_ms(wall_ms))
 }
 
 /// Renders an instant as a relative time like "3 min ago", with the exact time in a tooltip. `live.js` keeps the text
 /// up to date.
-pub fn instant(at: Instant) -> Markup {
+pub fn relative_instant(at: Instant) -> Markup {
     html! { time datetime=(at.to_string()) title=(local_time_text(at, "UTC")) { (relative_time_text(at.wall_ms(), now_ms())) } }
 }
 
 /// Like [`instant`], but also shows the exact time, because a phone has no tooltips.
 pub fn exact_instant(at: Instant) -> Markup {
-    html! { (instant(at)) div.quiet { (local_time_text(at, "UTC")) } }
+    html! { (relative_instant(at)) div.quiet { (local_time_text(at, "UTC")) } }
 }
 
 pub fn exact_time(wall_ms: u64) -> Markup {
@@ -33,7 +33,7 @@ pub fn exact_time(wall_ms: u64) -> Markup {
 }
 
 /// Renders an instant as the local time in a time zone.
-pub fn instant_in(at: Instant, zone: &str) -> Markup {
+pub fn instant_in_zone(at: Instant, zone: &str) -> Markup {
     html! { time datetime=(at.to_string()) { (local_time_text(at, zone)) } }
 }
 
@@ -49,12 +49,12 @@ fn relative_time_text(wall_ms: u64, now_ms: u64) -> String {
         seconds @ ..60 => format!("{seconds} s"),
         60..5_400 => format!("{} min", rounded(60)),
         5_400..172_800 => format!("{} h", rounded(3_600)),
-        _ => count(rounded(86_400), "day"),
+        _ => pluralize(rounded(86_400), "day"),
     };
     if wall_ms > now_ms { format!("in {span}") } else { format!("{span} ago") }
 }
 
-pub fn number(value: u64) -> String {
+pub fn format_number(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::new();
     for (at, digit) in digits.chars().enumerate() {
@@ -67,32 +67,32 @@ pub fn number(value: u64) -> String {
 }
 
 /// Formats a number with its noun, which gets an "s" in the plural.
-pub fn count(value: u64, noun: &str) -> String {
-    format!("{} {noun}{}", number(value), if value == 1 { "" } else { "s" })
+pub fn pluralize(value: u64, noun: &str) -> String {
+    format!("{} {noun}{}", format_number(value), if value == 1 { "" } else { "s" })
 }
 
 /// Formats a rate, with one decimal if it is below 100.
-pub fn decimal(value: f64) -> String {
-    if value > 0.0 && value < 100.0 { format!("{value:.1}") } else { number(value.round() as u64) }
+pub fn format_decimal(value: f64) -> String {
+    if value > 0.0 && value < 100.0 { format!("{value:.1}") } else { format_number(value.round() as u64) }
 }
 
-pub fn percent(part: u64, all: u64) -> String {
+pub fn format_percent(part: u64, all: u64) -> String {
     if all == 0 { NONE.to_owned() } else { format!("{:.1}%", part as f64 * 100.0 / all as f64) }
 }
 
 /// Formats a duration in the largest unit of which it has at least two.
-pub fn duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
     match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
-        Some((unit_ms, unit)) => count((ms + unit_ms / 2) / unit_ms, unit),
-        None => count(ms.div_ceil(1_000), "second"),
+        Some((unit_ms, unit)) => pluralize((ms + unit_ms / 2) / unit_ms, unit),
+        None => pluralize(ms.div_ceil(1_000), "second"),
     }
 }
 
 /// Formats a rate from the API, like `100000/month`, with thousands separators.
-pub fn rate(text: &str) -> String {
+pub fn format_rate(text: &str) -> String {
     let grouped =
-        text.split_once('/').and_then(|(amount, per)| Some(format!("{}/{per}", number(amount.parse().ok()?))));
+        text.split_once('/').and_then(|(amount, per)| Some(format!("{}/{per}", format_number(amount.parse().ok()?))));
     grouped.unwrap_or_else(|| text.to_owned())
 }
 
@@ -110,10 +110,13 @@ mod tests {
 
     #[test]
     fn numbers_are_grouped_and_durations_have_one_unit() {
-        assert_eq!([7, 1_000, 12_345_678].map(number), ["7", "1,000", "12,345,678"]);
-        assert_eq!([percent(1, 8), percent(0, 0), rate("100000/month")], ["12.5%", NONE, "100,000/month"]);
+        assert_eq!([7, 1_000, 12_345_678].map(format_number), ["7", "1,000", "12,345,678"]);
         assert_eq!(
-            [1, 119_000, 3_599_000, 432_000_000].map(duration),
+            [format_percent(1, 8), format_percent(0, 0), format_rate("100000/month")],
+            ["12.5%", NONE, "100,000/month"]
+        );
+        assert_eq!(
+            [1, 119_000, 3_599_000, 432_000_000].map(format_duration),
             ["1 second", "119 seconds", "60 minutes", "5 days"]
         );
     }

@@ -4,9 +4,9 @@ use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
 
 use super::{
-    form::{ENCODED_FIELD, Form, ORIGINAL_FIELD, query},
+    form::{ENCODED_FIELD, Form, ORIGINAL_FIELD, query_string},
     icon::{self, Icon},
-    text::sentence,
+    text::to_sentence,
 };
 
 /// The severity of a badge or notice, which determines its colour.
@@ -45,7 +45,7 @@ pub fn heading(title: &str, about: impl Render, actions: impl Render) -> Markup 
 }
 
 /// Renders the link from a page back to the list that it belongs to.
-pub fn back(address: &str, name: &str) -> Markup {
+pub fn back_link(address: &str, name: &str) -> Markup {
     html! { a.back href=(address) { (icon::BACK) (name) } }
 }
 
@@ -59,7 +59,7 @@ pub fn badge(tone: Tone, text: impl Render) -> Markup {
 }
 
 /// Renders the status code of a response. 0 means that there was no response.
-pub fn status_code(code: u16) -> Markup {
+pub fn status_code_badge(code: u16) -> Markup {
     html! { span.code.good[(200..300).contains(&code)] { @if code == 0 { "No response" } @else { (code) } } }
 }
 
@@ -68,25 +68,25 @@ pub fn notice(tone: Tone, text: impl Render) -> Markup {
 }
 
 /// Renders the confirmation of a successful action.
-pub fn success(text: impl Render) -> Markup {
+pub fn success_notice(text: impl Render) -> Markup {
     html! { div role="status" { (notice(Tone::Good, text)) } }
 }
 
-pub fn error(problem: &Problem) -> Markup {
-    html! { div role="alert" { (notice(Tone::Bad, sentence(&problem.detail))) } }
+pub fn error_notice(problem: &Problem) -> Markup {
+    html! { div role="alert" { (notice(Tone::Bad, to_sentence(&problem.detail))) } }
 }
 
 /// Renders the content of an error page, with a link to `home`.
 pub fn error_page(problem: &Problem, home: &str, name: &str) -> Markup {
     html! {
         h1 { (problem.status.canonical_reason().unwrap_or("Error")) }
-        (error(problem))
+        (error_notice(problem))
         a.button href=(home) { (name) }
     }
 }
 
 /// Renders the placeholder for a list without rows.
-pub fn empty(icon: Icon, title: &str, hint: impl Render) -> Markup {
+pub fn empty_state(icon: Icon, title: &str, hint: impl Render) -> Markup {
     html! { div.empty { (icon) strong { (title) } p { (hint) } } }
 }
 
@@ -96,7 +96,7 @@ pub fn stat(name: &str, value: impl Render, note: impl Render) -> Markup {
 }
 
 /// Renders a text field with its label and its hint.
-pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
+pub fn text_field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
     let hint_id = format!("{name}-hint");
     html! {
         div.field {
@@ -108,7 +108,7 @@ pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
 }
 
 /// Renders a search form with one field, which is submitted with GET. `more` has its additional fields.
-pub fn search(action: &str, name: &str, label: &str, value: &str, more: impl Render) -> Markup {
+pub fn search_form(action: &str, name: &str, label: &str, value: &str, more: impl Render) -> Markup {
     html! {
         form.search method="get" action=(action) role="search" aria-label=(label) {
             (icon::SEARCH)
@@ -119,22 +119,22 @@ pub fn search(action: &str, name: &str, label: &str, value: &str, more: impl Ren
     }
 }
 
-pub fn hidden(name: &str, value: &str) -> Markup {
+pub fn hidden_field(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-/// Like [`hidden`], but keeps the exact value in a POST. Browsers alter line endings and NUL in fields, so a value with
+/// Like [`hidden_field`], but keeps the exact value in a POST. Browsers alter line endings and NUL in fields, so a value with
 /// control characters is encoded.
-pub fn hidden_exactly(name: &str, value: &str) -> Markup {
+pub fn lossless_hidden_field(name: &str, value: &str) -> Markup {
     match value.contains(char::is_control) {
-        true => hidden(ENCODED_FIELD, &query(&[(name, value)])),
-        false => hidden(name, value),
+        true => hidden_field(ENCODED_FIELD, &query_string(&[(name, value)])),
+        false => hidden_field(name, value),
     }
 }
 
-/// Renders the hidden field for [`Form::original`].
-pub fn original(form: &Form) -> Markup {
-    hidden(ORIGINAL_FIELD, &serde_json::json!(form.0).to_string())
+/// Renders the hidden field for [`Form::original_form_field`].
+pub fn original_form_field(form: &Form) -> Markup {
+    hidden_field(ORIGINAL_FIELD, &serde_json::json!(form.0).to_string())
 }
 
 /// A button that opens a form in a dialog. The dialog is a popover, which needs no JavaScript.
@@ -150,7 +150,7 @@ pub struct Dialog<'d> {
 }
 
 impl Dialog<'_> {
-    pub fn around(&self, body: Markup) -> Markup {
+    pub fn render_with_body(&self, body: Markup) -> Markup {
         let title_id = format!("{}-title", self.id);
         html! {
             button type="button" popovertarget=(self.id) { (self.opener) }
@@ -170,7 +170,7 @@ impl Dialog<'_> {
 
 /// Renders a stacked bar, whose parts are sized as shares of `total`. It is an SVG, because the CSP forbids inline
 /// styles.
-pub fn bar(parts: &[(&str, u64)], total: u64) -> Markup {
+pub fn stacked_bar(parts: &[(&str, u64)], total: u64) -> Markup {
     let share = |value: u64| (value as f64 * 100.0 / total.max(1) as f64).min(100.0);
     let mut before = 0_u64;
     let placed = parts.iter().map(|&(class, value)| {
@@ -189,6 +189,6 @@ pub fn bar(parts: &[(&str, u64)], total: u64) -> Markup {
 }
 
 /// Renders one entry of a `ul.legend`. The CSS class gives it its colour.
-pub fn legend(class: &str, name: &str, value: &str) -> Markup {
+pub fn legend_entry(class: &str, name: &str, value: &str) -> Markup {
     html! { li { i class=(class) {} (name) " " strong { (value) } } }
 }

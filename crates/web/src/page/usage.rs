@@ -16,15 +16,15 @@ use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
 use super::{
-    text::{self, count, duration, instant_in, number},
-    ui::{Tone, badge, bar},
+    text::{self, format_duration, format_number, instant_in_zone, pluralize},
+    ui::{Tone, badge, stacked_bar},
 };
 
 /// The usage percentage from which a meter shows a warning colour.
 const WARN_AT_PERCENT: u64 = 80;
 
 /// Returns the display name of an algorithm, given its name in the API.
-pub fn kind(algorithm: &str) -> &'static str {
+pub fn algorithm_display_name(algorithm: &str) -> &'static str {
     match algorithm {
         "sliding_window" => "Sliding window",
         "calendar" => "Calendar quota",
@@ -36,11 +36,11 @@ pub fn kind(algorithm: &str) -> &'static str {
 /// Formats the limit of a plan or an override.
 pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
     let Override::Limit { rate, burst } = given else { return "Denied".to_owned() };
-    match spec.kind.rate_text(rate).as_deref().map(text::rate) {
-        None => format!("{} at once", number(burst)),
+    match spec.kind.rate_text(rate).as_deref().map(text::format_rate) {
+        None => format!("{} at once", format_number(burst)),
         Some(_) if burst == 0 => "Prepaid".to_owned(),
         Some(text) if burst == rate.amount => text,
-        Some(text) => format!("{text}, burst {}", number(burst)),
+        Some(text) => format!("{text}, burst {}", format_number(burst)),
     }
 }
 
@@ -50,7 +50,7 @@ pub fn plan_text(spec: &PolicySpec, plan: Option<&str>) -> String {
     match (limit_text(spec, given), spec.overage("", plan)) {
         (limit, 0) => limit,
         (limit, UNLIMITED) => format!("{limit}, unlimited overage"),
-        (limit, units) => format!("{limit}, overage up to {}", number(units)),
+        (limit, units) => format!("{limit}, overage up to {}", format_number(units)),
     }
 }
 
@@ -93,14 +93,14 @@ impl UsageMeter {
     }
 
     /// Returns the assigned plan if the key's checks specify a different one.
-    pub fn overruled_plan(&self) -> Option<&str> {
+    pub fn overridden_assigned_plan(&self) -> Option<&str> {
         let (assigned, counted) = (self.usage.assignment.as_ref()?.plan.as_deref()?, self.usage.plan.as_deref()?);
         (assigned != counted).then_some(assigned)
     }
 
     /// Returns the remaining tokens if this is a token bucket. Only those are meaningful, because after a change of the
     /// limit, the difference is not what the key has used.
-    fn tokens(&self) -> Option<u64> {
+    fn remaining_tokens(&self) -> Option<u64> {
         let UsageBody { algorithm, limit, used, reserved, .. } = self.usage;
         (algorithm == "token_bucket").then(|| limit.saturating_sub(used).saturating_sub(reserved))
     }
@@ -108,10 +108,10 @@ impl UsageMeter {
     /// Renders the usage in a few words.
     pub fn summary(&self) -> Markup {
         let limit = self.usage.limit;
-        match self.tokens() {
+        match self.remaining_tokens() {
             _ if self.usage.banned_for_ms.is_some() => badge(self.tone(true, true), "Banned"),
-            Some(tokens) => html! { (number(tokens)) " of " (count(limit, "token")) " left" },
-            None => html! { (number(self.usage.used)) " of " (number(limit)) },
+            Some(tokens) => html! { (format_number(tokens)) " of " (pluralize(limit, "token")) " left" },
+            None => html! { (format_number(self.usage.used)) " of " (format_number(limit)) },
         }
     }
 
@@ -121,7 +121,7 @@ impl UsageMeter {
     }
 
     /// Renders the meter, with `name` as its heading and `footer` below it.
-    pub fn show(&self, name: impl Render, footer: impl Render) -> Markup {
+    pub fn to_markup(&self, name: impl Render, footer: impl Render) -> Markup {
         let usage = &self.usage;
         html! {
             div.meter {
@@ -135,14 +135,14 @@ impl UsageMeter {
                     p.quiet { "Requests are not counted." }
                 } @else if let Some(ms) = usage.banned_for_ms {
                     p.amount { strong { "Banned" } }
-                    (bar(&[(self.tone(true, true).class(), 1)], 1))
-                    p.quiet { (self.denial()) " for another " (duration(ms)) "." }
+                    (stacked_bar(&[(self.tone(true, true).class(), 1)], 1))
+                    p.quiet { (self.always_denied_text()) " for another " (format_duration(ms)) "." }
                 } @else if let Some(allowance) = self.allowance() {
-                    (self.tokens().map_or_else(|| self.amounts(allowance), |tokens| self.bucket(tokens)))
+                    (self.remaining_tokens().map_or_else(|| self.render_quota_or_slots(allowance), |tokens| self.render_token_bucket(tokens)))
                 } @else {
                     p.amount { strong { "No access" } }
-                    (bar(&[(self.tone(true, true).class(), 1)], 1))
-                    p.quiet { (self.denial()) "." }
+                    (stacked_bar(&[(self.tone(true, true).class(), 1)], 1))
+                    p.quiet { (self.always_denied_text()) "." }
                 }
                 (footer)
             }
@@ -159,35 +159,35 @@ impl UsageMeter {
         }
     }
 
-    fn reached(&self) -> Markup {
+    fn limit_reached_badge(&self) -> Markup {
         badge(self.tone(true, true), if self.is_shadow { "Would refuse" } else { "Limit reached" })
     }
 
-    fn denial(&self) -> &'static str {
+    fn always_denied_text(&self) -> &'static str {
         if self.is_shadow { "Every request would be denied" } else { "Every request is denied" }
     }
 
     /// Renders a token bucket. The bar shows the missing tokens, so that a full bar means the same as for a quota.
-    fn bucket(&self, tokens: u64) -> Markup {
+    fn render_token_bucket(&self, tokens: u64) -> Markup {
         let UsageBody { limit, reserved, debt, more_after_ms, reset_after_ms, .. } = self.usage;
         let is_low = u128::from(tokens) * 100 <= u128::from(limit) * u128::from(100 - WARN_AT_PERCENT);
         let (tone, missing) = (self.tone(is_low, tokens == 0), limit.saturating_sub(tokens).saturating_sub(reserved));
         html! {
             p.amount {
-                strong { (number(tokens)) } " of " (count(limit, "token")) " left "
-                @if tokens == 0 { (self.reached()) }
+                strong { (format_number(tokens)) } " of " (pluralize(limit, "token")) " left "
+                @if tokens == 0 { (self.limit_reached_badge()) }
             }
-            (bar(&[(tone.class(), missing), ("reserved", reserved)], limit))
+            (stacked_bar(&[(tone.class(), missing), ("reserved", reserved)], limit))
             ul.facts {
-                @if reserved > 0 { li { (number(reserved)) " reserved" } }
-                @if debt > 0 { li { (number(debt)) " over the limit" } }
-                @if let Some(ms) = more_after_ms.filter(|_| tokens < limit) { li { "Next token in " (duration(ms)) } }
-                @if reset_after_ms > 0 { li { "Refilled in " (duration(reset_after_ms)) } }
+                @if reserved > 0 { li { (format_number(reserved)) " reserved" } }
+                @if debt > 0 { li { (format_number(debt)) " over the limit" } }
+                @if let Some(ms) = more_after_ms.filter(|_| tokens < limit) { li { "Next token in " (format_duration(ms)) } }
+                @if reset_after_ms > 0 { li { "Refilled in " (format_duration(reset_after_ms)) } }
             }
         }
     }
 
-    fn amounts(&self, limit: u64) -> Markup {
+    fn render_quota_or_slots(&self, limit: u64) -> Markup {
         let UsageBody { used, remaining, reserved, debt, reset_after_ms, period, algorithm, billing, .. } = self.usage;
         let is_slots = algorithm == "concurrency";
         // A leased slot is already counted in `used`.
@@ -196,27 +196,27 @@ impl UsageMeter {
         let tone = self.tone(percent >= WARN_AT_PERCENT, remaining == 0);
         html! {
             p.amount {
-                strong { (number(used)) } @if limit > 0 { " of " (number(limit)) } @if is_slots { " in use" } @else { " used" } " "
-                @if remaining == 0 { (self.reached()) } @else if limit > 0 { span.share { (percent) "%" } }
+                strong { (format_number(used)) } @if limit > 0 { " of " (format_number(limit)) } @if is_slots { " in use" } @else { " used" } " "
+                @if remaining == 0 { (self.limit_reached_badge()) } @else if limit > 0 { span.share { (percent) "%" } }
             }
-            @if limit > 0 { (bar(&[(tone.class(), used), ("reserved", reserved)], limit)) }
+            @if limit > 0 { (stacked_bar(&[(tone.class(), used), ("reserved", reserved)], limit)) }
             ul.facts {
-                @if self.overage_cap != UNLIMITED && limit > 0 { li { (number(remaining)) " remaining" } }
+                @if self.overage_cap != UNLIMITED && limit > 0 { li { (format_number(remaining)) " remaining" } }
                 @if let Some(billing) = billing {
-                    @if billing.credits > 0 || limit == 0 { li { (count(billing.credits, "credit")) " left" } }
-                    @if billing.prepaid > 0 { li { (number(billing.prepaid)) " paid by credits" } }
+                    @if billing.credits > 0 || limit == 0 { li { (pluralize(billing.credits, "credit")) " left" } }
+                    @if billing.prepaid > 0 { li { (format_number(billing.prepaid)) " paid by credits" } }
                     @if (1..UNLIMITED).contains(&self.overage_cap) {
-                        li { (number(billing.overage)) " of " (number(self.overage_cap)) " overage" }
+                        li { (format_number(billing.overage)) " of " (format_number(self.overage_cap)) " overage" }
                     } @else if billing.overage > 0 || self.overage_cap > 0 {
-                        li { (number(billing.overage)) " overage" }
+                        li { (format_number(billing.overage)) " overage" }
                     }
                 }
-                @if reserved > 0 { li { (number(reserved)) " reserved" } }
-                @if debt > 0 { li { (number(debt)) " over the limit" } }
+                @if reserved > 0 { li { (format_number(reserved)) " reserved" } }
+                @if debt > 0 { li { (format_number(debt)) " over the limit" } }
                 @if let Some(period) = period.filter(|_| limit > 0) {
-                    li.period { "Resets in " (duration(reset_after_ms)) ", " (instant_in(period.end, &self.zone)) }
+                    li.period { "Resets in " (format_duration(reset_after_ms)) ", " (instant_in_zone(period.end, &self.zone)) }
                 } @else if limit > 0 && !is_slots && reset_after_ms > 0 {
-                    li { "Resets in " (duration(reset_after_ms)) }
+                    li { "Resets in " (format_duration(reset_after_ms)) }
                 }
             }
         }

@@ -69,33 +69,37 @@ pub struct DeliveryReader<'d> {
 }
 
 impl DeliveryReader<'_> {
-    fn names(self) -> (AppRef, EndpointRef) {
+    fn app_and_endpoint_refs(self) -> (AppRef, EndpointRef) {
         (AppRef::Id(self.owner), EndpointRef::Id(self.endpoint.id))
     }
 
     pub async fn health(self) -> Result<EndpointHealth, Problem> {
         let (last_attempt, slowed) =
-            tokio::join!(self.last_attempt(), slowed_endpoints::find(self.app, Some(self.owner)));
-        Ok(EndpointHealth { last_attempt: last_attempt?, slowed: slowed.get(&self.key()).copied() })
+            tokio::join!(self.last_attempt(), slowed_endpoints::query_throttled_endpoints(self.app, Some(self.owner)));
+        Ok(EndpointHealth { last_attempt: last_attempt?, slowed: slowed.get(&self.endpoint_key()).copied() })
     }
 
-    fn key(self) -> EndpointKey {
+    fn endpoint_key(self) -> EndpointKey {
         EndpointKey { app: self.owner, endpoint: self.endpoint.id }
     }
 
     /// Returns the endpoint's last attempt, unless that went to a previous URL.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
-        let mut found = self.attempts(AttemptFilter::default(), newest(None, 1)).await?;
+        let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
         Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.url))
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
     pub async fn attempts_before(self, before: &str, count: u32) -> Result<ListPage<AttemptView>, Problem> {
-        self.attempts(AttemptFilter::default(), newest(DeliveryAttemptId::parse(before).map(|id| id.0), count)).await
+        self.attempts(
+            AttemptFilter::default(),
+            newest_first_page(DeliveryAttemptId::parse(before).map(|id| id.0), count),
+        )
+        .await
     }
 
     async fn latest_attempts(self, count: u32) -> Result<Vec<AttemptView>, Problem> {
-        Ok(self.attempts(AttemptFilter::default(), newest(None, count)).await?.items)
+        Ok(self.attempts(AttemptFilter::default(), newest_first_page(None, count)).await?.items)
     }
 
     pub async fn stats(self) -> Result<EndpointStats, Problem> {
@@ -105,7 +109,7 @@ impl DeliveryReader<'_> {
         times.sort_unstable();
         let (mut messages, since_wall_ms) = (Tally::default(), now_ms().saturating_sub(DAY_MS));
         for _ in 0..QUERIES_MAX {
-            let ((app, endpoint), before) = (self.names(), messages.next);
+            let ((app, endpoint), before) = (self.app_and_endpoint_refs(), messages.next);
             let query = WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms: u64::MAX, before };
             let counted: Tally = run_query(self.app, query, self.deadline).await?;
             messages.succeeded += counted.succeeded;
@@ -141,19 +145,19 @@ impl DeliveryReader<'_> {
         };
         let mut found = match (named, status_code, Name::parse(search)) {
             (Some(delivery), ..) => ListPage { items: vec![delivery], done: true, cursor: None },
-            (None, Some(code), _) => self.with_status_code(code, before).await?,
+            (None, Some(code), _) => self.list_by_status_code(code, before).await?,
             (None, None, Err(_)) if !search.is_empty() => ListPage { items: Vec::new(), done: true, cursor: None },
             (None, None, name) => {
                 let filter =
                     MessageFilter { event_types: name.ok().map(|name| vec![name]), ..MessageFilter::default() };
-                self.matching(filter, only_failed, before).await?
+                self.list_matching(filter, only_failed, before).await?
             }
         };
         found.items.retain(|delivery| !only_failed || delivery.has_failed());
         Ok(found)
     }
 
-    async fn matching(
+    async fn list_matching(
         self,
         filter: MessageFilter,
         only_failed: bool,
@@ -161,8 +165,8 @@ impl DeliveryReader<'_> {
     ) -> Result<ListPage<DeliveryRow>, Problem> {
         let mut found = ListPage { items: Vec::new(), done: false, cursor: before };
         for _ in 0..QUERIES_MAX {
-            let ((app, endpoint), filter) = (self.names(), filter.clone());
-            let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES_PER_PAGE });
+            let ((app, endpoint), filter) = (self.app_and_endpoint_refs(), filter.clone());
+            let page = newest_first_page(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES_PER_PAGE });
             let query =
                 WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
             let ListPage::<EndpointMessageView> { mut items, done, cursor } =
@@ -184,15 +188,16 @@ impl DeliveryReader<'_> {
             None => self.latest_attempts(2 * MESSAGES_PER_PAGE).await?,
             Some(_) => Vec::new(),
         };
-        let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message, &recent))).await?;
+        let items =
+            try_join_all(found.items.into_iter().map(|message| self.attach_last_attempt(message, &recent))).await?;
         Ok(ListPage { items, done: found.done, cursor: found.cursor })
     }
 
     /// Returns a page of the messages whose last attempt got this status code. The cursor is an attempt id.
-    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<ListPage<DeliveryRow>, Problem> {
+    async fn list_by_status_code(self, code: u16, before: Option<Id>) -> Result<ListPage<DeliveryRow>, Problem> {
         let filter = AttemptFilter { status_code_class: Some((code / 100) as u8), ..AttemptFilter::default() };
         let ListPage { items: attempts, done, cursor } =
-            self.attempts(filter, newest(before, MESSAGES_PER_PAGE)).await?;
+            self.attempts(filter, newest_first_page(before, MESSAGES_PER_PAGE)).await?;
         let mut items = Vec::new();
         for attempt in attempts.into_iter().filter(|attempt| attempt.response.status_code == code) {
             let delivery = self.find_delivery(MessageRef::Id(attempt.message)).await?;
@@ -209,7 +214,7 @@ impl DeliveryReader<'_> {
             Err(problem) if problem.code == Code::NotFound => return Ok(None),
             found => found?,
         };
-        let mut page = newest(None, PAGE_MAX);
+        let mut page = newest_first_page(None, PAGE_MAX);
         loop {
             let query =
                 WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
@@ -217,7 +222,7 @@ impl DeliveryReader<'_> {
             if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
                 let DeliveryView { status, next_attempt_wall_ms, blocks, .. } = *own;
                 let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks };
-                return self.with_attempt(message, &[]).await.map(Some);
+                return self.attach_last_attempt(message, &[]).await.map(Some);
             }
             if found.done {
                 return Ok(None);
@@ -240,7 +245,11 @@ impl DeliveryReader<'_> {
 
     /// Adds the last attempt to a message. `recent` has the endpoint's latest attempts, newest first, which are
     /// searched before a query is made.
-    async fn with_attempt(self, message: EndpointMessageView, recent: &[AttemptView]) -> Result<DeliveryRow, Problem> {
+    async fn attach_last_attempt(
+        self,
+        message: EndpointMessageView,
+        recent: &[AttemptView],
+    ) -> Result<DeliveryRow, Problem> {
         let has_ended = matches!(message.status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
         if !has_ended && !self.may_be_retrying(&message) {
             return Ok(DeliveryRow { message, last_attempt: None });
@@ -248,22 +257,22 @@ impl DeliveryReader<'_> {
         if let Some(attempt) = recent.iter().find(|attempt| attempt.message == message.message.id) {
             return Ok(DeliveryRow { message, last_attempt: Some(attempt.clone()) });
         }
-        let (app, endpoint) = self.names();
+        let (app, endpoint) = self.app_and_endpoint_refs();
         let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
-        let (id, page) = (MessageRef::Id(message.message.id), newest(None, 1));
+        let (id, page) = (MessageRef::Id(message.message.id), newest_first_page(None, 1));
         let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
         let mut found: ListPage<AttemptView> = run_query(self.app, query, self.deadline).await?;
         Ok(DeliveryRow { message, last_attempt: found.items.pop() })
     }
 
     async fn attempts(self, filter: AttemptFilter, page: PageRequest) -> Result<ListPage<AttemptView>, Problem> {
-        let (app, endpoint) = self.names();
+        let (app, endpoint) = self.app_and_endpoint_refs();
         run_query(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
     }
 }
 
 /// Returns a page of an application's endpoints, newest first, and the health of each.
-pub async fn endpoints(
+pub async fn list_endpoints_with_health(
     app: &App,
     owner: AppId,
     before: Option<Id>,
@@ -271,14 +280,16 @@ pub async fn endpoints(
 ) -> Result<(ListPage<EndpointView>, Vec<EndpointHealth>), Problem> {
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
-    let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
+    let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest_first_page(before, ENDPOINTS) };
     let found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
     let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { app, owner, endpoint, deadline }));
-    let (attempts, slowed) =
-        tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed_endpoints::find(app, Some(owner)));
+    let (attempts, slowed) = tokio::join!(
+        try_join_all(all.iter().map(|it| it.last_attempt())),
+        slowed_endpoints::query_throttled_endpoints(app, Some(owner))
+    );
     let health = |(it, last_attempt): (&DeliveryReader<'_>, _)| EndpointHealth {
         last_attempt,
-        slowed: slowed.get(&it.key()).copied(),
+        slowed: slowed.get(&it.endpoint_key()).copied(),
     };
     let health = all.iter().zip(attempts?).map(health).collect();
     Ok((found, health))
@@ -296,7 +307,8 @@ pub async fn attempts_of_message(
         let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(key.endpoint)), ..AttemptFilter::default() };
         WebhookQuery::AttemptsOfMessage { app: AppRef::Id(key.app), message: MessageRef::Id(message), filter, page }
     };
-    query_page(app, newest(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline).await
+    query_page(app, newest_first_page(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline)
+        .await
 }
 
 pub fn has_failed(attempt: &AttemptView) -> bool {
@@ -307,6 +319,6 @@ fn has_ended_undelivered(message: &EndpointMessageView) -> bool {
     matches!(message.status, DeliveryStatus::Failed | DeliveryStatus::Withheld)
 }
 
-fn newest(cursor: Option<Id>, limit: u32) -> PageRequest {
+fn newest_first_page(cursor: Option<Id>, limit: u32) -> PageRequest {
     PageRequest { cursor, backwards: false, descending: true, limit }
 }

@@ -51,36 +51,39 @@ impl Form {
     }
 
     /// Returns whether this is a polled endpoint, which has no URL.
-    pub fn polls(&self) -> bool {
-        self.one("polling") == "true"
+    pub fn is_polled_endpoint(&self) -> bool {
+        self.first_value("polling") == "true"
     }
 
-    pub fn has_type(&self, name: &str) -> bool {
-        self.all("eventTypes").any(|chosen| chosen == name)
+    pub fn has_event_type(&self, name: &str) -> bool {
+        self.values("eventTypes").any(|chosen| chosen == name)
     }
 
     /// Returns the API request body for the endpoint that the form describes. Fields that the user hasn't changed are
     /// left out.
-    pub fn endpoint(&self) -> Result<Vec<u8>, Problem> {
-        let original = self.original().map(|it| it.fields()).unwrap_or_default();
-        object(self.fields().into_iter().filter(|(name, json)| original.get(name) != Some(json)))
+    pub fn endpoint_body(&self) -> Result<Vec<u8>, Problem> {
+        let original = self.original().map(|it| it.json_fields()).unwrap_or_default();
+        to_json_object(self.json_fields().into_iter().filter(|(name, json)| original.get(name) != Some(json)))
     }
 
     /// Returns an API request body with only the fields that a preview needs.
     pub fn preview_body(&self) -> Result<Vec<u8>, Problem> {
-        object(
-            self.fields().into_iter().filter(|(name, _)| ["eventTypes", "filter", "template", "preset"].contains(name)),
+        to_json_object(
+            self.json_fields()
+                .into_iter()
+                .filter(|(name, _)| ["eventTypes", "filter", "template", "preset"].contains(name)),
         )
     }
 
     /// Returns the JSON text of each field. If no event type is chosen, the endpoint gets all of them.
-    fn fields(&self) -> BTreeMap<&'static str, String> {
-        let types = Some(BTreeSet::from_iter(self.all("eventTypes"))).filter(|types| !types.is_empty());
+    fn json_fields(&self) -> BTreeMap<&'static str, String> {
+        let types = Some(BTreeSet::from_iter(self.values("eventTypes"))).filter(|types| !types.is_empty());
         // Normalize as browsers do, which drop the line endings in an input and replace NUL.
-        let text = |name: &str| self.one(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim().to_owned();
+        let text =
+            |name: &str| self.first_value(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim().to_owned();
         let optional = |name: &str| Some(text(name)).filter(|text| !text.is_empty());
         let mut fields = vec![("description", json!(text("description"))), ("eventTypes", json!(types))];
-        fields.extend((!self.polls()).then(|| ("url", json!(text("url")))));
+        fields.extend((!self.is_polled_endpoint()).then(|| ("url", json!(text("url")))));
         fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
         // Anything that isn't a number stays a string, so that the API's validation reports the field.
         let rate = optional("throttleRate").map(|text| text.parse::<u64>().map_or(json!(text), |rate| json!(rate)));
@@ -93,14 +96,14 @@ impl Form {
                 "clientId": optional("oauth.clientId"),
                 "clientSecret": optional("oauth.clientSecret"),
                 "clientAuth": optional("oauth.clientAuth"),
-                "scopes": Vec::from_iter(self.one("oauth.scopes").split_whitespace()),
+                "scopes": Vec::from_iter(self.first_value("oauth.scopes").split_whitespace()),
                 "audience": optional("oauth.audience"),
                 "resource": optional("oauth.resource"),
             })
         });
         fields.extend(self.has("preset").then(|| ("oauth", json!(client))));
         let typed = ["filter", "template"].into_iter().filter(|name| self.has(name)).map(|name| {
-            let json = self.one(name).trim().replace('\r', "");
+            let json = self.first_value(name).trim().replace('\r', "");
             (name, if json.is_empty() { "null".to_owned() } else { json })
         });
         fields.into_iter().map(|(name, value)| (name, value.to_string())).chain(typed).collect()
@@ -108,14 +111,14 @@ impl Form {
 
     /// Returns the wall-clock time that lies as many hours back as the form's field `hours` says.
     pub fn since_wall_ms(&self) -> u64 {
-        let hours = self.one("hours").parse::<u64>().unwrap_or(HOURS_MAX).min(HOURS_MAX);
+        let hours = self.first_value("hours").parse::<u64>().unwrap_or(HOURS_MAX).min(HOURS_MAX);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         now.saturating_sub(hours * HOUR_MS)
     }
 }
 
 /// Joins members into a JSON object. Their texts stay as they were typed, so that numbers keep their digits.
-fn object(members: impl Iterator<Item = (&'static str, String)>) -> Result<Vec<u8>, Problem> {
+fn to_json_object(members: impl Iterator<Item = (&'static str, String)>) -> Result<Vec<u8>, Problem> {
     let checked = members.map(|(name, json)| {
         let fault = |error| FieldError { field: name.to_owned(), message: format!("must be JSON: {error}") };
         Ok((name, RawValue::from_string(json).map_err(|error| Problem::invalid_fields(vec![fault(error)]))?))

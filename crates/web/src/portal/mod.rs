@@ -46,50 +46,54 @@ use pages::{
     ErrorPage,
     endpoint::EndpointPage,
     endpoint_form::{self, FormOutcome},
-    page,
+    render_page,
 };
 use serde::Deserialize;
 use serde_json::json;
 use session::PortalSession;
-pub use session::enter;
+pub use session::set_cookie_and_redirect;
 use tokio::time::Instant;
 
 use crate::{page, page::Form};
 
-pub fn pages() -> PageRouter<App> {
+pub fn page_routes() -> PageRouter<App> {
     PageRouter::default()
-        .route("/portal", get(endpoints), Unaudited)
-        .route("/portal/session", post(session::open), Change(AuditSection::Cluster))
-        .route("/portal/sign-out", post(session::close), Change(AuditSection::Cluster))
-        .route("/portal/new", get(new_endpoint), Unaudited)
+        .route("/portal", get(endpoints_page), Unaudited)
+        .route("/portal/session", post(session::handle_sign_in), Change(AuditSection::Cluster))
+        .route("/portal/sign-out", post(session::handle_sign_out), Change(AuditSection::Cluster))
+        .route("/portal/new", get(new_endpoint_page), Unaudited)
         .route("/portal/new", post(create_endpoint), Change(AuditSection::Cluster))
         .route("/portal/new/preview", post(preview_page), Unaudited)
-        .route("/portal/event-types", get(event_types), Unaudited)
+        .route("/portal/event-types", get(event_types_page), Unaudited)
         .route("/portal/usage", get(usage_page), Unaudited)
         .route("/portal/endpoint/{endpoint}", get(endpoint_page), Secret(AuditSection::Cluster))
-        .route("/portal/endpoint/{endpoint}/state", get(state_part), Unaudited)
-        .route("/portal/endpoint/{endpoint}/stats", get(stats_part), Unaudited)
-        .route("/portal/endpoint/{endpoint}/messages", get(messages_part), Unaudited)
+        .route("/portal/endpoint/{endpoint}/state", get(status_fragment), Unaudited)
+        .route("/portal/endpoint/{endpoint}/stats", get(stats_fragment), Unaudited)
+        .route("/portal/endpoint/{endpoint}/messages", get(messages_fragment), Unaudited)
         .route("/portal/endpoint/{endpoint}/edit", get(edit_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(AuditSection::Cluster))
+        .route("/portal/endpoint/{endpoint}/edit", post(update_endpoint), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/edit/preview", post(preview_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/{action}", post(endpoint_action), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(AuditSection::Cluster))
-        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(AuditSection::Cluster))
+        .route(
+            "/portal/endpoint/{endpoint}/message/{message}/resend",
+            post(resend_message),
+            Change(AuditSection::Cluster),
+        )
+        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip_message), Change(AuditSection::Cluster))
         .with_guard(page::security_middleware)
-        .route("/portal/assets/{file}", get(page::asset), Unaudited)
+        .route("/portal/assets/{file}", get(page::serve_asset), Unaudited)
 }
 
-async fn endpoints(
+async fn endpoints_page(
     State(app): State<App>,
     session: PortalSession,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
-    let (found, health) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
-    Ok(page(
+    let (found, health) = deliveries::list_endpoints_with_health(&app, session.app.id, before, deadline).await?;
+    Ok(render_page(
         Some(&session),
         "Endpoints",
         pages::endpoints::content(&found, &health, &session.scoped_url("/portal/new")),
@@ -101,25 +105,30 @@ async fn usage_page(
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let meters = usage::meters(&app, &session.app.account(), deadline).await?;
-    Ok(page(Some(&session), "Usage", pages::usage::content(&meters)))
+    let meters = usage::read_account_meters(&app, &session.app.account(), deadline).await?;
+    Ok(render_page(Some(&session), "Usage", pages::usage::content(&meters)))
 }
 
 /// Returns the event types that the customer may see, sorted by name.
-async fn catalogue(app: &App, session: &PortalSession, deadline: Instant) -> Result<Vec<EventTypeView>, Problem> {
-    event_type::collect_unarchived(app, |found| session.sees(&found.spec).then_some(found), deadline).await
+async fn visible_event_types(
+    app: &App,
+    session: &PortalSession,
+    deadline: Instant,
+) -> Result<Vec<EventTypeView>, Problem> {
+    event_type::collect_unarchived(app, |found| session.may_see_event_type(&found.spec).then_some(found), deadline)
+        .await
 }
 
-async fn event_types(
+async fn event_types_page(
     State(app): State<App>,
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let all = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Event types", pages::event_types::content(&all)))
+    let all = visible_event_types(&app, &session, deadline).await?;
+    Ok(render_page(Some(&session), "Event types", pages::event_types::content(&all)))
 }
 
-async fn new_endpoint(
+async fn new_endpoint_page(
     State(app): State<App>,
     session: PortalSession,
     uri: Uri,
@@ -135,8 +144,8 @@ async fn create_endpoint(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let made = match form.endpoint().and_then(|body| endpoint::parse(&body)) {
-        Ok(described) => endpoint::create(&app, ResourceOwner(session.owner()), described, None, deadline).await,
+    let made = match form.endpoint_body().and_then(|body| endpoint::parse(&body)) {
+        Ok(described) => endpoint::create(&app, ResourceOwner(session.app_ref()), described, None, deadline).await,
         Err(problem) => Err(problem),
     };
     match made {
@@ -156,7 +165,7 @@ async fn preview_page(
         Some(endpoint) => fetch_endpoint(&app, &session, endpoint, deadline).await?.spec.channels,
         None => None,
     };
-    let outcome = preview::preview_messages(&app, session.owner(), &form, channels, deadline).await;
+    let outcome = preview::preview_messages(&app, session.app_ref(), &form, channels, deadline).await;
     let outcome = outcome.map_or_else(FormOutcome::Refused, FormOutcome::Previewed);
     form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
 }
@@ -170,13 +179,13 @@ async fn form_page(
     outcome: FormOutcome,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
-    let types = catalogue(app, session, deadline).await?;
+    let types = visible_event_types(app, session, deadline).await?;
     let title = endpoint_form::title(original);
     let path = uri.path().trim_end_matches("/preview");
     let actions = [session.scoped_url(path), session.scoped_url(&format!("{path}/preview"))];
     let form = endpoint_form::content(actions, (form, original), &types, &outcome);
     let status = if let FormOutcome::Refused(problem) = outcome { problem.status } else { StatusCode::OK };
-    Ok((status, page(Some(session), title, form)).into_response())
+    Ok((status, render_page(Some(session), title, form)).into_response())
 }
 
 /// Parses the endpoint id or uid in a URL path.
@@ -190,7 +199,7 @@ async fn fetch_endpoint(
     endpoint: &str,
     deadline: Instant,
 ) -> Result<EndpointView, Problem> {
-    run_query(app, WebhookQuery::Endpoint { app: session.owner(), endpoint: parse_endpoint_ref(endpoint)? }, deadline)
+    run_query(app, WebhookQuery::Endpoint { app: session.app_ref(), endpoint: parse_endpoint_ref(endpoint)? }, deadline)
         .await
 }
 
@@ -205,7 +214,7 @@ async fn edit_page(
     form_page(&app, &session, &uri, (&form, Some(&form)), FormOutcome::None, deadline).await
 }
 
-async fn edit(
+async fn update_endpoint(
     State(app): State<App>,
     session: PortalSession,
     uri: Uri,
@@ -213,9 +222,10 @@ async fn edit(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let changed = match form.endpoint().and_then(|body| endpoint::parse_patch(&body)) {
+    let changed = match form.endpoint_body().and_then(|body| endpoint::parse_patch(&body)) {
         Ok(patch) => {
-            endpoint::patch(&app, ResourceOwner(session.owner()), parse_endpoint_ref(&endpoint)?, patch, deadline).await
+            endpoint::patch(&app, ResourceOwner(session.app_ref()), parse_endpoint_ref(&endpoint)?, patch, deadline)
+                .await
         }
         Err(problem) => Err(problem),
     };
@@ -253,7 +263,7 @@ impl PortalQuery {
     }
 }
 
-async fn messages(
+async fn render_message_list(
     app: &App,
     session: &PortalSession,
     endpoint: &EndpointView,
@@ -268,10 +278,10 @@ async fn messages(
         None => None,
     };
     let job = job.filter(|job| job.app == session.app.id);
-    Ok(pages::messages::list(endpoint.id, &found, shown, job.as_ref()))
+    Ok(pages::messages::render_list(endpoint.id, &found, shown, job.as_ref()))
 }
 
-async fn messages_part(
+async fn messages_fragment(
     State(app): State<App>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
@@ -279,10 +289,10 @@ async fn messages_part(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    Ok(messages(&app, &session, &found, &shown, deadline).await?)
+    Ok(render_message_list(&app, &session, &found, &shown, deadline).await?)
 }
 
-async fn state_part(
+async fn status_fragment(
     State(app): State<App>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
@@ -290,10 +300,10 @@ async fn state_part(
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     let health = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline }.health().await?;
-    Ok(pages::endpoint::state(&found, &health))
+    Ok(pages::endpoint::render_status_line(&found, &health))
 }
 
-async fn stats_part(
+async fn stats_fragment(
     State(app): State<App>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
@@ -312,20 +322,20 @@ async fn endpoint_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let types = catalogue(&app, &session, deadline).await?;
+    let types = visible_event_types(&app, &session, deadline).await?;
     let with_example = |event_type: &EventTypeView| endpoint_message::first_example_payload(event_type.clone()).is_ok();
     let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
         health: deliveries.health().await?,
         stats: deliveries.stats().await?,
-        secret: secret::newest_secret(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
-        headers: headers::fetch_headers(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
-        messages: messages(&app, &session, &found, &shown, deadline).await?,
+        secret: secret::newest_secret(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
+        headers: headers::fetch_headers(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
+        messages: render_message_list(&app, &session, &found, &shown, deadline).await?,
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
         shown: &shown,
     };
-    Ok(page(Some(&session), "Endpoint", shown.content()))
+    Ok(render_page(Some(&session), "Endpoint", shown.content()))
 }
 
 /// Handles the buttons on an endpoint's page.
@@ -337,7 +347,7 @@ async fn endpoint_action(
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?.id;
-    let (owner, endpoint) = (session.owner(), EndpointRef::Id(found));
+    let (owner, endpoint) = (session.app_ref(), EndpointRef::Id(found));
     let done = match action.as_str() {
         "enable" | "disable" => {
             let patch = EndpointPatch { disabled: Some(action == "disable"), ..EndpointPatch::default() };
@@ -354,7 +364,8 @@ async fn endpoint_action(
             "?done=rotated".to_owned()
         }
         "set-header" | "remove-header" => {
-            let (name, value) = (form.one("name").trim(), (action == "set-header").then(|| form.one("value").trim()));
+            let (name, value) =
+                (form.first_value("name").trim(), (action == "set-header").then(|| form.first_value("value").trim()));
             audit::add_event_detail("header", name);
             let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
             headers::store_headers(&app, (owner, endpoint), true, patch, deadline).await?;
@@ -362,12 +373,13 @@ async fn endpoint_action(
         }
         "example" => {
             let event_type =
-                Name::parse(form.one("eventType")).map_err(|_| Problem::invalid("choose an event type"))?;
+                Name::parse(form.first_value("eventType")).map_err(|_| Problem::invalid("choose an event type"))?;
             endpoint_message::publish_example(&app, owner, endpoint, event_type, None, deadline).await?;
             "?done=example".to_owned()
         }
         "recover" => {
-            let which = if form.one("which") == "missing" { JobSelection::Missing } else { JobSelection::Failed };
+            let which =
+                if form.first_value("which") == "missing" { JobSelection::Missing } else { JobSelection::Failed };
             let filter = MessageFilter { after_wall_ms: Some(form.since_wall_ms()), ..MessageFilter::default() };
             let start = StartJob { app: owner, endpoint, which, filter };
             let job: JobView = submit_action(&app, WebhookAction::StartJob(start), None, deadline).await?;
@@ -387,18 +399,22 @@ async fn message_page(
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     let query =
-        WebhookQuery::Message { app: session.owner(), message: parse_message_ref(&message)?, with_payload: true };
+        WebhookQuery::Message { app: session.app_ref(), message: parse_message_ref(&message)?, with_payload: true };
     let message_view: MessageView = run_query(&app, query, deadline).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
     let attempts = deliveries::attempts_of_message(&app, (key, message_view.id), &shown.before, deadline).await?;
-    Ok(page(Some(&session), "Message", pages::messages::message(&found, &message_view, &attempts, &shown.done)))
+    Ok(render_page(
+        Some(&session),
+        "Message",
+        pages::messages::render_message_page(&found, &message_view, &attempts, &shown.done),
+    ))
 }
 
 fn parse_message_ref(text: &str) -> Result<MessageRef, Problem> {
     MessageRef::parse(text).map_err(|_| Problem::not_found("there is no such message"))
 }
 
-async fn resend(
+async fn resend_message(
     State(app): State<App>,
     session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
@@ -406,7 +422,7 @@ async fn resend(
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
     let resend = Resend {
-        app: session.owner(),
+        app: session.app_ref(),
         message: parse_message_ref(&message)?,
         endpoint: parse_endpoint_ref(&endpoint)?,
     };
@@ -414,7 +430,7 @@ async fn resend(
     Ok(Redirect::to(&back))
 }
 
-async fn skip(
+async fn skip_message(
     State(app): State<App>,
     session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
@@ -422,7 +438,7 @@ async fn skip(
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
     let skip = SkipDelivery {
-        app: session.owner(),
+        app: session.app_ref(),
         message: parse_message_ref(&message)?,
         endpoint: parse_endpoint_ref(&endpoint)?,
     };

@@ -20,7 +20,7 @@ use url::form_urlencoded;
 
 use super::{
     pages,
-    pages::{ErrorPage, page},
+    pages::{ErrorPage, render_page},
     usage,
 };
 use crate::{page, page::Form};
@@ -36,7 +36,7 @@ pub struct PortalSession {
 }
 
 impl PortalSession {
-    pub fn owner(&self) -> AppRef {
+    pub fn app_ref(&self) -> AppRef {
         AppRef::Id(self.app.id)
     }
 
@@ -46,7 +46,7 @@ impl PortalSession {
     }
 
     /// Rejects a URL that was made for another application.
-    fn check_address(&self, uri: &Uri) -> Result<(), Problem> {
+    fn check_url_scope(&self, uri: &Uri) -> Result<(), Problem> {
         let mut parameters = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         if parameters.any(|(name, app)| name == "app" && app != self.app.id.to_string()) {
             let detail = "nothing was changed: this page belongs to one account, and the browser has opened the portal of \
@@ -56,7 +56,7 @@ impl PortalSession {
         Ok(())
     }
 
-    pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
+    pub fn may_see_event_type(&self, event_type: &EventTypeSpec) -> bool {
         self.caller.may_see_event_type(event_type)
     }
 }
@@ -67,7 +67,7 @@ impl FromRequestParts<App> for PortalSession {
     /// Authenticates the request, and responds with the sign-in page if it has no valid token.
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PortalSession, Response> {
         let Some(text) = page::cookie(&parts.headers, COOKIE_NAME).map(str::to_owned) else {
-            return Err(sign_in(None));
+            return Err(sign_in_page_response(None));
         };
         let context = request_context(&parts.extensions);
         let recognised = match Deadline::from_headers(&context, &parts.headers) {
@@ -77,7 +77,7 @@ impl FromRequestParts<App> for PortalSession {
         match recognised {
             Ok((token, view)) => {
                 // The fragments that htmx loads have no navigation, so skip this lookup for them.
-                let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
+                let shows_usage = !parts.headers.contains_key("hx-request") && usage::has_usage_page(app).await;
                 let session = PortalSession {
                     app: view.app.clone(),
                     shows_usage,
@@ -85,49 +85,52 @@ impl FromRequestParts<App> for PortalSession {
                     caller: Caller::from_portal_token(token, view),
                 };
                 audit::set_caller(&session.caller, true).await;
-                session.check_address(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
+                session.check_url_scope(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
             }
-            Err(problem) if problem.code == Code::Unauthorized => {
-                Err(sign_in(Some("This link is no longer valid. Open the page again from where you found the link.")))
-            }
+            Err(problem) if problem.code == Code::Unauthorized => Err(sign_in_page_response(Some(
+                "This link is no longer valid. Open the page again from where you found the link.",
+            ))),
             Err(problem) => Err(ErrorPage(problem).into_response()),
         }
     }
 }
 
-fn sign_in(why: Option<&str>) -> Response {
-    (StatusCode::UNAUTHORIZED, page(None, "Sign in", pages::sign_in(why))).into_response()
+fn sign_in_page_response(why: Option<&str>) -> Response {
+    (StatusCode::UNAUTHORIZED, render_page(None, "Sign in", pages::render_sign_in_page(why))).into_response()
 }
 
 /// Stores the token in the cookie, and redirects to the portal.
-pub fn enter(app: &App, token: &str) -> Result<Response, Problem> {
-    Ok(([(SET_COOKIE, page::set_cookie(app, "/portal", COOKIE_NAME, token)?)], Redirect::to("/portal")).into_response())
+pub fn set_cookie_and_redirect(app: &App, token: &str) -> Result<Response, Problem> {
+    Ok(([(SET_COOKIE, page::set_cookie_header(app, "/portal", COOKIE_NAME, token)?)], Redirect::to("/portal"))
+        .into_response())
 }
 
 /// Signs in with the token from a portal link.
-pub async fn open(
+pub async fn handle_sign_in(
     State(app): State<App>,
     Deadline(deadline): Deadline,
     client: ClientIp,
     form: Form,
 ) -> Result<Response, Response> {
-    let text = form.one("token").trim();
+    let text = form.first_value("token").trim();
     match customer::authenticate(&app.frontend, text, client.0, deadline).await {
-        Ok(_) => enter(&app, text).map_err(|problem| ErrorPage(problem).into_response()),
-        Err(problem) if problem.code == Code::Unauthorized => Err(sign_in(Some("This link is not valid."))),
+        Ok(_) => set_cookie_and_redirect(&app, text).map_err(|problem| ErrorPage(problem).into_response()),
+        Err(problem) if problem.code == Code::Unauthorized => {
+            Err(sign_in_page_response(Some("This link is not valid.")))
+        }
         Err(problem) => Err(ErrorPage(problem).into_response()),
     }
 }
 
 /// Signs out, and revokes the token.
-pub async fn close(
+pub async fn handle_sign_out(
     State(app): State<App>,
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
     submit_action::<()>(&app, WebhookAction::DeletePortalToken { token: session.token }, None, deadline).await?;
-    Ok(enter(&app, "")?)
+    Ok(set_cookie_and_redirect(&app, "")?)
 }
 
 /// An extractor for the client's IP address.

@@ -21,20 +21,23 @@ const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns whether a policy can be part of what customers buy. It needs plans or a calendar, without which it can't
 /// have assignments. It must not be a shadow policy, which limits nobody.
-fn may_be_sold(Policy { spec, .. }: &Policy) -> bool {
+fn is_customer_facing_policy(Policy { spec, .. }: &Policy) -> bool {
     !spec.is_shadow && (!spec.plans.is_empty() || spec.kind.calendar().is_some())
 }
 
 /// Returns whether the portal has a usage page. It doesn't if the cluster sells no limits, and is then only about
 /// webhooks.
-pub async fn is_offered(app: &App) -> bool {
-    app.service.list_policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
+pub async fn has_usage_page(app: &App) -> bool {
+    app.service
+        .list_policies(Instant::now() + POLICIES_TIMEOUT)
+        .await
+        .is_ok_and(|all| all.iter().any(is_customer_facing_policy))
 }
 
-pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<UsageMeter>, Problem> {
+pub async fn read_account_meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<UsageMeter>, Problem> {
     let (mut policies, gates) =
         tokio::try_join!(app.service.list_policies(deadline), app.service.list_gates(deadline))?;
-    policies.retain(may_be_sold);
+    policies.retain(is_customer_facing_policy);
     let mut by_account = BTreeSet::new();
     for limit in gates.iter().flat_map(|gate| &gate.spec.routes).flat_map(|route| &route.limits) {
         if limit.key.as_str() == "{account}" {
@@ -43,8 +46,9 @@ pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<U
     }
     let mut meters = Vec::new();
     for batch in policies.chunks(READ_CONCURRENCY) {
-        let read =
-            batch.iter().map(|policy| meter(app, policy, account, by_account.contains(policy.name.as_str()), deadline));
+        let read = batch.iter().map(|policy| {
+            read_account_meter(app, policy, account, by_account.contains(policy.name.as_str()), deadline)
+        });
         meters.extend(try_join_all(read).await?.into_iter().flatten());
     }
     Ok(meters)
@@ -52,7 +56,7 @@ pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<U
 
 /// Returns the account's meter, or `None` if the policy doesn't apply to it. `is_gated` says that a gate counts each
 /// account's requests under this policy.
-async fn meter(
+async fn read_account_meter(
     app: &App,
     policy: &Policy,
     account: &str,

@@ -2,12 +2,12 @@
 
 use maud::{Markup, html};
 
-use super::{APPLICATIONS, customer_path, open_portal};
+use super::{APPLICATIONS, customer_path, open_portal_button};
 use crate::{
     console::{ConsoleQuery, applications::ApplicationListPage},
     page::{
-        icon, query,
-        text::{number, time},
+        icon, query_string,
+        text::{format_number, relative_time},
         ui,
     },
 };
@@ -17,8 +17,9 @@ pub fn content(
     ConsoleQuery { q, before, .. }: &ConsoleQuery,
 ) -> Markup {
     let end = first + items.len();
-    let path = |before: &str, after: &str| format!("?{}", query(&[("q", q), ("before", before), ("after", after)]));
-    let search = ui::search(APPLICATIONS.address, "q", "Name, UID or ID", q, "");
+    let path =
+        |before: &str, after: &str| format!("?{}", query_string(&[("q", q), ("before", before), ("after", after)]));
+    let search = ui::search_form(APPLICATIONS.address, "q", "Name, UID or ID", q, "");
     html! {
         (ui::heading("Applications", "Each customer who gets webhooks has one application.", search))
         div.card {
@@ -32,19 +33,19 @@ pub fn content(
                             tr {
                                 td.name { a href=(customer_path(&account)) { (name) } }
                                 td data-label="UID or ID" { span.mono { (account) } }
-                                td.quiet data-label="Created" { (time(app.created_wall_ms)) }
-                                td.end { (open_portal(app.id.to_string(), app.id.to_string(), name)) }
+                                td.quiet data-label="Created" { (relative_time(app.created_wall_ms)) }
+                                td.end { (open_portal_button(app.id.to_string(), app.id.to_string(), name)) }
                             }
                         }
                     }
                 }
             } @else if q.is_empty() {
-                (ui::empty(icon::GRID, "No applications yet", html! { "Create one with " code { "POST /api/v1/app" } "." }))
+                (ui::empty_state(icon::GRID, "No applications yet", html! { "Create one with " code { "POST /api/v1/app" } "." }))
             } @else {
-                (ui::empty(icon::SEARCH, "No applications found", "Try a part of the name, or the whole UID."))
+                (ui::empty_state(icon::SEARCH, "No applications found", "Try a part of the name, or the whole UID."))
             }
             div.pager {
-                @if !items.is_empty() { span { (number(*first as u64 + 1)) " to " (number(end as u64)) " of " (number(*found as u64)) } }
+                @if !items.is_empty() { span { (format_number(*first as u64 + 1)) " to " (format_number(end as u64)) " of " (format_number(*found as u64)) } }
                 @if end < *found { a.button href=(path(before, &end.to_string())) { "Next" } }
                 @if let Some(older) = older {
                     span { "Older applications are listed separately." }

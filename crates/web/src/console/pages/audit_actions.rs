@@ -45,10 +45,11 @@ pub struct ActionDescription<'e> {
 }
 
 impl ActionDescription<'_> {
-    pub fn of<'e>(event: &'e AuditEvent, frontend: &FrontendState) -> ActionDescription<'e> {
+    pub fn from_event<'e>(event: &'e AuditEvent, frontend: &FrontendState) -> ActionDescription<'e> {
         let calls =
             frontend.audited_operations().iter().chain(&NON_API_ACTIONS).filter(|(method, ..)| *method == event.method);
-        let fitting = calls.filter_map(|(_, pattern, summary)| Some((*summary, parameters(pattern, &event.path)?)));
+        let fitting =
+            calls.filter_map(|(_, pattern, summary)| Some((*summary, match_path_parameters(pattern, &event.path)?)));
         // As in the router, a fixed segment wins over a parameter.
         let (summary, mut names) = fitting.min_by_key(|(_, names)| names.len()).unwrap_or_default();
         names.extend(event.about.iter().map(|(name, value)| (name.as_str(), value.clone())));
@@ -57,7 +58,7 @@ impl ActionDescription<'_> {
 }
 
 /// Returns the values of the pattern's parameters if the path matches it.
-fn parameters<'p>(pattern: &'p str, path: &str) -> Option<Vec<(&'p str, String)>> {
+fn match_path_parameters<'p>(pattern: &'p str, path: &str) -> Option<Vec<(&'p str, String)>> {
     let (mut segments, mut found) = (path.split('/'), Vec::new());
     for wanted in pattern.split('/') {
         let segment = segments.next()?;

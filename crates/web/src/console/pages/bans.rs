@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use onceward_api::limits::ban_list::{BannedBody, BansBody};
 
-use super::{BANS, customer_path, done, key_actions};
+use super::{BANS, customer_path, key_actions, render_action_confirmation};
 use crate::{
     console::ConsoleQuery,
     page::{
-        icon, query,
-        text::{instant, sentence},
+        icon, query_string,
+        text::{relative_instant, to_sentence},
         ui::{self, Tone, badge},
     },
 };
@@ -22,14 +22,14 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &ConsoleQuery) -> Mar
         _ => format!("The keys that are banned now under {}.", policy.trim_start_matches('=')),
     };
     let actions = html! {
-        (ui::search(BANS.address, "q", "Part of a key", text, ui::hidden("policy", policy)))
-        (key_actions::ban("ban", bannable, None, ""))
+        (ui::search_form(BANS.address, "q", "Part of a key", text, ui::hidden_field("policy", policy)))
+        (key_actions::render_ban_dialog("ban", bannable, None, ""))
     };
     html! {
         (ui::heading("Bans", about, actions))
-        (done(&shown.done))
+        (render_action_confirmation(&shown.done))
         div.card {
-            @if found.data.is_empty() { (ui::empty(icon::CHECK, "No bans", "No such key is banned now.")) } @else {
+            @if found.data.is_empty() { (ui::empty_state(icon::CHECK, "No bans", "No such key is banned now.")) } @else {
                 (table(&found.data, &here))
             }
             div.pager {
@@ -57,7 +57,7 @@ impl CustomerBans {
     pub fn card(&self, here: &str) -> Markup {
         let body = html! {
             @if !self.bans.is_empty() { (table(&self.bans, here)) }
-            @if let Some(why) = &self.incomplete { p.quiet.unused { "This list may be incomplete. " (sentence(why)) } }
+            @if let Some(why) = &self.incomplete { p.quiet.unused { "This list may be incomplete. " (to_sentence(why)) } }
         };
         html! { @if !self.is_empty() { (ui::card("Bans", "", body)) } }
     }
@@ -73,7 +73,7 @@ fn table(bans: &[BannedBody], here: &str) -> Markup {
 }
 
 pub fn path(text: &str, policy: &str, after: &str) -> String {
-    format!("{}?{}", BANS.address, query(&[("q", text), ("policy", policy), ("after", after)]))
+    format!("{}?{}", BANS.address, query_string(&[("q", text), ("policy", policy), ("after", after)]))
 }
 
 fn row(at: usize, BannedBody { policy, key, by, ends_at, .. }: &BannedBody, here: &str) -> Markup {
@@ -82,8 +82,8 @@ fn row(at: usize, BannedBody { policy, key, by, ends_at, .. }: &BannedBody, here
             td.name { a href=(customer_path(key)) { (key) } " " (badge(Tone::Bad, "Banned")) }
             td data-label="Limit" { a href=(path("", policy, "")) { (policy.trim_start_matches('=')) } }
             td data-label="Begun by" { @if *by == "person" { "A person" } @else { "The policy" } }
-            td data-label="Ends" { (instant(*ends_at)) }
-            td.end { div.actions { (key_actions::reset(&format!("banned-{at}"), "Reset", (policy, key), here)) } }
+            td data-label="Ends" { (relative_instant(*ends_at)) }
+            td.end { div.actions { (key_actions::render_reset_dialog(&format!("banned-{at}"), "Reset", (policy, key), here)) } }
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::page::{
-    text::{decimal, duration},
+    text::{format_decimal, format_duration},
     ui,
 };
 
@@ -42,7 +42,7 @@ impl<'c> Chart<'c> {
     }
 
     /// Returns the sum of a series over the last [`RECENT_S`] seconds, or its last slot if that is longer.
-    pub fn recent(&self, series: usize) -> u64 {
+    pub fn recent_sum(&self, series: usize) -> u64 {
         self.series[series].counts.iter().rev().take(self.recent_slots() as usize).sum()
     }
 
@@ -50,24 +50,24 @@ impl<'c> Chart<'c> {
         (RECENT_S / self.slot_s).max(1)
     }
 
-    /// Formats a sum from [`Chart::recent`] as a rate per second.
-    pub fn rate(&self, recent: u64) -> String {
-        format!("{}/s", decimal(recent as f64 / (self.recent_slots() * self.slot_s) as f64))
+    /// Formats a sum from [`Chart::recent_sum`] as a rate per second.
+    pub fn format_rate(&self, recent: u64) -> String {
+        format!("{}/s", format_decimal(recent as f64 / (self.recent_slots() * self.slot_s) as f64))
     }
 
     /// Renders the chart in rates per second, with the current rates in the legend.
     pub fn card(&self) -> Markup {
-        self.card_with(self.slot_s, "/s", |series| self.rate(self.recent(series)))
+        self.render_scaled_card(self.slot_s, "/s", |series| self.format_rate(self.recent_sum(series)))
     }
 
     /// Renders the chart. The lines show the counts divided by `divisor`, and `value` returns the legend text of a
     /// series.
-    pub fn card_with(&self, divisor: u64, unit: &str, value: impl Fn(usize) -> String) -> Markup {
+    pub fn render_scaled_card(&self, divisor: u64, unit: &str, value: impl Fn(usize) -> String) -> Markup {
         let slots = self.series.first().map_or(0, |series| series.counts.len()) as u64;
-        let span = format!("Last {}", duration(slots * self.slot_s * 1_000));
+        let span = format!("Last {}", format_duration(slots * self.slot_s * 1_000));
         let data = json!({ "slot": self.slot_s, "divisor": divisor, "unit": unit, "series": self.series });
         let body = html! {
-            ul.legend { @for (at, series) in self.series.iter().enumerate() { (ui::legend(series.colour, &series.name, &value(at))) } }
+            ul.legend { @for (at, series) in self.series.iter().enumerate() { (ui::legend_entry(series.colour, &series.name, &value(at))) } }
             div.chart id=(self.id) hx-preserve="true" role="img" aria-label=(format!("{}. {span}", self.title)) {}
             div hidden data-chart=(self.id) data-points=(data.to_string()) {}
         };

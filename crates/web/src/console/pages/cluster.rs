@@ -10,16 +10,17 @@ use onceward_core::{
 use onceward_shard::ClusterStatus;
 
 use super::{
+    auto_refreshing,
     chart::{Chart, Series},
-    live, pause_button,
+    pause_button,
 };
 use crate::{
     console::{
         history::{Activity, SLOT_S},
-        nodes::{Activities, NodeReport, ReplicaReport},
+        nodes::{ActivityByNode, NodeReport, ReplicaReport},
     },
     page::{
-        text::{count, number},
+        text::{format_number, pluralize},
         ui::{self, Tone, badge, notice},
     },
 };
@@ -31,12 +32,12 @@ const CLOCK_OFFSET_MAX_MS: i64 = 1_000;
 pub fn content(now: &Markup) -> Markup {
     html! {
         (ui::heading("Cluster", "The nodes, and the shards that they replicate.", pause_button()))
-        (live("/console/cluster/now", now))
+        (auto_refreshing("/console/cluster/now", now))
     }
 }
 
 /// Returns a sentence for each problem that an operator should look at.
-pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
+pub fn describe_problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut problems: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
     problems.extend(status.broken_links.iter().chain(&status.notices).cloned());
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
@@ -67,7 +68,7 @@ pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
         }
     }
     for shard in status.shards.iter().map(|shard| shard.id.0) {
-        for (node, lag) in lags(shard, reports)
+        for (node, lag) in apply_lag_by_node(shard, reports)
             .into_iter()
             .filter(|(node, lag)| *lag > LAG_MAX && is_stable_replica(status, shard, *node))
         {
@@ -77,12 +78,12 @@ pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
     problems
 }
 
-fn member(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {
+fn find_layout_node(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {
     status.layout.as_ref()?.nodes.get(&node)
 }
 
 fn is_draining(status: &ClusterStatus, node: NodeId) -> bool {
-    member(status, node).is_some_and(|member| member.is_draining)
+    find_layout_node(status, node).is_some_and(|member| member.is_draining)
 }
 
 /// Returns `false` for a replica that is joining or leaving, for which it is normal to lag or to know no leader.
@@ -94,7 +95,7 @@ fn is_stable_replica(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
 }
 
 /// Describes the layout changes in progress: nodes that are joining or draining, and replicas that are moving.
-fn changes(status: &ClusterStatus) -> Vec<String> {
+fn describe_layout_changes(status: &ClusterStatus) -> Vec<String> {
     let Some(layout) = &status.layout else { return Vec::new() };
     let awaited = status
         .awaited
@@ -128,42 +129,46 @@ fn replica_nodes(shard: &ShardLayout) -> String {
     holders.collect::<Vec<_>>().join(", ")
 }
 
-fn replica(report: &NodeReport, shard: u16) -> Option<&ReplicaReport> {
+fn find_replica_report(report: &NodeReport, shard: u16) -> Option<&ReplicaReport> {
     report.replicas.iter().find(|replica| replica.shard == shard)
 }
 
 /// Returns how many entries of a shard each node has yet to apply.
-fn lags(shard: u16, reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<NodeId, u64> {
-    let replicas = reports.iter().filter_map(|(node, report)| Some((*node, replica(report, shard)?)));
+fn apply_lag_by_node(shard: u16, reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<NodeId, u64> {
+    let replicas = reports.iter().filter_map(|(node, report)| Some((*node, find_replica_report(report, shard)?)));
     let replicas: Vec<(NodeId, &ReplicaReport)> = replicas.collect();
     // Compare with the highest applied index, because the leader's last entries may not be committed yet.
     let newest = replicas.iter().map(|(_, replica)| replica.applied_index).max().unwrap_or(0);
     replicas.into_iter().map(|(node, replica)| (node, newest - replica.applied_index)).collect()
 }
 
-fn bytes(value: u64) -> String {
+fn format_bytes(value: u64) -> String {
     const GIB: f64 = (1_u64 << 30) as f64;
     let gib = value as f64 / GIB;
     if gib >= 1.0 { format!("{gib:.1} GiB") } else { format!("{:.0} MiB", gib * 1_024.0) }
 }
 
-pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>, activity: &Activities) -> Markup {
-    let (problems, changes) = (problems(status, reports), changes(status));
+pub fn render_live_fragment(
+    status: &ClusterStatus,
+    reports: &BTreeMap<NodeId, NodeReport>,
+    activity: &ActivityByNode,
+) -> Markup {
+    let (problems, changes) = (describe_problems(status, reports), describe_layout_changes(status));
     html! {
         @if status.cluster_id.is_none() { (notice(Tone::Info, "This node waits to join its cluster.")) }
         @else if problems.is_empty() && changes.is_empty() { (notice(Tone::Good, "All nodes are healthy.")) }
         @for problem in &problems { (notice(Tone::Bad, problem)) }
         @for change in &changes { (notice(Tone::Info, change)) }
-        (nodes(status, reports))
+        (render_nodes_table(status, reports))
         div.columns {
-            (by_node("decided", "Checks decided", activity, |slot| slot.checks))
-            (by_node("logged", "Commands logged", activity, |slot| slot.commands))
+            (render_per_node_chart("decided", "Checks decided", activity, |slot| slot.checks))
+            (render_per_node_chart("logged", "Commands logged", activity, |slot| slot.commands))
         }
-        (shards(status, reports))
+        (render_shards_table(status, reports))
     }
 }
 
-fn by_node(id: &str, title: &str, activity: &Activities, count: fn(&Activity) -> u64) -> Markup {
+fn render_per_node_chart(id: &str, title: &str, activity: &ActivityByNode, count: fn(&Activity) -> u64) -> Markup {
     const COLOURS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
     let series = activity.iter().zip(COLOURS.into_iter().cycle()).map(|((node, slots), colour)| Series {
         name: format!("Node {node}"),
@@ -173,8 +178,8 @@ fn by_node(id: &str, title: &str, activity: &Activities, count: fn(&Activity) ->
     Chart { id, title, slot_s: SLOT_S, series: series.collect() }.card()
 }
 
-fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
-    let zone = |node| member(status, node).map_or("", |member| member.zone.as_str());
+fn render_nodes_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
+    let zone = |node| find_layout_node(status, node).map_or("", |member| member.zone.as_str());
     let has_zones = status.nodes.iter().any(|node| !zone(node.id).is_empty());
     let format = html! {
         @if let Some(format) = status.format {
@@ -210,12 +215,12 @@ fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mark
                         td data-label="Version" { @if let Some(build) = node.build { (build.version_string()) } }
                         @if let Some(report) = report {
                             @let led = report.replicas.iter().filter(|replica| replica.leader == Some(node.id.0)).count();
-                            td.number data-label="Leads" { (count(led as u64, "shard")) }
-                            td.number data-label="Queued" { (number(report.commands_queued)) }
-                            td.number data-label="Sending" { (number(report.in_flight)) }
-                            td.number data-label="Data" { (bytes(report.data_bytes)) }
-                            td.number data-label="Log" { (bytes(report.log_bytes)) }
-                            td.number data-label="Free disk" { @if let Some(free) = report.disk_free_bytes { (bytes(free)) } }
+                            td.number data-label="Leads" { (pluralize(led as u64, "shard")) }
+                            td.number data-label="Queued" { (format_number(report.commands_queued)) }
+                            td.number data-label="Sending" { (format_number(report.in_flight)) }
+                            td.number data-label="Data" { (format_bytes(report.data_bytes)) }
+                            td.number data-label="Log" { (format_bytes(report.log_bytes)) }
+                            td.number data-label="Free disk" { @if let Some(free) = report.disk_free_bytes { (format_bytes(free)) } }
                         } @else {
                             td colspan="6" {}
                         }
@@ -227,21 +232,21 @@ fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mark
     ui::card("Nodes", format, table)
 }
 
-fn shards(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
+fn render_shards_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
     let table = html! {
         table {
             thead { tr { th { "Shard" } th { "Leader" } th { "Replicas on nodes" } th { "Lag" } th.number { "Log entries" } } }
             tbody {
                 @for shard in &status.shards {
-                    @let lags = lags(shard.id.0, reports);
+                    @let lags = apply_lag_by_node(shard.id.0, reports);
                     @let behind: Vec<String> = lags.iter().filter(|(_, lag)| **lag > 0).map(|(node, lag)| format!("node {node}: {lag}")).collect();
-                    @let entries = reports.values().filter_map(|report| Some(replica(report, shard.id.0)?.last_log_index)).max();
+                    @let entries = reports.values().filter_map(|report| Some(find_replica_report(report, shard.id.0)?.last_log_index)).max();
                     tr {
                         td.name { @if shard.id.is_system() { "System" } @else { "Shard " (shard.id) } }
                         td data-label="Leader" { @if let Some(leader) = shard.leader { "Node " (leader) } @else { (badge(Tone::Bad, "None")) } }
                         td data-label="Replicas on nodes" { @if let Some(layout) = &status.layout { (replica_nodes(layout.shard(shard.id))) } }
                         td data-label="Lag" { @if behind.is_empty() { "In sync" } @else { (behind.join(", ")) } }
-                        td.number data-label="Log entries" { (number(entries.unwrap_or(0))) }
+                        td.number data-label="Log entries" { (format_number(entries.unwrap_or(0))) }
                     }
                 }
             }
@@ -296,8 +301,8 @@ mod tests {
         };
         let leaderless = || ReplicaReport { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
         let report = |node| (NodeId(node), NodeReport { replicas: vec![leaderless()], ..NodeReport::default() });
-        assert_eq!(problems(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
-        let page = now(&status, &BTreeMap::new(), &BTreeMap::new()).into_string();
+        assert_eq!(describe_problems(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
+        let page = render_live_fragment(&status, &BTreeMap::new(), &BTreeMap::new()).into_string();
         let told = [
             "Node 4 is awaited at four:4101: it is silent.",
             "Node 3 is being drained.",
@@ -308,6 +313,6 @@ mod tests {
 
     #[test]
     fn sizes_have_binary_units() {
-        assert_eq!([bytes(5 << 20), bytes(3 << 29)], ["5 MiB", "1.5 GiB"]);
+        assert_eq!([format_bytes(5 << 20), format_bytes(3 << 29)], ["5 MiB", "1.5 GiB"]);
     }
 }

@@ -12,8 +12,8 @@ use onceward_http::problem::Problem;
 use onceward_settings::Permission;
 
 use super::{
-    CUSTOMERS, KEYS, bans::CustomerBans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal,
-    policy_path, refusals::RefusalTable, warning,
+    CUSTOMERS, KEYS, bans::CustomerBans, customer_path, endpoint, key, key_actions, keys::render_key_link,
+    open_portal_button, policy_path, refusals::RefusalTable, render_action_confirmation, warning,
 };
 use crate::{
     console::{
@@ -22,8 +22,8 @@ use crate::{
         session::ConsoleSession,
     },
     page::{
-        history, icon, query,
-        text::{instant_in, sentence, time},
+        history, icon, query_string,
+        text::{instant_in_zone, relative_time, to_sentence},
         ui::{self, Dialog, Tone, badge},
         usage::UsageMeter,
     },
@@ -44,10 +44,10 @@ pub struct CustomerPage<'p> {
     pub session: &'p ConsoleSession,
 }
 
-fn part<T>(title: &str, part: &SectionData<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
-    match part {
+fn render_section<T>(title: &str, render_section: &SectionData<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
+    match render_section {
         None => html! {},
-        Some(Err(problem)) => ui::card(title, "", ui::error(problem)),
+        Some(Err(problem)) => ui::card(title, "", ui::error_notice(problem)),
         Some(Ok(found)) => {
             let (aside, body) = show(found);
             ui::card(title, aside, body)
@@ -77,26 +77,26 @@ impl CustomerPage<'_> {
             @for plan in plans { (badge(Tone::Info, plan)) " " }
         };
         let actions = html! {
-            @if self.session.may(Permission::Policies) && !assignable.is_empty() { (self.assign(&assignable)) }
-            (key_actions::ban("ban", &bannable, Some(self.key), &here))
+            @if self.session.has_permission(Permission::Policies) && !assignable.is_empty() { (self.render_assign_form(&assignable)) }
+            (key_actions::render_ban_dialog("ban", &bannable, Some(self.key), &here))
         };
         html! {
-            @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
+            @if self.usage.is_some() { (ui::back_link(CUSTOMERS.address, CUSTOMERS.name)) }
             (ui::heading(name.unwrap_or(self.key), about, actions))
-            (done(what))
+            (render_action_confirmation(what))
             @for text in self.warnings() { (warning(text)) }
-            @if self.is_blank() {
+            @if self.has_no_data() {
                 (ui::notice(Tone::Info, html! {
                     "Nothing is known of this key. Keys are case-sensitive. "
-                    a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
+                    a href={ (CUSTOMERS.address) "?" (query_string(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
             (self.bans.card(&here))
-            (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(&here))))
-            (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
-            (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
-            (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Permission::Webhooks))))
-            (part("Idempotency keys", &self.keys, |(records, has_more)| keys(self.key, records, *has_more)))
+            (render_section("Refusals in the last 24 hours", &self.refusals, |table| (self.render_similar_keys_link(), table.to_markup(&here))))
+            (render_section("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
+            (history::render_period_cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
+            (render_section("Endpoints", &self.application, |found| render_endpoints(found.as_ref(), self.session.has_permission(Permission::Webhooks))))
+            (render_section("Idempotency keys", &self.keys, |(records, has_more)| keys(self.key, records, *has_more)))
         }
     }
 
@@ -108,7 +108,7 @@ impl CustomerPage<'_> {
     }
 
     /// Returns whether none of the sections that the session may see has any data for this key.
-    pub fn is_blank(&self) -> bool {
+    pub fn has_no_data(&self) -> bool {
         let is_unused = |(policy, meter): &(Policy, Result<UsageMeter, Problem>)| {
             let is_fresh =
                 |meter: &UsageMeter| !meter.is_used() && meter.usage.assignment.is_none() && !meter.usage.exempt;
@@ -127,17 +127,17 @@ impl CustomerPage<'_> {
             is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
         };
         let (shown, unused): (Vec<_>, Vec<_>) = usage.policies.iter().partition(concerns);
-        let link = |policy: &Policy| match self.session.may(Permission::Limits) {
+        let link = |policy: &Policy| match self.session.has_permission(Permission::Limits) {
             true => html! { a href=(policy_path(policy.name.as_str(), &[("key", self.key)])) { (policy.name) } },
             false => html! { (policy.name) },
         };
         html! {
-            @if shown.is_empty() { (ui::empty(icon::GAUGE, "No usage", "No policy counts anything for this key right now.")) }
+            @if shown.is_empty() { (ui::empty_state(icon::GAUGE, "No usage", "No policy counts anything for this key right now.")) }
             div.meters {
                 @for (policy, meter) in shown {
                     @match meter {
-                        Ok(meter) => (meter.show(link(policy), self.footer(policy, meter))),
-                        Err(problem) => div.meter { div.name { h3 { (link(policy)) } } p.quiet { (sentence(&problem.detail)) } },
+                        Ok(meter) => (meter.to_markup(link(policy), self.render_meter_footer(policy, meter))),
+                        Err(problem) => div.meter { div.name { h3 { (link(policy)) } } p.quiet { (to_sentence(&problem.detail)) } },
                     }
                 }
             }
@@ -150,36 +150,36 @@ impl CustomerPage<'_> {
 
     /// Renders a link to all refused keys that contain this one. The page itself lists `cus_1` and `view:cus_1`, but
     /// only a person can tell whether `login_cus_1` is the same customer.
-    fn similar_keys(&self) -> Markup {
-        html! { a href={ (super::REFUSALS.address) "?" (query(&[("q", self.key)])) } { "All keys that contain this id" } }
+    fn render_similar_keys_link(&self) -> Markup {
+        html! { a href={ (super::REFUSALS.address) "?" (query_string(&[("q", self.key)])) } { "All keys that contain this id" } }
     }
 
     /// Returns the plan that the key's last refused check under this policy specified.
-    fn named_plan(&self, policy: &str) -> Option<&str> {
+    fn plan_of_last_refusal(&self, policy: &str) -> Option<&str> {
         let refused = &self.refusals.as_ref()?.as_ref().ok()?.found.data;
         refused.iter().find(|it| it.policy == policy && it.key == self.key && it.names_plan)?.plan.as_deref()
     }
 
-    fn footer(&self, policy: &Policy, meter: &UsageMeter) -> Markup {
+    fn render_meter_footer(&self, policy: &Policy, meter: &UsageMeter) -> Markup {
         let name = policy.name.as_str();
         html! {
             @if let Some(anchor) = meter.usage.assignment.as_ref().and_then(|assignment| assignment.anchor) {
-                p.quiet { "Billing anchor " (instant_in(anchor, &meter.zone)) }
+                p.quiet { "Billing anchor " (instant_in_zone(anchor, &meter.zone)) }
             }
-            @if let Some(assigned) = meter.overruled_plan() {
+            @if let Some(assigned) = meter.overridden_assigned_plan() {
                 p.quiet { "Its checks name this plan, so the assigned plan " (badge(Tone::Neutral, assigned)) " doesn't count." }
             }
-            @if let Some(named) = self.named_plan(name).filter(|named| meter.usage.plan.as_deref() != Some(*named)) {
+            @if let Some(named) = self.plan_of_last_refusal(name).filter(|named| meter.usage.plan.as_deref() != Some(*named)) {
                 p.wrong { "Its last refused check named the plan " (badge(Tone::Neutral, named)) ". No assignment changes such checks." }
             }
             @if policy.spec.is_shadow { p.quiet { "This policy is a shadow, and refuses nothing." } }
             @if self.session.may_reset(policy) && meter.is_used() {
-                div.foot { (key_actions::reset(&format!("reset/{name}"), "Reset usage", (name, self.key), &customer_path(self.key))) }
+                div.foot { (key_actions::render_reset_dialog(&format!("reset/{name}"), "Reset usage", (name, self.key), &customer_path(self.key))) }
             }
         }
     }
 
-    fn assign(&self, policies: &[&Policy]) -> Markup {
+    fn render_assign_form(&self, policies: &[&Policy]) -> Markup {
         let plans: BTreeSet<&String> = policies.iter().flat_map(|policy| policy.spec.plans.keys()).collect();
         let dialog = Dialog {
             id: "assign",
@@ -189,8 +189,8 @@ impl CustomerPage<'_> {
             confirm: "Assign",
             is_destructive: false,
         };
-        dialog.around(html! {
-            (ui::hidden_exactly("key", self.key))
+        dialog.render_with_body(html! {
+            (ui::lossless_hidden_field("key", self.key))
             div.field {
                 label for="plan" { "Plan" }
                 select #plan name="plan" aria-describedby="plan-hint" {
@@ -226,38 +226,42 @@ fn takes_assignments(policy: &Policy) -> bool {
     !policy.spec.plans.is_empty() || is_quota(policy)
 }
 
-fn endpoints(application: Option<&ApplicationWithEndpoints>, sees_secrets: bool) -> (Markup, Markup) {
+fn render_endpoints(application: Option<&ApplicationWithEndpoints>, sees_secrets: bool) -> (Markup, Markup) {
     let Some(ApplicationWithEndpoints { view, endpoints, health }) = application else {
         return (
             html! {},
-            ui::empty(icon::SEND, "No application", "No application has this key as its UID, so it gets no webhooks."),
+            ui::empty_state(
+                icon::SEND,
+                "No application",
+                "No application has this key as its UID, so it gets no webhooks.",
+            ),
         );
     };
     let link = |it: &EndpointView| {
         let path = endpoint::path(&view.id.to_string(), &it.id.to_string(), &[]);
-        html! { a href=(path) { (endpoint::address(it, sees_secrets)) } }
+        html! { a href=(path) { (endpoint::display_url(it, sees_secrets)) } }
     };
     let body = html! {
         @if endpoints.items.is_empty() {
-            (ui::empty(icon::SEND, "No endpoints", "The customer can add some in the portal."))
+            (ui::empty_state(icon::SEND, "No endpoints", "The customer can add some in the portal."))
         } @else {
             (portal::pages::endpoints::table(&endpoints.items, health, link))
         }
         @if !endpoints.done { div.pager { "The portal has the older endpoints." } }
     };
-    (html! { @if sees_secrets { (open_portal("portal", view.id.to_string(), &view.account())) } }, body)
+    (html! { @if sees_secrets { (open_portal_button("portal", view.id.to_string(), &view.account())) } }, body)
 }
 
 fn keys(account: &str, records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
     let waits = records.iter().any(|record| record.state == RecordState::Indeterminate);
     let body = html! {
-        @if records.is_empty() { (ui::empty(icon::KEY, "No idempotency keys", "Keys appear here until they expire.")) } @else {
+        @if records.is_empty() { (ui::empty_state(icon::KEY, "No idempotency keys", "Keys appear here until they expire.")) } @else {
             table {
                 thead { tr { th { "Key" } th { "State" } th { "Created" } } }
                 tbody {
                     @for record in records {
                         tr {
-                            td.name.mono { (key_of(account, record)) }
+                            td.name.mono { (render_key_link(account, record)) }
                             td data-label="State" {
                                 (match record.state {
                                     RecordState::InProgress => badge(Tone::Info, "In progress"),
@@ -265,7 +269,7 @@ fn keys(account: &str, records: &[RecordSummary], has_more: bool) -> (Markup, Ma
                                     RecordState::Indeterminate => badge(Tone::Warning, "Needs a decision"),
                                 })
                             }
-                            td.quiet data-label="Created" { (time(record.created_wall_ms)) }
+                            td.quiet data-label="Created" { (relative_time(record.created_wall_ms)) }
                         }
                     }
                 }
@@ -274,7 +278,7 @@ fn keys(account: &str, records: &[RecordSummary], has_more: bool) -> (Markup, Ma
         @if has_more { div.pager { span { "There are more. " code { "GET /v1/idempotency/{account}" } " lists all." } } }
     };
     (
-        html! { @if waits { a.button.small href=(KEYS.address) { "Review keys" } } @if has_more { (key::search_in(account)) } },
+        html! { @if waits { a.button.small href=(KEYS.address) { "Review keys" } } @if has_more { (key::render_account_search_form(account)) } },
         body,
     )
 }

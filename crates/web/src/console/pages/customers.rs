@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use maud::{Markup, html};
 use onceward_core::{gates::KeyPart, limits::Policy, system::Gate};
 
-use super::{CUSTOMERS, bans::CustomerBans, customer_path, done, refusals::RefusalTable};
+use super::{CUSTOMERS, bans::CustomerBans, customer_path, refusals::RefusalTable, render_action_confirmation};
 use crate::{
     console::{
         ConsoleQuery,
         customer_list::{CustomerListPage, CustomerRow},
     },
     page::{
-        icon, query,
+        icon, query_string,
         ui::{self, Dialog, Tone},
     },
 };
@@ -43,18 +43,21 @@ pub fn content(
         }
     };
     let search = html! {
-        (ui::search(CUSTOMERS.address, "q", "Customer's id or name", text, filter))
-        @if !gates.is_empty() { (find_by_credential(gates)) }
+        (ui::search_form(CUSTOMERS.address, "q", "Customer's id or name", text, filter))
+        @if !gates.is_empty() { (render_api_key_search_dialog(gates)) }
     };
-    let here =
-        format!("{}?{}", CUSTOMERS.address, query(&[("q", text), ("plan", &shown.plan), ("after", &shown.after)]));
+    let here = format!(
+        "{}?{}",
+        CUSTOMERS.address,
+        query_string(&[("q", text), ("plan", &shown.plan), ("after", &shown.after)])
+    );
     let may_open = !text.is_empty() && !customers.by_key.contains_key(text);
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
-        (done(&shown.done))
+        (render_action_confirmation(&shown.done))
         (bans.card(&here))
         @if let Some(table) = refusals.as_ref().filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
-            (ui::card("Refusals in the last 24 hours", "", table.show(&here)))
+            (ui::card("Refusals in the last 24 hours", "", table.to_markup(&here)))
         }
         div.card {
             @if !customers.by_key.is_empty() {
@@ -63,16 +66,16 @@ pub fn content(
                     tbody { @for (key, customer) in &customers.by_key { (row(key, customer)) } }
                 }
             } @else if text.is_empty() && shown.plan.is_empty() {
-                (ui::empty(icon::PERSON, "No plans assigned", "Add plans to a policy, then search for a customer to assign one."))
+                (ui::empty_state(icon::PERSON, "No plans assigned", "Add plans to a policy, then search for a customer to assign one."))
             } @else {
-                (ui::empty(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
+                (ui::empty_state(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
             }
             @if *has_unread_names { p.quiet.unused { "The names of older applications were not searched. Try a longer text, or the whole UID." } }
             @if may_open || customers.more_after.is_some() {
                 div.pager {
                     @if may_open { a href=(customer_path(text)) { "Open the key “" (text) "” as it is written" } }
                     @if let Some(last) = &customers.more_after {
-                        a.button href={ "?" (query(&[("q", text), ("plan", &shown.plan), ("after", last)])) } { "Next" }
+                        a.button href={ "?" (query_string(&[("q", text), ("plan", &shown.plan), ("after", last)])) } { "Next" }
                     }
                 }
             }
@@ -82,7 +85,7 @@ pub fn content(
 
 /// Renders the dialog that finds a customer by API key. Unlike the search it uses POST, so that the key never appears
 /// in a URL.
-fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
+fn render_api_key_search_dialog(gates: &[Arc<Gate>]) -> Markup {
     let dialog = Dialog {
         id: "credential",
         opener: "Find by API key",
@@ -92,7 +95,7 @@ fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
         is_destructive: false,
     };
     let reads_scheme = |gate: &Arc<Gate>| matches!(gate.spec.credential_part(), Some(KeyPart::Header(name)) if name == "authorization");
-    dialog.around(html! {
+    dialog.render_with_body(html! {
         div.field {
             label for="gate" { "Gate" }
             select #gate name="gate" { @for gate in gates { option { (gate.name.as_str()) } } }

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 use onceward_core::webhooks::{AppView, AttemptView, DeliveryAttemptId, EndpointView, ListPage, MessageId};
 use url::Url;
 
-use super::{customer_path, done};
+use super::{customer_path, render_action_confirmation};
 use crate::{
     console::ConsoleQuery,
     page::{
-        icon, query,
-        text::{NONE, number, time},
+        icon, query_string,
+        text::{NONE, format_number, relative_time},
         ui,
     },
     portal::{
@@ -29,14 +29,14 @@ pub struct EndpointPage<'p> {
 }
 
 pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
-    format!("/console/endpoint?{}", query(&[&[("app", app), ("endpoint", endpoint)], more].concat()))
+    format!("/console/endpoint?{}", query_string(&[&[("app", app), ("endpoint", endpoint)], more].concat()))
 }
 
 /// Returns the endpoint's URL for display. Its path can be a secret, so only the origin is shown to a session that may
 /// not see URLs, and to every session for a chat endpoint.
-pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
+pub fn display_url(endpoint: &EndpointView, sees_urls: bool) -> String {
     match (sees_urls && !endpoint.spec.options.has_custom_body()) || endpoint.spec.polled {
-        true => endpoints::address(endpoint).to_owned(),
+        true => endpoints::display_url(endpoint).to_owned(),
         false => origin(&endpoint.spec.url),
     }
 }
@@ -47,28 +47,35 @@ pub fn origin(url: &str) -> String {
 
 impl EndpointPage<'_> {
     pub fn content(&self) -> Markup {
-        let search = ui::search("/console/endpoint", "q", "ID or event type", &self.shown.q, self.names());
-        let about = html! { (endpoints::status(self.endpoint, &self.health)) " " (self.endpoint.spec.description) };
+        let search = ui::search_form(
+            "/console/endpoint",
+            "q",
+            "ID or event type",
+            &self.shown.q,
+            self.render_hidden_id_fields(),
+        );
+        let about =
+            html! { (endpoints::render_status(self.endpoint, &self.health)) " " (self.endpoint.spec.description) };
         html! {
-            (ui::back(&customer_path(&self.owner.account()), &self.owner.account()))
-            (ui::heading(&address(self.endpoint, self.sees_urls), about, search))
-            (done(&self.shown.done))
+            (ui::back_link(&customer_path(&self.owner.account()), &self.owner.account()))
+            (ui::heading(&display_url(self.endpoint, self.sees_urls), about, search))
+            (render_action_confirmation(&self.shown.done))
             (ui::card("Messages", "", self.messages()))
             div #attempts { (ui::card("Attempts", "", self.attempts())) }
         }
     }
 
-    fn names(&self) -> Markup {
-        html! { (ui::hidden("app", &self.shown.app)) (ui::hidden("endpoint", &self.shown.endpoint)) }
+    fn render_hidden_id_fields(&self) -> Markup {
+        html! { (ui::hidden_field("app", &self.shown.app)) (ui::hidden_field("endpoint", &self.shown.endpoint)) }
     }
 
     fn messages(&self) -> Markup {
         let ConsoleQuery { app, endpoint, q, .. } = self.shown;
         html! {
-            @if self.messages.items.is_empty() { (ui::empty(icon::SEND, "No messages", "")) } @else {
+            @if self.messages.items.is_empty() { (ui::empty_state(icon::SEND, "No messages", "")) } @else {
                 table {
                     thead { tr { th { "Message ID" } th { "Event type" } th { "Status" } th { "Response" } th { "Created" } td {} } }
-                    tbody { @for delivery in &self.messages.items { (self.message(delivery)) } }
+                    tbody { @for delivery in &self.messages.items { (self.render_message_row(delivery)) } }
                 }
             }
             @if let Some(last) = self.messages.cursor.filter(|_| !self.messages.done) {
@@ -78,21 +85,21 @@ impl EndpointPage<'_> {
         }
     }
 
-    fn message(&self, delivery: &DeliveryRow) -> Markup {
+    fn render_message_row(&self, delivery: &DeliveryRow) -> Markup {
         let (message, id) = (&delivery.message.message, delivery.message.message.id.to_string());
         html! {
             tr {
                 td.name.mono { (id) }
                 td data-label="Event type" { (message.event_type.as_str()) }
-                td data-label="Status" { div { (messages::status(delivery)) } }
+                td data-label="Status" { div { (messages::render_status(delivery)) } }
                 td data-label="Response" {
-                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code_badge(attempt.response.status_code)) } @else { (NONE) }
                 }
-                td.quiet data-label="Created" { (time(message.created_wall_ms)) }
+                td.quiet data-label="Created" { (relative_time(message.created_wall_ms)) }
                 td.end {
                     @if !self.endpoint.spec.polled {
                         form method="post" action="/console/endpoint/resend" {
-                            (self.names()) (ui::hidden("message", &id))
+                            (self.render_hidden_id_fields()) (ui::hidden_field("message", &id))
                             button.small aria-label={ "Resend " (id) } { "Resend" }
                         }
                     }
@@ -107,22 +114,22 @@ impl EndpointPage<'_> {
             path(app, endpoint, &[("q", q), ("before", before), ("after", &last.to_string())]) + "#attempts"
         };
         html! {
-            @if self.attempts.items.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "")) } @else {
+            @if self.attempts.items.is_empty() { (ui::empty_state(icon::SEND, "No attempts yet", "")) } @else {
                 table {
                     thead { tr { th { "Message ID" } th { "Response" } th.number { "Duration" } th { "Started" } } }
                     tbody {
                         @for AttemptView { message, response: answer, .. } in &self.attempts.items {
                             tr {
                                 td.name.mono { (message.to_string()) }
-                                td data-label="Response" { (ui::status_code(answer.status_code)) }
-                                td.number data-label="Duration" { (number(answer.duration_ms.into())) " ms" }
-                                td.quiet data-label="Started" { (time(answer.started_wall_ms)) }
+                                td data-label="Response" { (ui::status_code_badge(answer.status_code)) }
+                                td.number data-label="Duration" { (format_number(answer.duration_ms.into())) " ms" }
+                                td.quiet data-label="Started" { (relative_time(answer.started_wall_ms)) }
                             }
                         }
                     }
                 }
             }
-            (messages::older_attempts(&self.attempts, older))
+            (messages::older_attempts_link(&self.attempts, older))
         }
     }
 }

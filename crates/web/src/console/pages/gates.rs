@@ -16,7 +16,7 @@ use crate::{
     console::nodes::GatesReport,
     page::{
         Form, icon,
-        text::{NONE, number, sentence},
+        text::{NONE, format_number, to_sentence},
         ui::{self, Tone, badge},
     },
 };
@@ -26,39 +26,39 @@ pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, result_mark
     html! {
         (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API, and receives its webhooks.", ""))
         @if gates.is_empty() {
-            div.card { (ui::empty(icon::GATE, "No gates yet", html! { "Create one with " code { "onceward gate put" } "." })) }
+            div.card { (ui::empty_state(icon::GATE, "No gates yet", html! { "Create one with " code { "onceward gate put" } "." })) }
         } @else {
             (ui::card("Test a request", "Nothing is counted, and the upstream is not called.", html! {
                 @if let Some(result_markup) = result_markup { (result_markup) }
-                (test(gates, form))
+                (render_explain_form(gates, form))
             }))
         }
-        @for gate in gates { (ui::card(gate.name.as_str(), "Answers in the last hour", routes(gate, &last_hour, reports))) }
+        @for gate in gates { (ui::card(gate.name.as_str(), "Answers in the last hour", render_routes(gate, &last_hour, reports))) }
     }
 }
 
-fn test(gates: &[Gate], form: &Form) -> Markup {
+fn render_explain_form(gates: &[Gate], form: &Form) -> Markup {
     html! {
         form method="post" {
             div.fields {
                 div.field {
                     label for="gate" { "Gate" }
                     select #gate name="gate" {
-                        @for gate in gates { option selected[gate.name.as_str() == form.one("gate")] { (gate.name) } }
+                        @for gate in gates { option selected[gate.name.as_str() == form.first_value("gate")] { (gate.name) } }
                     }
                 }
                 div.field {
                     label for="method" { "Method" }
-                    input #method name="method" value=(or(form.one("method"), "GET")) required spellcheck="false";
+                    input #method name="method" value=(non_empty_or(form.first_value("method"), "GET")) required spellcheck="false";
                 }
                 div.field {
                     label for="path" { "Path" }
-                    input #path name="path" value=(or(form.one("path"), "/")) required spellcheck="false";
+                    input #path name="path" value=(non_empty_or(form.first_value("path"), "/")) required spellcheck="false";
                 }
             }
             div.field {
                 label for="headers" { "Headers" }
-                textarea #headers name="headers" rows="2" spellcheck="false" aria-describedby="headers-hint" { (form.one("headers")) }
+                textarea #headers name="headers" rows="2" spellcheck="false" aria-describedby="headers-hint" { (form.first_value("headers")) }
                 p.hint #headers-hint { "One on each line, like Idempotency-Key: 17." }
             }
             button.primary { "Explain" }
@@ -66,12 +66,12 @@ fn test(gates: &[Gate], form: &Form) -> Markup {
     }
 }
 
-fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, reports: &[GatesReport]) -> Markup {
+fn render_routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, reports: &[GatesReport]) -> Markup {
     let backlogs = || reports.iter().flat_map(|report| &report.backlogs).filter(|backlog| backlog.events > 0);
-    let errors = |tone, count| html! { @if count > 0 { (badge(tone, number(count))) } @else { "0" } };
+    let errors = |tone, count| html! { @if count > 0 { (badge(tone, format_number(count))) } @else { "0" } };
     html! {
         p.quiet {
-            "Requests to " code { (gate.hosts.join(", ")) } " go to " (upstreams(gate)) "."
+            "Requests to " code { (gate.hosts.join(", ")) } " go to " (render_upstreams(gate)) "."
             @if let Some(name) = &gate.options.key_header { " Idempotency keys come in " code { (name) } "." }
         }
         @for text in warnings(gate) { (warning(&text)) }
@@ -86,19 +86,19 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, repor
                 @for route in &gate.routes {
                     tr {
                         td.name.mono { (route.path) }
-                        td data-label="Methods" { (or(&route.methods.join(", "), "All")) }
+                        td data-label="Methods" { (non_empty_or(&route.methods.join(", "), "All")) }
                         td.lines data-label="Limits" {
                             @if let Some(spec) = &route.receive {
                                 @let inbox = QualifiedInboxName::new(name, &spec.inbox);
                                 div {
-                                    "Receives from " (inbox::provider(spec)) " into "
+                                    "Receives from " (inbox::provider_name(spec)) " into "
                                     a href=(inbox::path(&inbox)) { (spec.inbox) }
                                     @if let Some(backlog) = backlogs().find(|backlog| backlog.inbox == inbox) {
-                                        " " (badge(Tone::Warning, format!("{} waiting", number(backlog.events))))
+                                        " " (badge(Tone::Warning, format!("{} waiting", format_number(backlog.events))))
                                     }
                                 }
                             } @else if route.exempt { "Exempt" } @else if route.limits.is_empty() { (NONE) }
-                            @for limit in &route.limits { (counted(limit)) }
+                            @for limit in &route.limits { (render_route_limit(limit)) }
                         }
                         td data-label="Idempotency key" {
                             @match &route.idempotency {
@@ -108,7 +108,7 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, repor
                             }
                         }
                         @let answers = last_hour.get(&RouteId::new(name, route)).copied().unwrap_or_default();
-                        td.number data-label="Requests" { (number(answers.all)) }
+                        td.number data-label="Requests" { (format_number(answers.all)) }
                         td.number data-label="4xx" { (errors(Tone::Warning, answers.client_errors)) }
                         td.number data-label="5xx" { (errors(Tone::Bad, answers.server_errors)) }
                     }
@@ -118,7 +118,7 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, repor
     }
 }
 
-fn counted(limit: &LimitSpec) -> Markup {
+fn render_route_limit(limit: &LimitSpec) -> Markup {
     let statuses: Vec<String> = limit.options.counts.iter().map(u16::to_string).collect();
     let resets: Vec<String> = limit.options.resets.iter().map(u16::to_string).collect();
     html! {
@@ -127,7 +127,7 @@ fn counted(limit: &LimitSpec) -> Markup {
             span.quiet {
                 " by " code { (limit.key.as_str()) }
                 @if let Some(plan) = &limit.options.plan { ", plan " code { (plan.as_str()) } }
-                @if limit.cost != 1 { ", cost " (number(limit.cost)) }
+                @if limit.cost != 1 { ", cost " (format_number(limit.cost)) }
                 @if let Some(source) = limit.options.settle { ", settled by " code { (source.as_str()) } }
                 @if !statuses.is_empty() { ", counts only " (statuses.join(", ")) }
                 @if !resets.is_empty() { ", reset by " (resets.join(", ")) }
@@ -136,7 +136,7 @@ fn counted(limit: &LimitSpec) -> Markup {
     }
 }
 
-fn upstreams(gate: &GateSpec) -> Markup {
+fn render_upstreams(gate: &GateSpec) -> Markup {
     html! {
         @for (at, server) in gate.upstream_urls().enumerate() {
             @if at > 0 { ", " }
@@ -146,16 +146,16 @@ fn upstreams(gate: &GateSpec) -> Markup {
     }
 }
 
-fn or<'t>(text: &'t str, other: &'t str) -> &'t str {
+fn non_empty_or<'t>(text: &'t str, other: &'t str) -> &'t str {
     if text.is_empty() { other } else { text }
 }
 
-pub fn explanation(said: &ExplanationBody) -> Markup {
+pub fn render_explanation(said: &ExplanationBody) -> Markup {
     html! {
         div.result role="status" {
             p {
-                @if let Some(status) = said.status { (ui::status_code(status)) " " }
-                (sentence(&said.detail))
+                @if let Some(status) = said.status { (ui::status_code_badge(status)) " " }
+                (to_sentence(&said.detail))
             }
             @if let Some(route) = &said.route { p { "Route " (route.number + 1) ": " code { (route.path) } } }
             @if let Some(account) = &said.account { p { "Account: " code { (account) } } }

@@ -13,13 +13,13 @@ use super::{GATES, warning};
 use crate::{
     console::ConsoleQuery,
     page::{
-        icon, query,
-        text::{NONE, exact_time, number, sentence, time},
+        icon, query_string,
+        text::{NONE, exact_time, format_number, relative_time, to_sentence},
         ui::{self, Tone, badge},
     },
     portal::{
         deliveries::DeliveryRow,
-        pages::{done, messages},
+        pages::{messages, render_action_confirmation},
     },
 };
 
@@ -27,7 +27,7 @@ pub fn path(inbox: &QualifiedInboxName) -> String {
     format!("/console/inbox/{inbox}")
 }
 
-pub fn provider(spec: &ReceiveSpec) -> &str {
+pub fn provider_name(spec: &ReceiveSpec) -> &str {
     match &spec.signed_by {
         SignedBy::Provider(name) => name,
         SignedBy::Scheme(_) => "a custom provider",
@@ -47,27 +47,33 @@ impl InboxPage<'_> {
         let (stored, waiting) = self.stored.map_or((0, 0), |view| (view.stored, view.waiting));
         let more = if waiting >= WAITING_COUNTED_MAX as u64 { " or more" } else { "" };
         let about = html! {
-            @if let Some((route, spec)) = self.route { code { (route.path) } " receives webhooks from " (provider(spec)) "." }
+            @if let Some((route, spec)) = self.route { code { (route.path) } " receives webhooks from " (provider_name(spec)) "." }
         };
-        let search =
-            ui::search(&path(self.inbox), "q", "ID, type or status", &shown.q, ui::hidden("status", &shown.status));
+        let search = ui::search_form(
+            &path(self.inbox),
+            "q",
+            "ID, type or status",
+            &shown.q,
+            ui::hidden_field("status", &shown.status),
+        );
         let (filter, other) = if shown.status == "failed" { ("Show all", "") } else { ("Show only failed", "failed") };
-        let filter = html! { a href=(format!("?{}", query(&[("q", &shown.q), ("status", other)]))) { (filter) } };
+        let filter =
+            html! { a href=(format!("?{}", query_string(&[("q", &shown.q), ("status", other)]))) { (filter) } };
         html! {
-            (ui::back(GATES.address, GATES.name))
+            (ui::back_link(GATES.address, GATES.name))
             (ui::heading(self.inbox.as_str(), about, search))
             @if self.route.is_none() { (warning("no route has this inbox any more, so its waiting events fail")) }
             div.stats {
-                (ui::stat("Stored", number(stored), "Each event counts once."))
-                (ui::stat("Waiting", format!("{}{more}", number(waiting)), "They wait for an attempt."))
-                (ui::stat("Refused", number(self.refusals.values().map(|it| it.count).sum()), "Counted since the nodes started."))
+                (ui::stat("Stored", format_number(stored), "Each event counts once."))
+                (ui::stat("Waiting", format!("{}{more}", format_number(waiting)), "They wait for an attempt."))
+                (ui::stat("Refused", format_number(self.refusals.values().map(|it| it.count).sum()), "Counted since the nodes started."))
             }
-            @if !self.refusals.is_empty() { (ui::card("Refused requests", "They are not stored.", self.refused())) }
+            @if !self.refusals.is_empty() { (ui::card("Refused requests", "They are not stored.", self.render_refused_requests())) }
             (ui::card("Events", filter, self.events(shown)))
         }
     }
 
-    fn refused(&self) -> Markup {
+    fn render_refused_requests(&self) -> Markup {
         let name = |cause| match cause {
             RejectionCause::Header => "Wrong header",
             RejectionCause::Secret => "Wrong secret",
@@ -82,9 +88,9 @@ impl InboxPage<'_> {
                     @for (cause, refused) in self.refusals {
                         tr {
                             td.name { (badge(Tone::Bad, name(*cause))) }
-                            td.lines data-label="The last one" { (sentence(&refused.last_detail)) }
-                            td.quiet data-label="At" { (time(refused.last_wall_ms)) }
-                            td.number data-label="Requests" { (number(refused.count)) }
+                            td.lines data-label="The last one" { (to_sentence(&refused.last_detail)) }
+                            td.quiet data-label="At" { (relative_time(refused.last_wall_ms)) }
+                            td.number data-label="Requests" { (format_number(refused.count)) }
                         }
                     }
                 }
@@ -95,7 +101,7 @@ impl InboxPage<'_> {
     fn events(&self, shown: &ConsoleQuery) -> Markup {
         html! {
             @if self.events.items.is_empty() {
-                (ui::empty(icon::SEARCH, "No events found", "Each event appears here once its signature is verified."))
+                (ui::empty_state(icon::SEARCH, "No events found", "Each event appears here once its signature is verified."))
             } @else {
                 table {
                     thead { tr { th { "Event ID" } th { "Type" } th { "Status" } th { "Response" } th { "Received" } th.number { "Duplicates" } } }
@@ -103,7 +109,7 @@ impl InboxPage<'_> {
                 }
             }
             @if let Some(last) = self.events.cursor.filter(|_| !self.events.done) {
-                @let older = query(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
+                @let older = query_string(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
                 div.pager { a.button href=(format!("?{older}")) { "Older events" } }
             }
         }
@@ -115,12 +121,12 @@ impl InboxPage<'_> {
             tr {
                 td.name.mono { a href=(format!("{}/{}", path(self.inbox), event.id)) { (event_id(event)) } }
                 td data-label="Type" { (event.event_type.as_str()) }
-                td data-label="Status" { div { (messages::status(delivery)) } }
+                td data-label="Status" { div { (messages::render_status(delivery)) } }
                 td data-label="Response" {
-                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code_badge(attempt.response.status_code)) } @else { (NONE) }
                 }
-                td.quiet data-label="Received" { (time(event.created_wall_ms)) }
-                td.number data-label="Duplicates" { (number(event.arrivals.map_or(0, |it| it.duplicates.into()))) }
+                td.quiet data-label="Received" { (relative_time(event.created_wall_ms)) }
+                td.number data-label="Duplicates" { (format_number(event.arrivals.map_or(0, |it| it.duplicates.into()))) }
             }
         }
     }
@@ -130,24 +136,29 @@ fn event_id(event: &MessageView) -> &str {
     event.event_id.as_ref().map_or(NONE, |id| id.as_str())
 }
 
-pub fn event(inbox: &QualifiedInboxName, event: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
+pub fn render_event_page(
+    inbox: &QualifiedInboxName,
+    render_event_page: &MessageView,
+    attempts: &ListPage<AttemptView>,
+    what: &str,
+) -> Markup {
     let actions = html! {
         form method="post" { button name="action" value="skip" { "Skip" } }
         form method="post" { button.primary name="action" value="resend" { "Resend" } }
     };
     html! {
-        (ui::back(&path(inbox), inbox.as_str()))
-        (ui::heading(event.event_type.as_str(), "", actions))
-        (done(what))
+        (ui::back_link(&path(inbox), inbox.as_str()))
+        (ui::heading(render_event_page.event_type.as_str(), "", actions))
+        (render_action_confirmation(what))
         dl.card.details {
-            div { dt { "Event ID" } dd.mono { (event_id(event)) } }
-            div { dt { "Message ID" } dd.mono { (event.id) } }
-            div { dt { "Received" } dd { (exact_time(event.created_wall_ms)) } }
-            @if let Some(arrivals) = event.arrivals.filter(|it| it.duplicates > 0) {
-                div { dt { "Duplicates" } dd { (number(arrivals.duplicates.into())) ", the last " (time(arrivals.last_wall_ms)) } }
+            div { dt { "Event ID" } dd.mono { (event_id(render_event_page)) } }
+            div { dt { "Message ID" } dd.mono { (render_event_page.id) } }
+            div { dt { "Received" } dd { (exact_time(render_event_page.created_wall_ms)) } }
+            @if let Some(arrivals) = render_event_page.arrivals.filter(|it| it.duplicates > 0) {
+                div { dt { "Duplicates" } dd { (format_number(arrivals.duplicates.into())) ", the last " (relative_time(arrivals.last_wall_ms)) } }
             }
-            @if let Some(key) = &event.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
+            @if let Some(key) = &render_event_page.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
         }
-        (messages::payload_and_attempts(event, attempts))
+        (messages::payload_and_attempts(render_event_page, attempts))
     }
 }

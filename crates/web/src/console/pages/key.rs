@@ -5,7 +5,7 @@ use onceward_api::idempotency::read::RecordBody;
 
 use super::{KEYS, customer_path};
 use crate::page::{
-    icon, json, query,
+    icon, query_string, render_pretty_json,
     text::exact_instant,
     ui::{self, Tone, badge},
 };
@@ -13,22 +13,22 @@ use crate::page::{
 const PATH: &str = "/console/key";
 
 pub fn path(account: &str, key: &str) -> String {
-    format!("{PATH}?{}", query(&[("account", account), ("key", key)]))
+    format!("{PATH}?{}", query_string(&[("account", account), ("key", key)]))
 }
 
 /// Renders the form that looks up a key of any account.
-pub fn search(account: &str, key: &str) -> Markup {
+pub fn render_search_form(account: &str, key: &str) -> Markup {
     let more = html! { input name="key" value=(key) placeholder="Key" aria-label="Key" spellcheck="false" required; };
-    ui::search(PATH, "account", "Account", account, more)
+    ui::search_form(PATH, "account", "Account", account, more)
 }
 
 /// Renders the form that looks up a key of this account.
-pub fn search_in(account: &str) -> Markup {
-    ui::search(PATH, "key", "Whole key", "", ui::hidden("account", account))
+pub fn render_account_search_form(account: &str) -> Markup {
+    ui::search_form(PATH, "key", "Whole key", "", ui::hidden_field("account", account))
 }
 
 /// Renders the badge for a key's state, given its name in the API.
-fn state(name: &str) -> Markup {
+fn render_state_badge(name: &str) -> Markup {
     match name {
         "in_progress" => badge(Tone::Info, "In progress"),
         "completed" => badge(Tone::Good, "Completed"),
@@ -38,15 +38,15 @@ fn state(name: &str) -> Markup {
 
 pub fn content(account: &str, key: &str, found: Option<&RecordBody>, sees_response: bool) -> Markup {
     html! {
-        (ui::back(KEYS.address, KEYS.name))
-        (ui::heading("Idempotency key", "", search(account, key)))
-        @if let Some(record) = found { (details(record, sees_response)) } @else {
-            div.card { (ui::empty(icon::SEARCH, "No such key", "The account has never used it, or it has expired. Both are case-sensitive.")) }
+        (ui::back_link(KEYS.address, KEYS.name))
+        (ui::heading("Idempotency key", "", render_search_form(account, key)))
+        @if let Some(record) = found { (render_record_details(record, sees_response)) } @else {
+            div.card { (ui::empty_state(icon::SEARCH, "No such key", "The account has never used it, or it has expired. Both are case-sensitive.")) }
         }
     }
 }
 
-fn details(record: &RecordBody, sees_response: bool) -> Markup {
+fn render_record_details(record: &RecordBody, sees_response: bool) -> Markup {
     let times = [
         ("Created", Some(record.created_at)),
         ("Lease ends", record.lease_expires_at),
@@ -58,12 +58,12 @@ fn details(record: &RecordBody, sees_response: bool) -> Markup {
         dl.card.details {
             div { dt { "Key" } dd.mono { (record.key) } }
             div { dt { "Account" } dd { a href=(customer_path(&record.account)) { (record.account) } } }
-            div { dt { "State" } dd { (state(record.state)) } }
+            div { dt { "State" } dd { (render_state_badge(record.state)) } }
             @for (name, at) in times { @if let Some(at) = at { div { dt { (name) } dd { (exact_instant(at)) } } } }
             @if let Some(response) = &response { div { dt { "Status code" } dd { (response["status"].to_string()) } } }
         }
         @if let Some(response) = response.filter(|_| sees_response) {
-            (ui::card("Stored response", "", json(response.to_string().as_bytes())))
+            (ui::card("Stored response", "", render_pretty_json(response.to_string().as_bytes())))
         }
     }
 }

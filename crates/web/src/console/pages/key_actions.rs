@@ -13,7 +13,7 @@ use crate::page::{
 /// Redirects to the page that showed the form, or else to the key's customer page. That page shows the confirmation for
 /// `done`.
 pub fn redirect_back(form: &Form, key: &str, done: &str) -> Redirect {
-    let back = form.one("back");
+    let back = form.first_value("back");
     let is_own = back.starts_with("/console/") && back.bytes().all(|byte| byte.is_ascii_graphic());
     let back = if is_own { back.to_owned() } else { customer_path(key) };
     Redirect::to(&format!("{back}{}done={done}", if back.contains('?') { '&' } else { '?' }))
@@ -21,7 +21,7 @@ pub fn redirect_back(form: &Form, key: &str, done: &str) -> Redirect {
 
 /// Renders the button and dialog that reset a key. `id` must be unique on the page, and `back` is that page's path and
 /// query.
-pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) -> Markup {
+pub fn render_reset_dialog(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) -> Markup {
     let dialog = Dialog {
         id,
         opener,
@@ -31,9 +31,9 @@ pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) ->
         confirm: "Reset",
         is_destructive: true,
     };
-    dialog.around(html! {
-        (ui::hidden_exactly("key", key))
-        (ui::hidden("back", back))
+    dialog.render_with_body(html! {
+        (ui::lossless_hidden_field("key", key))
+        (ui::hidden_field("back", back))
         p {
             code { (key) } " gets its whole limit again, and keeps its plan. A ban is lifted. "
             "Its reservations and slots end, even if their calls still run."
@@ -41,9 +41,9 @@ pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) ->
     })
 }
 
-/// Renders the button and dialog that ban a key, with `id` and `back` as in [`reset`]. The user chooses one of the
+/// Renders the button and dialog that ban a key, with `id` and `back` as in [`render_reset_dialog`]. The user chooses one of the
 /// `policies`, and enters the key unless it is given.
-pub fn ban(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup {
+pub fn render_ban_dialog(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup {
     if policies.is_empty() {
         return html! {};
     }
@@ -51,10 +51,10 @@ pub fn ban(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup
     let dialog =
         Dialog { id, opener, title: "Ban a key", action: "/console/bans", confirm: "Ban", is_destructive: true };
     let [key_id, policy_id, for_id, hint_id] = ["key", "policy", "for", "hint"].map(|name| format!("{id}-{name}"));
-    dialog.around(html! {
-        (ui::hidden("back", back))
+    dialog.render_with_body(html! {
+        (ui::hidden_field("back", back))
         @if let Some(key) = key {
-            (ui::hidden_exactly("key", key))
+            (ui::lossless_hidden_field("key", key))
             p { "The limit refuses every request of " code { (key) } " until the ban ends, or the key is reset." }
         } @else {
             div.field {

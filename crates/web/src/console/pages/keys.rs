@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use onceward_core::idempotency::{RecordSummary, UnsettledRecord};
 
-use super::{customer_path, done, key};
+use super::{customer_path, key, render_action_confirmation};
 use crate::{
     console::keys::UNSETTLED_MAX,
     page::{
         icon,
-        text::time,
+        text::relative_time,
         ui::{self, Dialog},
     },
 };
@@ -17,11 +17,11 @@ pub fn content(found: &[UnsettledRecord], what: &str, may_decide: bool) -> Marku
     let about = "These requests began, and their outcome is unknown. Look each up in your own system, then decide here. \
                  Until then, their retries are rejected.";
     html! {
-        (ui::heading("Idempotency keys", about, key::search("", "")))
-        (done(what))
+        (ui::heading("Idempotency keys", about, key::render_search_form("", "")))
+        (render_action_confirmation(what))
         div.card {
             @if found.is_empty() {
-                (ui::empty(icon::CHECK, "No key waits for a decision", "A search or a customer's page finds the keys in other states."))
+                (ui::empty_state(icon::CHECK, "No key waits for a decision", "A search or a customer's page finds the keys in other states."))
             } @else {
                 table {
                     thead { tr { th { "Key" } th { "Account" } th { "Started" } td {} } }
@@ -29,10 +29,10 @@ pub fn content(found: &[UnsettledRecord], what: &str, may_decide: bool) -> Marku
                         @for (at, UnsettledRecord { account, record }) in found.iter().enumerate() {
                             @let key = record.key.to_string();
                             tr {
-                                td.name.mono { (key_of(account.as_str(), record)) }
+                                td.name.mono { (render_key_link(account.as_str(), record)) }
                                 td data-label="Account" { a href=(customer_path(account.as_str())) { (account.as_str()) } }
-                                td.quiet data-label="Started" { (time(record.created_wall_ms)) }
-                                td.end { @if may_decide { div.actions { (decisions(at, account.as_str(), &key)) } } }
+                                td.quiet data-label="Started" { (relative_time(record.created_wall_ms)) }
+                                td.end { @if may_decide { div.actions { (render_settle_buttons(at, account.as_str(), &key)) } } }
                             }
                         }
                     }
@@ -43,13 +43,13 @@ pub fn content(found: &[UnsettledRecord], what: &str, may_decide: bool) -> Marku
     }
 }
 
-pub(super) fn key_of(account: &str, record: &RecordSummary) -> Markup {
+pub(super) fn render_key_link(account: &str, record: &RecordSummary) -> Markup {
     let name = record.key.to_string();
     html! { a href=(key::path(account, &name)) { (name) } @if let Some(request) = &record.request { div.quiet { (request) } } }
 }
 
-fn decisions(row: usize, account: &str, key: &str) -> Markup {
-    let names = html! { (ui::hidden("account", account)) (ui::hidden_exactly("key", key)) };
+fn render_settle_buttons(row: usize, account: &str, key: &str) -> Markup {
+    let names = html! { (ui::hidden_field("account", account)) (ui::lossless_hidden_field("key", key)) };
     let complete = Dialog {
         id: &format!("complete-{row}"),
         opener: "Mark completed",
@@ -67,14 +67,14 @@ fn decisions(row: usize, account: &str, key: &str) -> Markup {
         is_destructive: true,
     };
     html! {
-        (complete.around(html! {
+        (complete.render_with_body(html! {
             (names)
             p { "Retries with the key " code { (key) } " get this response." }
             label.field { "Status code" input name="status" value="200" inputmode="numeric" required; }
             label.field { "Content type" input name="type" value="application/json" required; }
             label.field { "Body" textarea name="body" rows="3" spellcheck="false" { "{}" } }
         }))
-        (release.around(html! {
+        (release.render_with_body(html! {
             (names)
             p { "The next request with the key " code { (key) } " runs again. If the first one took effect after all, it happens twice." }
         }))

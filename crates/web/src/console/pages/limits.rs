@@ -4,62 +4,62 @@ use maud::{Markup, html};
 use onceward_core::limits::{DenialReason, Policy};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, LiveReport};
 
-use super::{CUSTOMERS, chart::Chart, live, pause_button, policy_path, refusals::reason_label};
+use super::{CUSTOMERS, auto_refreshing, chart::Chart, pause_button, policy_path, refusals::reason_label};
 use crate::page::{
     icon,
-    text::decimal,
+    text::format_decimal,
     ui::{self, Tone},
 };
 
 pub fn content(now: &Markup) -> Markup {
     html! {
         (ui::heading("Traffic", "The checks of all policies, on all nodes.", pause_button()))
-        (live("/console/now", now))
+        (auto_refreshing("/console/now", now))
     }
 }
 
-pub fn chart(now: &LiveReport) -> Chart<'static> {
+pub fn checks_chart(now: &LiveReport) -> Chart<'static> {
     // Leave out the current second, which is incomplete.
     Chart::from_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
 }
 
-pub fn now(now: &LiveReport) -> Markup {
+pub fn render_live_fragment(render_live_fragment: &LiveReport) -> Markup {
     html! {
-        (chart(now).card())
+        (checks_chart(render_live_fragment).card())
         div.columns {
-            (ui::card("Most denied keys", "", rates("denied", "No denied requests", &now.refused)))
-            (ui::card("Most active keys", "", rates("checked", "No checks", &now.busiest)))
+            (ui::card("Most denied keys", "", render_key_rates("denied", "No denied requests", &render_live_fragment.refused)))
+            (ui::card("Most active keys", "", render_key_rates("checked", "No checks", &render_live_fragment.busiest)))
         }
     }
 }
 
-fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
+fn render_key_rates(id: &str, none: &str, render_key_rates: &[KeyRate]) -> Markup {
     html! {
-        @if rates.is_empty() { (ui::empty(icon::PULSE, none, "This list covers the last 10 to 20 seconds.")) } @else {
+        @if render_key_rates.is_empty() { (ui::empty_state(icon::PULSE, none, "This list covers the last 10 to 20 seconds.")) } @else {
             table.compact {
                 thead { tr { th { "Key" } th { "Policy" } th.number { "Per second" } } }
                 tbody {
-                    @for rate in rates.iter().take(KEYS_SHOWN) {
+                    @for rate in render_key_rates.iter().take(KEYS_SHOWN) {
                         @let path = policy_path(&rate.policy, &[("key", &rate.key)]);
                         tr {
                             td.name {
                                 // The id keeps the focus on the link when the table is reloaded.
-                                @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", DenialReason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
+                                @if is_stored_policy(&rate.policy) { a id={ (id) (rate.reason.map_or("", DenialReason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
                             td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, reason_label(reason.as_str()))) } }
-                            td.number { (decimal(rate.per_s)) }
+                            td.number { (format_decimal(rate.per_s)) }
                         }
                     }
                 }
             }
         }
-        @if rates.len() >= KEYS_SHOWN {
+        @if render_key_rates.len() >= KEYS_SHOWN {
             p.quiet.unused { "These are the first " (KEYS_SHOWN) ". Search " a href=(CUSTOMERS.address) { "Customers" } " for any other key." }
         }
     }
 }
 
 /// Returns whether this names a stored policy. A check or an Envoy descriptor may have an inline rate instead.
-fn is_stored(policy: &str) -> bool {
+fn is_stored_policy(policy: &str) -> bool {
     Policy::rate_from_implicit_name(policy).is_none()
 }

@@ -33,23 +33,23 @@ use crate::page::{
     ui::{self, Tone},
 };
 
-const fn link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> NavLink {
+const fn nav_link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> NavLink {
     NavLink { group, address, name, icon }
 }
 
-pub const OVERVIEW: NavLink = link("", "Overview", "/console", icon::HOME);
-pub const TRAFFIC: NavLink = link("Limits", "Traffic", "/console/limits", icon::PULSE);
-pub const POLICIES: NavLink = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
-pub const CUSTOMERS: NavLink = link("Limits", "Customers", "/console/customers", icon::PERSON);
-pub const REFUSALS: NavLink = link("Limits", "Refusals", "/console/refusals", icon::ALERT);
-pub const BANS: NavLink = link("Limits", "Bans", "/console/bans", icon::BAN);
-pub const GATES: NavLink = link("Requests", "Gates", "/console/gates", icon::GATE);
-pub const KEYS: NavLink = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
-pub const APPLICATIONS: NavLink = link("Webhooks", "Applications", "/console/applications", icon::GRID);
-pub const DELIVERIES: NavLink = link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
-pub const CLUSTER: NavLink = link("Operations", "Cluster", "/console/cluster", icon::NODES);
-pub const AUDIT: NavLink = link("Operations", "Audit log", "/console/audit", icon::LIST);
-pub const REFERENCE: NavLink = link("Operations", "API reference", "/docs", icon::CODE);
+pub const OVERVIEW: NavLink = nav_link("", "Overview", "/console", icon::HOME);
+pub const TRAFFIC: NavLink = nav_link("Limits", "Traffic", "/console/limits", icon::PULSE);
+pub const POLICIES: NavLink = nav_link("Limits", "Policies", "/console/policies", icon::SLIDERS);
+pub const CUSTOMERS: NavLink = nav_link("Limits", "Customers", "/console/customers", icon::PERSON);
+pub const REFUSALS: NavLink = nav_link("Limits", "Refusals", "/console/refusals", icon::ALERT);
+pub const BANS: NavLink = nav_link("Limits", "Bans", "/console/bans", icon::BAN);
+pub const GATES: NavLink = nav_link("Requests", "Gates", "/console/gates", icon::GATE);
+pub const KEYS: NavLink = nav_link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
+pub const APPLICATIONS: NavLink = nav_link("Webhooks", "Applications", "/console/applications", icon::GRID);
+pub const DELIVERIES: NavLink = nav_link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
+pub const CLUSTER: NavLink = nav_link("Operations", "Cluster", "/console/cluster", icon::NODES);
+pub const AUDIT: NavLink = nav_link("Operations", "Audit log", "/console/audit", icon::LIST);
+pub const REFERENCE: NavLink = nav_link("Operations", "API reference", "/docs", icon::CODE);
 
 /// The navigation links. A session needs one of the listed permissions to see a link.
 pub const LINKS: [(NavLink, &[Permission]); 12] = [
@@ -79,12 +79,12 @@ impl From<Problem> for ErrorPage {
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         let content = ui::error_page(&self.0, "/console", "Back to the console");
-        (self.0.status, frame("Error").around(&content)).into_response()
+        (self.0.status, base_layout("Error").render_with_content(&content)).into_response()
     }
 }
 
 /// Returns the layout of a console page, without the navigation.
-pub fn frame(title: &str) -> PageLayout<'_> {
+pub fn base_layout(title: &str) -> PageLayout<'_> {
     PageLayout {
         root: "/console",
         name: "Onceward",
@@ -98,10 +98,10 @@ pub fn frame(title: &str) -> PageLayout<'_> {
     }
 }
 
-pub fn sign_in(why: Option<&Problem>) -> Markup {
+pub fn render_sign_in_page(why: Option<&Problem>) -> Markup {
     html! {
         h1 { "Sign in" }
-        @if let Some(problem) = why { (ui::error(problem)) }
+        @if let Some(problem) = why { (ui::error_notice(problem)) }
         p.quiet { "Enter a token of this cluster with the permission " code { "cluster" } " or " code { "support" } ". It stays in this browser until you sign out." }
         form method="post" action="/console/session" {
             div.field {
@@ -114,12 +114,12 @@ pub fn sign_in(why: Option<&Problem>) -> Markup {
 }
 
 pub fn policy_path(policy: &str, parameters: &[(&str, &str)]) -> String {
-    let query = page::query(parameters);
+    let query = page::query_string(parameters);
     format!("/console/policy/{policy}{}{query}", if query.is_empty() { "" } else { "?" })
 }
 
 pub fn customer_path(key: &str) -> String {
-    format!("/console/customer?{}", page::query(&[("key", key)]))
+    format!("/console/customer?{}", page::query_string(&[("key", key)]))
 }
 
 fn warning(text: &str) -> Markup {
@@ -127,14 +127,14 @@ fn warning(text: &str) -> Markup {
 }
 
 /// Renders the confirmation for the action that redirected to this page.
-fn done(what: &str) -> Markup {
+fn render_action_confirmation(what: &str) -> Markup {
     if what == "banned-unused" {
         return warning(
             "The key is banned, but it had no usage under this limit. Requests may have another key: middleware can add \
              a prefix, and a gate can hash it. Refusals shows keys as they are counted.",
         );
     }
-    ui::success(match what {
+    ui::success_notice(match what {
         "created" => "The policy is created.",
         "changed" => "The policy is saved. Every check from now on uses it.",
         "filled" => "The usage is reset.",
@@ -148,17 +148,17 @@ fn done(what: &str) -> Markup {
 }
 
 /// Wraps a fragment that htmx reloads from `path` every two seconds.
-fn live(path: &str, part: &Markup) -> Markup {
+fn auto_refreshing(path: &str, part: &Markup) -> Markup {
     html! { div hx-get=(path) hx-trigger="every 2s" { (part) } }
 }
 
-/// Renders the button that pauses the updates of a [`live`] fragment.
+/// Renders the button that pauses the updates of a [`auto_refreshing`] fragment.
 fn pause_button() -> Markup {
     html! { button.live type="button" data-pause { "Pause updates" } }
 }
 
 /// Renders the button that opens an application's portal. `id` keeps the focus on it when its list is reloaded.
-fn open_portal(id: impl Render, app: impl Render, of: &str) -> Markup {
+fn open_portal_button(id: impl Render, app: impl Render, of: &str) -> Markup {
     html! {
         form method="post" action="/console/webhooks/open" {
             input type="hidden" name="app" value=(app);

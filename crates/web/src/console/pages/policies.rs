@@ -9,9 +9,9 @@ use onceward_traffic::CheckCounts;
 use super::{POLICIES, policy_path};
 use crate::page::{
     icon,
-    text::{NONE, number, percent},
+    text::{NONE, format_number, format_percent},
     ui::{self, Tone},
-    usage::{default_limit, kind, limit_text},
+    usage::{algorithm_display_name, default_limit, limit_text},
 };
 
 /// The most policies that are listed. Others can be found by searching for their name.
@@ -21,7 +21,7 @@ const PLANS_SHOWN: usize = 3;
 
 pub fn content(found: &[Policy], checks: &BTreeMap<String, CheckCounts>, search: &str, may_create: bool) -> Markup {
     let actions = html! {
-        (ui::search(POLICIES.address, "q", "Name", search, ""))
+        (ui::search_form(POLICIES.address, "q", "Name", search, ""))
         @if may_create { a.button.primary href="/console/policies/new" { (icon::PLUS) "Create policy" } }
     };
     html! {
@@ -42,9 +42,9 @@ pub fn content(found: &[Policy], checks: &BTreeMap<String, CheckCounts>, search:
                     }
                 }
             } @else if search.is_empty() {
-                (ui::empty(icon::SLIDERS, "No policies yet", "A policy says how much each key may use."))
+                (ui::empty_state(icon::SLIDERS, "No policies yet", "A policy says how much each key may use."))
             } @else {
-                (ui::empty(icon::SEARCH, "No policies found", "Try a part of the name."))
+                (ui::empty_state(icon::SEARCH, "No policies found", "Try a part of the name."))
             }
             @if found.len() > POLICIES_SHOWN { div.pager { "There are " (found.len() - POLICIES_SHOWN) " more. Search for their names." } }
         }
@@ -55,7 +55,7 @@ fn row(Policy { name, spec, .. }: &Policy, tally: CheckCounts) -> Markup {
     let plans = &spec.plans;
     html! {
         tr {
-            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.kind.name())) @if spec.is_shadow { ", shadow" } } }
+            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (algorithm_display_name(spec.kind.name())) @if spec.is_shadow { ", shadow" } } }
             td data-label="Default limit" { (limit_text(spec, default_limit(spec))) }
             td data-label="Plans" {
                 span.tags {
@@ -64,9 +64,9 @@ fn row(Policy { name, spec, .. }: &Policy, tally: CheckCounts) -> Markup {
                     @if plans.len() > PLANS_SHOWN { span.quiet { "and " (plans.len() - PLANS_SHOWN) " more" } }
                 }
             }
-            td.number data-label="Overrides" { (number(spec.overrides.len() as u64)) }
-            td.number data-label="Checks, last hour" { (number(tally.total())) }
-            td.number data-label="Denied" { (percent(tally.refused, tally.total())) @if spec.is_shadow { div.quiet { "if enforced" } } }
+            td.number data-label="Overrides" { (format_number(spec.overrides.len() as u64)) }
+            td.number data-label="Checks, last hour" { (format_number(tally.total())) }
+            td.number data-label="Denied" { (format_percent(tally.refused, tally.total())) @if spec.is_shadow { div.quiet { "if enforced" } } }
         }
     }
 }

@@ -9,17 +9,17 @@ use onceward_traffic::{CheckCounts, PolicyEstimate};
 use super::{
     CUSTOMERS, POLICIES, bans,
     chart::Chart,
-    customer_path, done, key_actions, policy_form, policy_path,
+    customer_path, key_actions, policy_form, policy_path,
     refusals::{self, RefusalTable},
-    warning,
+    render_action_confirmation, warning,
 };
 use crate::{
     console::ConsoleQuery,
     page::{
         Form, icon,
-        text::{count, duration, number, percent, sentence},
+        text::{format_duration, format_number, format_percent, pluralize, to_sentence},
         ui::{self, Tone},
-        usage::{UsageMeter, kind, limit_text, plan_text},
+        usage::{UsageMeter, algorithm_display_name, limit_text, plan_text},
     },
 };
 
@@ -54,59 +54,59 @@ impl PolicyPage<'_> {
     pub fn content(&self) -> Markup {
         let (name, spec) = (self.policy.name.as_str(), &self.policy.spec);
         let about = html! {
-            (kind(spec.kind.name()))
+            (algorithm_display_name(spec.kind.name()))
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
-            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (duration(spec.ban_ms)) }
+            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (format_duration(spec.ban_ms)) }
         };
         html! {
-            (ui::back(POLICIES.address, POLICIES.name))
-            (ui::heading(name, about, ui::search(&policy_path(name, &[]), "key", "Usage of a key", &self.shown.key, "")))
-            (done(&self.shown.done))
+            (ui::back_link(POLICIES.address, POLICIES.name))
+            (ui::heading(name, about, ui::search_form(&policy_path(name, &[]), "key", "Usage of a key", &self.shown.key, "")))
+            (render_action_confirmation(&self.shown.done))
             @if spec.is_shadow {
                 (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing."))
             }
             @for text in &self.warnings { (warning(text)) }
             @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
-            @if let Some(meter) = &self.meter { (self.usage(meter.as_ref())) }
-            (self.last_hour())
-            @if let Some(table) = &self.refusals { (refusals::of_policy(self.policy, table.as_ref())) }
+            @if let Some(meter) = &self.meter { (self.render_key_usage(meter.as_ref())) }
+            (self.render_last_hour())
+            @if let Some(table) = &self.refusals { (refusals::render_most_refused_keys(self.policy, table.as_ref())) }
             div.columns {
-                div { (self.limits()) (self.assignments()) (self.overrides()) }
-                @if self.may_change { (self.settings()) }
+                div { (self.render_limits()) (self.assignments()) (self.render_overrides()) }
+                @if self.may_change { (self.render_settings()) }
             }
         }
     }
 
-    fn usage(&self, meter: Result<&UsageMeter, &Problem>) -> Markup {
+    fn render_key_usage(&self, meter: Result<&UsageMeter, &Problem>) -> Markup {
         let (name, key) = (self.policy.name.as_str(), self.shown.key.as_str());
         let here = policy_path(name, &[("key", key)]);
         let actions = html! {
             a.button href=(customer_path(key)) { "View customer" }
-            @if self.may_reset && meter.is_ok() { (key_actions::reset("reset", "Reset usage", (name, key), &here)) }
-            @if self.may_ban && meter.is_ok() { (key_actions::ban("ban", &[name], Some(key), &here)) }
+            @if self.may_reset && meter.is_ok() { (key_actions::render_reset_dialog("reset", "Reset usage", (name, key), &here)) }
+            @if self.may_ban && meter.is_ok() { (key_actions::render_ban_dialog("ban", &[name], Some(key), &here)) }
         };
-        ui::card("Usage", actions, meter.map_or_else(ui::error, |meter| meter.show(key, "")))
+        ui::card("Usage", actions, meter.map_or_else(ui::error_notice, |meter| meter.to_markup(key, "")))
     }
 
-    fn last_hour(&self) -> Markup {
+    fn render_last_hour(&self) -> Markup {
         let hour = self.minutes.iter().copied().sum::<CheckCounts>();
         if hour.total() == 0 {
             return ui::card(
                 "Checks",
                 "",
-                ui::empty(icon::PULSE, "No checks in the last hour", "They appear here by minute."),
+                ui::empty_state(icon::PULSE, "No checks in the last hour", "They appear here by minute."),
             );
         }
-        let values =
-            [hour.allowed, hour.refused].map(|part| format!("{} ({})", number(part), percent(part, hour.total())));
+        let values = [hour.allowed, hour.refused]
+            .map(|part| format!("{} ({})", format_number(part), format_percent(part, hour.total())));
         let mut chart = Chart::from_checks("minutes", self.minutes, 60);
         if self.policy.spec.is_shadow {
             (chart.series[1].name, chart.series[1].colour) = ("Would be denied".to_owned(), "two");
         }
-        chart.card_with(1, "/min", |series| values[series].clone())
+        chart.render_scaled_card(1, "/min", |series| values[series].clone())
     }
 
-    fn limits(&self) -> Markup {
+    fn render_limits(&self) -> Markup {
         let spec = &self.policy.spec;
         let body = html! {
             table.compact {
@@ -125,7 +125,7 @@ impl PolicyPage<'_> {
     fn assignments(&self) -> Markup {
         let found = match &self.assignments {
             None => return html! {},
-            Some(Err(problem)) => return ui::card("Customers", "", ui::error(problem)),
+            Some(Err(problem)) => return ui::card("Customers", "", ui::error_notice(problem)),
             Some(Ok(found)) => found,
         };
         let body = html! {
@@ -154,16 +154,16 @@ impl PolicyPage<'_> {
         )
     }
 
-    fn settings(&self) -> Markup {
+    fn render_settings(&self) -> Markup {
         let name = self.policy.name.as_str();
         let body = html! {
             @if let Some(form_feedback) = &self.form_feedback { (form_feedback) }
             // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer
             // hidden original.
             form.policy #policy-form method="post" autocomplete="off" action={ (policy_path(name, &[])) "#settings" } {
-                (ui::hidden_exactly("key", &self.shown.key))
-                (ui::original(self.original))
-                (policy_form::fields(self.form, false))
+                (ui::lossless_hidden_field("key", &self.shown.key))
+                (ui::original_form_field(self.original))
+                (policy_form::render_fields(self.form, false))
                 div.buttons {
                     @if self.policy.spec.is_plain_rate() { button name="try" value="true" { "Preview on the last hour" } }
                     button.primary { "Save" }
@@ -174,13 +174,13 @@ impl PolicyPage<'_> {
     }
 
     /// Renders one page of the overrides whose keys contain the search text, ordered by key.
-    fn overrides(&self) -> Markup {
+    fn render_overrides(&self) -> Markup {
         let (name, spec, ConsoleQuery { q, after, .. }) = (self.policy.name.as_str(), &self.policy.spec, self.shown);
         let found: Vec<_> = spec.overrides.iter().filter(|(key, _)| key.contains(q.trim())).collect();
         let first = found.partition_point(|(key, _)| *key <= after);
         let end = found.len().min(first + OVERRIDES_SHOWN);
         let search = html! {
-            @if !spec.overrides.is_empty() { (ui::search(&format!("/console/policy/{name}#overrides"), "q", "Key", q, "")) }
+            @if !spec.overrides.is_empty() { (ui::search_form(&format!("/console/policy/{name}#overrides"), "q", "Key", q, "")) }
         };
         let body = html! {
             @if spec.overrides.is_empty() { p.quiet { "No key has a limit of its own." } }
@@ -195,7 +195,7 @@ impl PolicyPage<'_> {
                     }
                 }
                 div.pager {
-                    span { (number(first as u64 + 1)) " to " (number(end as u64)) " of " (number(found.len() as u64)) }
+                    span { (format_number(first as u64 + 1)) " to " (format_number(end as u64)) " of " (format_number(found.len() as u64)) }
                     @if end < found.len() {
                         a.button href={ (policy_path(name, &[("q", q), ("after", found[end - 1].0)])) "#overrides" } { "Next" }
                     }
@@ -207,7 +207,7 @@ impl PolicyPage<'_> {
 }
 
 /// Renders the preview that compares how the current and the edited policy would have handled the last hour's requests.
-pub fn estimate(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
+pub fn render_edit_preview(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
     let PolicyEstimate { keys, keys_in_all, checks, .. } = wanted;
     html! {
         div.result role="status" {
@@ -215,12 +215,12 @@ pub fn estimate(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
                 p { "There were no checks in the last hour to preview it on." }
             } @else {
                 p {
-                    "With these changes, " strong { (percent(wanted.refused, checks)) } " of the checks would have been denied, not "
-                    (percent(present.refused, checks)) ". Nothing is saved yet."
+                    "With these changes, " strong { (format_percent(wanted.refused, checks)) } " of the checks would have been denied, not "
+                    (format_percent(present.refused, checks)) ". Nothing is saved yet."
                 }
                 p.quiet {
-                    "This is an estimate from the last hour of " (count(keys, "key"))
-                    @if keys_in_all > keys { ", of about " (number(keys_in_all)) }
+                    "This is an estimate from the last hour of " (pluralize(keys, "key"))
+                    @if keys_in_all > keys { ", of about " (format_number(keys_in_all)) }
                     ". It assumes that clients ask in the same way."
                 }
             }
@@ -230,7 +230,7 @@ pub fn estimate(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
 
 /// Renders the confirmation prompt for an edit that removes plans in use, or loses counts. Its button submits
 /// `confirmation`.
-pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &str) -> Markup {
+pub fn render_data_loss_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &str) -> Markup {
     ui::notice(
         Tone::Warning,
         html! {
@@ -248,11 +248,11 @@ pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &st
 }
 
 /// Renders the list of changes that somebody else has saved since the form was shown.
-pub fn stale_warning(changes: &[String]) -> Markup {
+pub fn render_concurrent_edit_warning(changes: &[String]) -> Markup {
     let text = html! {
         p { "Nothing is saved yet, because somebody else has changed this policy:" }
         ul {
-            @for change in changes.iter().take(CHANGES_SHOWN) { li { (sentence(change)) } }
+            @for change in changes.iter().take(CHANGES_SHOWN) { li { (to_sentence(change)) } }
             @if changes.len() > CHANGES_SHOWN { li { "There are " (changes.len() - CHANGES_SHOWN) " more." } }
         }
         p { "The form now has your changes on top of these. Check it, and save again." }

@@ -5,8 +5,8 @@ use onceward_http::problem::Problem;
 
 use super::POLICIES;
 use crate::{
-    console::policy_form::plans,
-    page::{Form, ui, usage::kind},
+    console::policy_form::plan_cells,
+    page::{Form, ui, usage::algorithm_display_name},
 };
 
 const ALGORITHMS: [(&str, &str); 4] = [
@@ -27,31 +27,31 @@ const WHEN_UNAVAILABLE: [(&str, &str); 4] = [
 const NEW_PLANS: usize = 2;
 
 /// Renders the page that creates a policy.
-pub fn new(form: &Form, problem: Option<&Problem>) -> Markup {
+pub fn render_new_policy_page(form: &Form, problem: Option<&Problem>) -> Markup {
     html! {
-        (ui::back(POLICIES.address, POLICIES.name))
+        (ui::back_link(POLICIES.address, POLICIES.name))
         (ui::heading("Create policy", "", ""))
-        @if let Some(problem) = problem { (ui::error(problem)) }
+        @if let Some(problem) = problem { (ui::error_notice(problem)) }
         form.card.narrow.policy method="post" {
-            (ui::field("name", "Name", form.one("name"), "Use lower-case letters, digits, dots, hyphens and underscores."))
-            (fields(form, true))
+            (ui::text_field("name", "Name", form.first_value("name"), "Use lower-case letters, digits, dots, hyphens and underscores."))
+            (render_fields(form, true))
             div.buttons { a.button href=(POLICIES.address) { "Cancel" } button.primary { "Create policy" } }
         }
     }
 }
 
 /// Renders the form's fields. An existing policy is only offered the algorithms that can keep its counts.
-pub fn fields(form: &Form, is_new: bool) -> Markup {
-    let chosen = form.one("algorithm");
+pub fn render_fields(form: &Form, is_new: bool) -> Markup {
+    let chosen = form.first_value("algorithm");
     let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");
     let offered =
         ALGORITHMS.into_iter().filter(|(name, _)| is_new || *name == chosen || (is_rate(name) && is_rate(chosen)));
-    let field = |name: &str, label: &str, hint: &str| ui::field(name, label, form.one(name), hint);
+    let field = |name: &str, label: &str, hint: &str| ui::text_field(name, label, form.first_value(name), hint);
     let keys = |name: &str, label: &str, hint: &str| {
         html! {
             div.field {
                 label for=(name) { (label) }
-                textarea id=(name) name=(name) rows="2" spellcheck="false" aria-describedby={ (name) "-hint" } { (form.one(name)) }
+                textarea id=(name) name=(name) rows="2" spellcheck="false" aria-describedby={ (name) "-hint" } { (form.first_value(name)) }
                 p.hint id={ (name) "-hint" } { (hint) }
             }
         }
@@ -63,12 +63,12 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
                 @for (name, about) in offered {
                     label {
                         input type="radio" name="algorithm" value=(name) checked[name == chosen];
-                        span { strong { (kind(name)) } " " span.quiet { (about) } }
+                        span { strong { (algorithm_display_name(name)) } " " span.quiet { (about) } }
                     }
                 }
             }
         }
-        (select(form, "default", "Keys without a plan", &[("", "Get the default limit"), ("deny", "Are denied")]))
+        (render_select(form, "default", "Keys without a plan", &[("", "Get the default limit"), ("deny", "Are denied")]))
         div.fields.default-limit {
             div.not-for-slots { (field("rate", "Rate", "Like 100/s, 5000/15min or 100000/month.")) }
             div.for-bucket { (field("burst", "Burst", "Default: the rate's amount.")) }
@@ -76,7 +76,7 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
             div.for-slots { (field("limit", "Concurrent requests", "The slots that each key has.")) }
         }
         div.fields.for-rate {
-            (select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count (shadow)")]))
+            (render_select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count (shadow)")]))
             (field("ban_ms", "Ban", "A refused key stays refused for this long, like 15min. Default: no ban."))
         }
         div.fields.for-calendar {
@@ -92,17 +92,17 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
                 (keys("exempt", "Exempt keys", "One on each line. A * at the end matches any ending."))
                 (keys("deny", "Denied keys", "One on each line. In double quotes, a key is read as JSON, and keeps its spaces."))
             }
-            (select(form, "on_unavailable", "While a shard is unavailable", &WHEN_UNAVAILABLE))
+            (render_select(form, "on_unavailable", "While a shard is unavailable", &WHEN_UNAVAILABLE))
         }
     }
 }
 
-fn select(form: &Form, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
+fn render_select(form: &Form, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
     html! {
         div.field {
             label for=(name) { (label) }
             select id=(name) name=(name) {
-                @for (value, text) in options { option value=(value) selected[form.one(name) == *value] { (text) } }
+                @for (value, text) in options { option value=(value) selected[form.first_value(name) == *value] { (text) } }
             }
         }
     }
@@ -112,7 +112,7 @@ fn plan_rows(form: &Form) -> Markup {
     html! {
         fieldset.field aria-describedby="plans-hint" {
             legend { "Plans" }
-            @for (at, [name, limit, burst, overage]) in plans(form).chain([[""; 4]; NEW_PLANS]).enumerate() {
+            @for (at, [name, limit, burst, overage]) in plan_cells(form).chain([[""; 4]; NEW_PLANS]).enumerate() {
                 @let label = |what: &str| format!("{what} of plan {}", at + 1);
                 div.row {
                     input name="plan_name" value=(name) placeholder="Name" aria-label=(label("Name")) spellcheck="false";

@@ -6,10 +6,10 @@ use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::RefusalSearch;
 
-use super::{REFUSALS, customer_path, done, key_actions, policy_path, warning};
+use super::{REFUSALS, customer_path, key_actions, policy_path, render_action_confirmation, warning};
 use crate::page::{
-    icon, query,
-    text::{duration, instant, number, sentence},
+    icon, query_string,
+    text::{format_duration, format_number, relative_instant, to_sentence},
     ui::{self, Tone, badge},
 };
 
@@ -36,7 +36,7 @@ pub enum BanState {
 
 pub fn content(table: &RefusalTable, RefusalSearch { text, selection, .. }: &RefusalSearch, what: &str) -> Markup {
     let (policy, order) = (selection.policy.as_deref().unwrap_or(""), if selection.by_count { "count" } else { "" });
-    let kept = html! { (ui::hidden("policy", policy)) (ui::hidden("order", order)) };
+    let kept = html! { (ui::hidden_field("policy", policy)) (ui::hidden_field("order", order)) };
     let about = match policy {
         "" => "The keys that a limit has refused in the last 24 hours.".to_owned(),
         _ => format!("The keys that {} has refused in the last 24 hours.", policy.trim_start_matches('=')),
@@ -48,33 +48,37 @@ pub fn content(table: &RefusalTable, RefusalSearch { text, selection, .. }: &Ref
     };
     let title = if selection.by_count { "Most refused first" } else { "Latest first" };
     html! {
-        (ui::heading("Refusals", about, ui::search(REFUSALS.address, "q", "Part of a key", text, kept)))
-        (done(what))
-        (ui::card(title, links, table.show(&path(text, policy, order))))
+        (ui::heading("Refusals", about, ui::search_form(REFUSALS.address, "q", "Part of a key", text, kept)))
+        (render_action_confirmation(what))
+        (ui::card(title, links, table.to_markup(&path(text, policy, order))))
     }
 }
 
 /// Renders the keys that a policy has refused most often, or that a shadow policy would have refused.
-pub fn of_policy(policy: &Policy, found: Result<&(RefusalTable, bool), &Problem>) -> Markup {
+pub fn render_most_refused_keys(policy: &Policy, found: Result<&(RefusalTable, bool), &Problem>) -> Markup {
     let title =
         if policy.spec.is_shadow { "Would have refused in the last 24 hours" } else { "Refused in the last 24 hours" };
     let has_more = found.is_ok_and(|(_, has_more)| *has_more);
     let all = html! { @if has_more { a.button.small href=(path("", policy.name.as_str(), "count")) { "View all" } } };
-    ui::card(title, all, found.map_or_else(ui::error, |(table, _)| table.show(&policy_path(policy.name.as_str(), &[]))))
+    ui::card(
+        title,
+        all,
+        found.map_or_else(ui::error_notice, |(table, _)| table.to_markup(&policy_path(policy.name.as_str(), &[]))),
+    )
 }
 
 fn path(text: &str, policy: &str, order: &str) -> String {
-    format!("{}?{}", REFUSALS.address, query(&[("q", text), ("policy", policy), ("order", order)]))
+    format!("{}?{}", REFUSALS.address, query_string(&[("q", text), ("policy", policy), ("order", order)]))
 }
 
 impl RefusalTable {
     /// Renders the table. `here` is the path and the query of the page that shows it.
-    pub fn show(&self, here: &str) -> Markup {
+    pub fn to_markup(&self, here: &str) -> Markup {
         let RefusalsBody { data, incomplete, warnings } = &self.found;
         html! {
             @for text in warnings { (warning(text)) }
             @if data.is_empty() {
-                (ui::empty(icon::CHECK, "No refusals", "No such key was refused in the last 24 hours."))
+                (ui::empty_state(icon::CHECK, "No refusals", "No such key was refused in the last 24 hours."))
             } @else {
                 table {
                     thead { tr { th { "Key" } th { "Limit" } th { "Reason" } th.number { "Refusals" } th { "Last" } td {} } }
@@ -82,7 +86,7 @@ impl RefusalTable {
                 }
             }
             @if !incomplete.is_empty() {
-                p.quiet.unused { "This list may be incomplete." @for why in incomplete { " " (sentence(why)) } }
+                p.quiet.unused { "This list may be incomplete." @for why in incomplete { " " (to_sentence(why)) } }
             }
         }
     }
@@ -100,28 +104,28 @@ fn row(at: usize, refused: &RefusedBody, state: &RefusedKeyState, here: &str) ->
             }
             td data-label="Reason" {
                 div {
-                    (reason(refused, state.ban))
+                    (render_reason(refused, state.ban))
                     @if refused.shadow { div.quiet { "Shadow: the requests passed" } }
                 }
             }
-            td.number data-label="Refusals" { (number(refused.count)) }
+            td.number data-label="Refusals" { (format_number(refused.count)) }
             td data-label="Last" {
-                div { (instant(refused.last_at)) @if refused.count > 1 { div.quiet { "First " (instant(refused.first_at)) } } }
+                div { (relative_instant(refused.last_at)) @if refused.count > 1 { div.quiet { "First " (relative_instant(refused.first_at)) } } }
             }
             td.end {
                 div.actions {
-                    @if is_counted && state.may_reset { (key_actions::reset(&format!("refused-{at}"), "Reset", (policy, key), here)) }
-                    @if is_counted && state.may_ban { (key_actions::ban(&format!("ban-{at}"), &[policy], Some(key), here)) }
+                    @if is_counted && state.may_reset { (key_actions::render_reset_dialog(&format!("refused-{at}"), "Reset", (policy, key), here)) }
+                    @if is_counted && state.may_ban { (key_actions::render_ban_dialog(&format!("ban-{at}"), &[policy], Some(key), here)) }
                 }
             }
         }
     }
 }
 
-fn reason(refused: &RefusedBody, ban: BanState) -> Markup {
+fn render_reason(refused: &RefusedBody, ban: BanState) -> Markup {
     match (refused.reason, ban) {
         (_, BanState::Running { left_ms }) => {
-            html! { (badge(Tone::Bad, "Banned")) div.quiet { "For another " (duration(left_ms)) } }
+            html! { (badge(Tone::Bad, "Banned")) div.quiet { "For another " (format_duration(left_ms)) } }
         }
         ("banned", BanState::Over) => badge(Tone::Neutral, "Ban has ended"),
         ("banned", BanState::Unknown) => badge(Tone::Warning, "Was banned"),

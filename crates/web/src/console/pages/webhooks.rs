@@ -4,18 +4,19 @@ use maud::{Markup, html};
 use onceward_core::webhooks::{AppId, QualifiedInboxName};
 
 use super::{
+    auto_refreshing,
     chart::{Chart, Series},
-    customer_path, inbox, live, open_portal, pause_button,
+    customer_path, inbox, open_portal_button, pause_button,
 };
 use crate::{
     console::{
-        failing_endpoints::{FailingEndpointList, FailingEndpointRow, SlowedEndpointRow},
+        failing_endpoints::{FailingEndpointList, FailingEndpointRow, ThrottledEndpointRow},
         history::{Activity, SLOT_S, SLOTS},
-        nodes::Activities,
+        nodes::ActivityByNode,
     },
     page::{
         icon,
-        text::{count, number, percent, time},
+        text::{format_number, format_percent, pluralize, relative_time},
         ui::{self, Tone},
     },
     slowed_endpoints::describe_throttling,
@@ -24,11 +25,11 @@ use crate::{
 pub fn content(now: &Markup) -> Markup {
     html! {
         (ui::heading("Deliveries", "The attempts to deliver webhooks, for all applications.", pause_button()))
-        (live("/console/webhooks/failing", now))
+        (auto_refreshing("/console/webhooks/failing", now))
     }
 }
 
-pub fn chart(activity: &Activities) -> Chart<'static> {
+pub fn attempts_chart(activity: &ActivityByNode) -> Chart<'static> {
     let series = |name: &str, colour, count: fn(&Activity) -> u64| {
         let of_all_nodes = |slot: usize| activity.values().filter_map(|slots| slots.get(slot).map(count)).sum::<u64>();
         Series { name: name.to_owned(), colour, counts: (0..SLOTS as usize).map(of_all_nodes).collect() }
@@ -38,49 +39,53 @@ pub fn chart(activity: &Activities) -> Chart<'static> {
 }
 
 /// Returns the total successful and failed attempts in a [`chart`].
-fn totals(chart: &Chart<'_>) -> [u64; 2] {
+fn attempt_totals(chart: &Chart<'_>) -> [u64; 2] {
     [0, 1].map(|series: usize| chart.series[series].counts.iter().sum())
 }
 
 pub fn success_rate(chart: &Chart<'_>) -> Markup {
-    let [succeeded, failed] = totals(chart);
+    let [succeeded, failed] = attempt_totals(chart);
     let all = succeeded + failed;
-    ui::stat("Delivery success rate", percent(succeeded, all), format!("{} in 10 minutes", count(all, "attempt")))
+    ui::stat(
+        "Delivery success rate",
+        format_percent(succeeded, all),
+        format!("{} in 10 minutes", pluralize(all, "attempt")),
+    )
 }
 
-pub fn now(activity: &Activities, list: &FailingEndpointList, slowed: &Markup) -> Markup {
-    let chart = chart(activity);
-    let [succeeded, failed] = totals(&chart);
+pub fn render_live_fragment(activity: &ActivityByNode, list: &FailingEndpointList, slowed: &Markup) -> Markup {
+    let chart = attempts_chart(activity);
+    let [succeeded, failed] = attempt_totals(&chart);
     let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time. Others appear when these recover." } };
     html! {
         div.stats {
             (success_rate(&chart))
-            (ui::stat("Succeeded", number(succeeded), "Last 10 minutes"))
-            (ui::stat("Failed", number(failed), "Last 10 minutes"))
+            (ui::stat("Succeeded", format_number(succeeded), "Last 10 minutes"))
+            (ui::stat("Failed", format_number(failed), "Last 10 minutes"))
         }
         (chart.card())
         (slowed)
         (ui::card("Failing endpoints", more, html! {
             @if list.rows.is_empty() {
-                (ui::empty(icon::CHECK, "No failing endpoints", "No endpoint is known to have failed its last attempt."))
+                (ui::empty_state(icon::CHECK, "No failing endpoints", "No endpoint is known to have failed its last attempt."))
             } @else {
                 table {
                     thead {
                         tr { th { "Endpoint" } th { "Customer" } th { "Last response" } th { "Failing since" } th.number { "Failures" } td {} }
                     }
-                    tbody { @for found in &list.rows { (row(found)) } }
+                    tbody { @for found in &list.rows { (render_failing_endpoint_row(found)) } }
                 }
             }
         }))
     }
 }
 
-pub fn slowed(rows: &[SlowedEndpointRow], more: usize) -> Markup {
+pub fn render_throttled_endpoints(rows: &[ThrottledEndpointRow], more: usize) -> Markup {
     let table = html! {
         table {
             thead { tr { th { "Endpoint" } th { "Customer" } th { "Deliveries are" } } }
             tbody {
-                @for SlowedEndpointRow { slowed, address, account } in rows {
+                @for ThrottledEndpointRow { slowed, address, account } in rows {
                     tr {
                         td.name { (address) }
                         td data-label="Customer" {
@@ -96,7 +101,9 @@ pub fn slowed(rows: &[SlowedEndpointRow], more: usize) -> Markup {
     html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429.", table)) } }
 }
 
-fn row(FailingEndpointRow { reported, address, account, is_disabled }: &FailingEndpointRow) -> Markup {
+fn render_failing_endpoint_row(
+    FailingEndpointRow { reported, address, account, is_disabled }: &FailingEndpointRow,
+) -> Markup {
     let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, QualifiedInboxName::from_url(&reported.url));
     html! {
         tr {
@@ -106,10 +113,10 @@ fn row(FailingEndpointRow { reported, address, account, is_disabled }: &FailingE
                 @else if let Some(inbox) = &inbox { a href=(inbox::path(inbox)) { "Inbox of a gate" } }
                 @else if let Some(account) = account { a href=(customer_path(account)) { (account) } }
             }
-            td.lines data-label="Last response" { (ui::status_code(reported.status_code)) div.quiet { (reported.error) } }
-            td.quiet data-label="Failing since" { (time(reported.since_wall_ms)) }
-            td.number data-label="Failures" { (number(reported.failures)) }
-            td.end { @if !is_operational && inbox.is_none() { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), address)) } }
+            td.lines data-label="Last response" { (ui::status_code_badge(reported.status_code)) div.quiet { (reported.error) } }
+            td.quiet data-label="Failing since" { (relative_time(reported.since_wall_ms)) }
+            td.number data-label="Failures" { (format_number(reported.failures)) }
+            td.end { @if !is_operational && inbox.is_none() { (open_portal_button(reported.endpoint.to_string(), reported.app.to_string(), address)) } }
         }
     }
 }

@@ -5,13 +5,14 @@ use onceward_api::webhooks::{endpoint::warnings, headers::HeadersOut};
 use onceward_core::webhooks::{AttemptView, EndpointView, PING};
 
 use super::{
-    done, endpoint_path,
-    endpoints::{address, event_types, status},
+    endpoint_path,
+    endpoints::{display_url, render_event_types, render_status},
+    render_action_confirmation,
 };
 use crate::{
     page::{
-        query,
-        text::{NONE, count, number, percent, sentence, time},
+        query_string,
+        text::{NONE, format_number, format_percent, pluralize, relative_time, to_sentence},
         ui::{self, Dialog, Tone},
     },
     portal::{
@@ -44,26 +45,28 @@ impl EndpointPage<'_> {
 
     pub fn content(&self) -> Markup {
         let PortalQuery { status, before, job, q, .. } = self.shown;
-        let list = self
-            .path(&format!("/messages?{}", query(&[("status", status), ("before", before), ("job", job), ("q", q)])));
+        let list = self.path(&format!(
+            "/messages?{}",
+            query_string(&[("status", status), ("before", before), ("job", job), ("q", q)])
+        ));
         html! {
-            (ui::back("/portal", "Endpoints"))
-            (ui::heading(address(self.endpoint), &self.endpoint.spec.description, self.actions()))
-            (done(&self.shown.done))
-            @for text in self.warnings() { (ui::notice(Tone::Warning, sentence(&text))) }
-            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (state(self.endpoint, &self.health)) }
+            (ui::back_link("/portal", "Endpoints"))
+            (ui::heading(display_url(self.endpoint), &self.endpoint.spec.description, self.render_action_buttons()))
+            (render_action_confirmation(&self.shown.done))
+            @for text in self.warnings() { (ui::notice(Tone::Warning, to_sentence(&text))) }
+            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (render_status_line(self.endpoint, &self.health)) }
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
-            (ui::card("Messages", html! { (self.example()) (self.recover()) }, html! {
+            (ui::card("Messages", html! { (self.render_send_example_dialog()) (self.render_recover_dialog()) }, html! {
                 div.toolbar #filter {
                     nav.tabs aria-label="Messages" {
                         @for (name, value) in [("All", ""), ("Failed", "failed")] {
                             @let is_current = self.shown.only_failed() != value.is_empty();
-                            a href=(self.path(&format!("?{}#filter", query(&[("status", value), ("q", q)]))))
+                            a href=(self.path(&format!("?{}#filter", query_string(&[("status", value), ("q", q)]))))
                                 aria-current=[is_current.then_some("true")] { (name) }
                         }
                     }
-                    (ui::search(&self.path("#filter"), "q", "Message ID, event type or status code", q, ui::hidden("status", status)))
+                    (ui::search_form(&self.path("#filter"), "q", "Message ID, event type or status code", q, ui::hidden_field("status", status)))
                 }
                 div #messages hx-get=(list) hx-trigger="every 2s" { (self.messages) }
             }))
@@ -78,7 +81,7 @@ impl EndpointPage<'_> {
         filter.map(|filter| warnings::filter_warnings(filter, false)).unwrap_or_default()
     }
 
-    fn actions(&self) -> Markup {
+    fn render_action_buttons(&self) -> Markup {
         let (toggle, label) = if self.endpoint.spec.disabled { ("/enable", "Enable") } else { ("/disable", "Disable") };
         let delete = Dialog {
             id: "delete",
@@ -91,11 +94,11 @@ impl EndpointPage<'_> {
         html! {
             a.button href=(self.path("/edit")) { "Edit" }
             form method="post" action=(self.path(toggle)) { button { (label) } }
-            (delete.around(html! { p { "Messages that wait for it are never sent. This can't be undone." } }))
+            (delete.render_with_body(html! { p { "Messages that wait for it are never sent. This can't be undone." } }))
         }
     }
 
-    fn example(&self) -> Markup {
+    fn render_send_example_dialog(&self) -> Markup {
         let dialog = Dialog {
             id: "send-example",
             opener: "Send example",
@@ -104,7 +107,7 @@ impl EndpointPage<'_> {
             confirm: "Send",
             is_destructive: false,
         };
-        dialog.around(html! {
+        dialog.render_with_body(html! {
             div.field {
                 label for="example" { "Event type" }
                 select #example name="eventType" {
@@ -115,7 +118,7 @@ impl EndpointPage<'_> {
         })
     }
 
-    fn recover(&self) -> Markup {
+    fn render_recover_dialog(&self) -> Markup {
         let dialog = Dialog {
             id: "recover",
             opener: "Recover",
@@ -124,7 +127,7 @@ impl EndpointPage<'_> {
             confirm: "Resend messages",
             is_destructive: false,
         };
-        dialog.around(html! {
+        dialog.render_with_body(html! {
             div.field {
                 label for="which" { "Messages" }
                 select #which name="which" {
@@ -167,7 +170,7 @@ impl EndpointPage<'_> {
                 }
             }
         };
-        ui::card("Signing secret", rotate.around(warning), body)
+        ui::card("Signing secret", rotate.render_with_body(warning), body)
     }
 
     fn headers(&self) -> Markup {
@@ -180,8 +183,8 @@ impl EndpointPage<'_> {
             is_destructive: false,
         };
         let fields = html! {
-            (ui::field("name", "Name", "", "It replaces a header with the same name."))
-            (ui::field("value", "Value", "", "The values of credentials are not shown again."))
+            (ui::text_field("name", "Name", "", "It replaces a header with the same name."))
+            (ui::text_field("value", "Value", "", "The values of credentials are not shown again."))
         };
         let is_secret = |name: &str| SECRET_WORDS.iter().any(|word| name.to_ascii_lowercase().contains(word));
         let plain = self.headers.headers.iter().map(|(name, value)| (name, (!is_secret(name)).then_some(value)));
@@ -196,21 +199,21 @@ impl EndpointPage<'_> {
                             div.quiet { @if let Some(value) = value { span.mono { (value) } } @else { "Value hidden" } }
                         }
                         form method="post" action=(self.path("/remove-header")) {
-                            (ui::hidden("name", name))
+                            (ui::hidden_field("name", name))
                             button.small aria-label=(format!("Remove {name}")) { "Remove" }
                         }
                     }
                 }
             }
         };
-        ui::card("Custom headers", add.around(fields), body)
+        ui::card("Custom headers", add.render_with_body(fields), body)
     }
 }
 
 /// Renders an endpoint's status, with notices if it is throttled or failing.
-pub fn state(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
+pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
     html! {
-        p.state { (status(endpoint, health)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
+        p.state { (render_status(endpoint, health)) span.quiet { "Subscribed to" } " " (render_event_types(endpoint, usize::MAX)) }
         @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
             (ui::notice(Tone::Warning, html! {
                 "The receiver has answered 429, so deliveries are " (slowed_endpoints::describe_throttling(slowed)) ". "
@@ -219,7 +222,7 @@ pub fn state(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
         }
         @if let Some(AttemptView { response: answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {
             (ui::notice(Tone::Bad, html! {
-                "The last attempt, " (time(answer.started_wall_ms)) ", got "
+                "The last attempt, " (relative_time(answer.started_wall_ms)) ", got "
                 // If there was no response, the body holds the error message.
                 @if answer.status_code == 0 { "no response: " (answer.body) } @else { "status " (answer.status_code) }
                 ". "
@@ -231,7 +234,7 @@ pub fn state(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
 
 pub fn stats(EndpointStats { attempts, succeeded, median_ms, messages }: &EndpointStats) -> Markup {
     let basis =
-        if *attempts == 0 { "No attempts yet".to_owned() } else { format!("Last {}", count(*attempts, "attempt")) };
+        if *attempts == 0 { "No attempts yet".to_owned() } else { format!("Last {}", pluralize(*attempts, "attempt")) };
     let parts = [
         ("good", "Delivered", messages.succeeded),
         ("warning", "Pending", messages.pending),
@@ -241,12 +244,12 @@ pub fn stats(EndpointStats { attempts, succeeded, median_ms, messages }: &Endpoi
     let all: u64 = parts.iter().map(|(_, _, value)| value).sum();
     html! {
         div.stats {
-            (ui::stat("Success rate", percent(*succeeded, *attempts), &basis))
-            (ui::stat("Response time", median_ms.map_or(NONE.to_owned(), |ms| format!("{} ms", number(ms.into()))), "Median"))
+            (ui::stat("Success rate", format_percent(*succeeded, *attempts), &basis))
+            (ui::stat("Response time", median_ms.map_or(NONE.to_owned(), |ms| format!("{} ms", format_number(ms.into()))), "Median"))
             div.stat.wide {
                 span { @if messages.next.is_some() { "The newest messages" } @else { "Messages of the last 24 hours" } }
-                (ui::bar(&parts.map(|(class, _, value)| (class, value)), all))
-                ul.legend { @for (class, name, value) in parts { (ui::legend(class, name, &number(value))) } }
+                (ui::stacked_bar(&parts.map(|(class, _, value)| (class, value)), all))
+                ul.legend { @for (class, name, value) in parts { (ui::legend_entry(class, name, &format_number(value))) } }
             }
         }
     }

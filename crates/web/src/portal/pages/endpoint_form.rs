@@ -76,7 +76,7 @@ impl FormErrors<'_> {
             "."
         };
         if wrong.is_empty() {
-            ui::error(problem)
+            ui::error_notice(problem)
         } else {
             html! { div role="alert" { (ui::notice(Tone::Bad, list)) } }
         }
@@ -101,25 +101,25 @@ pub fn content(
     let problem = if let FormOutcome::Refused(problem) = outcome { Some(problem) } else { None };
     let form_errors = FormErrors(problem);
     let wrong = |field: &str| form_errors.for_field(field);
-    let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.all("eventTypes")));
+    let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.values("eventTypes")));
     unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
     let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
     let choices = choices.chain(unlisted.into_iter().map(|name| (name, "It is not in the list of event types.")));
     html! {
-        (ui::back("/portal", "Endpoints"))
+        (ui::back_link("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
         (form_errors.summary())
         // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer hidden
         // original.
         form.card.narrow method="post" autocomplete="off" action=(action) {
-            @if let Some(original) = original { (ui::original(original)) }
-            @if form.polls() {
-                (ui::hidden("polling", "true"))
+            @if let Some(original) = original { (ui::original_form_field(original)) }
+            @if form.is_polled_endpoint() {
+                (ui::hidden_field("polling", "true"))
             } @else {
-                (field("url", "Endpoint URL", "It gets POST requests. For example, https://shop.example/webhooks.", form.one("url"), wrong("url")))
+                (field("url", "Endpoint URL", "It gets POST requests. For example, https://shop.example/webhooks.", form.first_value("url"), wrong("url")))
                 (select("preset", "Chat message", "For a chat's webhook URL: each event becomes a message in its channel.", &PRESETS, form, &form_errors))
             }
-            (field("description", "Description", "Optional.", form.one("description"), wrong("description")))
+            (field("description", "Description", "Optional.", form.first_value("description"), wrong("description")))
             fieldset.field #eventTypes {
                 legend { "Event types" }
                 @if let Some(wrong) = wrong("eventTypes") { p.wrong { "It " (wrong) } }
@@ -127,24 +127,24 @@ pub fn content(
                     @for (name, description) in choices {
                         label {
                             input type="checkbox" name="eventTypes" value=(name)
-                                checked[form.has_type(name)] aria-describedby="types-hint";
+                                checked[form.has_event_type(name)] aria-describedby="types-hint";
                             span { span.mono { (name) } " " span.quiet { (description) } }
                         }
                     }
                 }
                 p.hint #types-hint { "Choose none to get all events, also those that are added later." }
             }
-            @if !form.polls() {
+            @if !form.is_polled_endpoint() {
                 div.field {
                     label for="ordering" { "Ordering" }
                     select #ordering name="ordering" aria-describedby="ordering-hint" {
                         @for (name, label) in ORDERINGS {
-                            option value=(name) selected[form.one("ordering") == name] { (label) }
+                            option value=(name) selected[form.first_value("ordering") == name] { (label) }
                         }
                     }
                     p.hint #ordering-hint { "With FIFO, a message that fails holds up those behind it until you skip it." }
                 }
-                (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.one("throttleRate"), wrong("throttleRate")))
+                (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.first_value("throttleRate"), wrong("throttleRate")))
             }
             (endpoint_options::fields(form, &form_errors))
             // Save comes first, because the Enter key submits with the first button.
@@ -187,7 +187,7 @@ pub(super) fn select(
         div.field {
             label for=(name) { (label) }
             select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
-                @for (value, label) in choices { option value=(value) selected[form.one(name) == *value] { (label) } }
+                @for (value, label) in choices { option value=(value) selected[form.first_value(name) == *value] { (label) } }
             }
             (hint(name, about, form_errors.for_field(name)))
         }

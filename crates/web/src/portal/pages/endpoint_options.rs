@@ -7,8 +7,8 @@ use super::endpoint_form::{FormErrors, field, hint, select};
 use crate::{
     page::{
         Form,
-        json::json,
-        text::time,
+        json::render_pretty_json,
+        text::relative_time,
         ui::{self, Tone},
     },
     portal::preview::{MESSAGES_SHOWN, MessagePreview},
@@ -17,25 +17,28 @@ use crate::{
 const CLIENT_AUTHS: [(&str, &str); 2] = [("basic", "As Basic authentication"), ("body", "In the request's body")];
 
 pub fn fields(form: &Form, faults: &FormErrors<'_>) -> Markup {
-    let is_used =
-        |names: &[&str]| names.iter().any(|name| !form.one(name).is_empty() || faults.for_field(name).is_some());
+    let is_used = |names: &[&str]| {
+        names.iter().any(|name| !form.first_value(name).is_empty() || faults.for_field(name).is_some())
+    };
     let area = |name: &str, label: &str, about: &str| {
         html! {
             div.field {
                 label for=(name) { (label) }
                 textarea id=(name) name=(name) rows="4" spellcheck="false" aria-describedby={ (name) "-hint" }
-                    aria-invalid=(faults.for_field(name).is_some()) { (form.one(name)) }
+                    aria-invalid=(faults.for_field(name).is_some()) { (form.first_value(name)) }
                 (hint(name, about, faults.for_field(name)))
             }
         }
     };
-    let text = |name: &str, label: &str, about: &str| field(name, label, about, form.one(name), faults.for_field(name));
+    let text = |name: &str, label: &str, about: &str| {
+        field(name, label, about, form.first_value(name), faults.for_field(name))
+    };
     html! {
         details.fold open[is_used(&["filter"])] {
             summary { "Filter by payload" }
             (area("filter", "Filter", r#"Only matching messages are sent. For example, {"site": "north", "severity": {"$gte": 3}}."#))
         }
-        @if !form.polls() {
+        @if !form.is_polled_endpoint() {
             details.fold open[is_used(&["template"])] {
                 summary { "Send another body" }
                 (area("template", "Template", r#"Your own JSON instead of the payload, like {"text": "Order {payload.order.id} is paid"}. It can also name {event.type}, {event.id} and {event.time}."#))
@@ -66,10 +69,10 @@ pub fn preview(all: &[MessagePreview]) -> Markup {
                         (true, Err(_)) => (ui::badge(Tone::Bad, "Would fail")),
                     }
                     span.mono { (message.event_type.as_str()) }
-                    span.quiet { (time(message.created_wall_ms)) }
+                    span.quiet { (relative_time(message.created_wall_ms)) }
                 }
                 @match body {
-                    Ok(body) => (json(body)),
+                    Ok(body) => (render_pretty_json(body)),
                     Err(why) => p.wrong { "The template " (why) "." },
                 }
             }

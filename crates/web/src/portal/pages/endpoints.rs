@@ -6,7 +6,7 @@ use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, ListPage};
 use super::endpoint_path;
 use crate::page::{
     icon,
-    text::{NONE, time},
+    text::{NONE, relative_time},
     ui::{self, Tone},
 };
 use crate::portal::deliveries::{EndpointHealth, has_failed};
@@ -21,9 +21,9 @@ pub fn content(found: &ListPage<EndpointView>, health: &[EndpointHealth], add_ad
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
         div.card {
             @if found.items.is_empty() {
-                (ui::empty(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))
+                (ui::empty_state(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))
             } @else {
-                (table(&found.items, health, |it| html! { a href=(endpoint_path(it.id, "")) { (address(it)) } }))
+                (table(&found.items, health, |it| html! { a href=(endpoint_path(it.id, "")) { (display_url(it)) } }))
             }
             @if let Some(last) = found.cursor.filter(|_| !found.done) {
                 div.pager { a.button href=(format!("/portal?before={}", EndpointId(last))) { "Older endpoints" } }
@@ -43,11 +43,11 @@ pub fn table(endpoints: &[EndpointView], health: &[EndpointHealth], link: impl F
                             (link(endpoint))
                             div.quiet { (endpoint.spec.description) }
                         }
-                        td data-label="Status" { (status(endpoint, health)) }
-                        td data-label="Event types" { (event_types(endpoint, TYPES_SHOWN)) }
+                        td data-label="Status" { (render_status(endpoint, health)) }
+                        td data-label="Event types" { (render_event_types(endpoint, TYPES_SHOWN)) }
                         td data-label="Last attempt" {
                             @if let Some(AttemptView { response: answer, .. }) = &health.last_attempt {
-                                span { (ui::status_code(answer.status_code)) " " span.quiet { (time(answer.started_wall_ms)) } }
+                                span { (ui::status_code_badge(answer.status_code)) " " span.quiet { (relative_time(answer.started_wall_ms)) } }
                             } @else { (NONE) }
                         }
                     }
@@ -57,11 +57,11 @@ pub fn table(endpoints: &[EndpointView], health: &[EndpointHealth], link: impl F
     }
 }
 
-pub fn address(endpoint: &EndpointView) -> &str {
+pub fn display_url(endpoint: &EndpointView) -> &str {
     if endpoint.spec.polled { "Polling endpoint" } else { &endpoint.spec.url }
 }
 
-pub fn status(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
+pub fn render_status(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
     match (endpoint.spec.disabled, health.last_attempt.as_ref().is_some_and(has_failed)) {
         (true, _) => ui::badge(Tone::Neutral, "Disabled"),
         _ if health.slowed.is_some() => ui::badge(Tone::Warning, "Slowed"),
@@ -71,7 +71,7 @@ pub fn status(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
 }
 
 /// Renders at most `max` of the event types that an endpoint is subscribed to.
-pub fn event_types(endpoint: &EndpointView, max: usize) -> Markup {
+pub fn render_event_types(endpoint: &EndpointView, max: usize) -> Markup {
     let narrowed = html! {
         @if let Some(channels) = &endpoint.spec.channels {
             " on " (if channels.len() == 1 { "the channel " } else { "the channels " })

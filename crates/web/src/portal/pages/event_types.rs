@@ -5,7 +5,7 @@ use onceward_api::webhooks::endpoint_message;
 use onceward_core::webhooks::EventTypeView;
 
 use crate::page::{
-    icon, json,
+    icon, render_pretty_json,
     ui::{self, Tone},
 };
 
@@ -13,7 +13,7 @@ pub fn content(all: &[EventTypeView]) -> Markup {
     html! {
         (ui::heading("Event types", "The events that you can subscribe to, and what their messages look like.", ""))
         @if all.is_empty() {
-            div.card { (ui::empty(icon::LIST, "No event types yet", "Your endpoints get all messages anyway.")) }
+            div.card { (ui::empty_state(icon::LIST, "No event types yet", "Your endpoints get all messages anyway.")) }
         }
         @for event_type in all {
             section.card {
@@ -23,10 +23,10 @@ pub fn content(all: &[EventTypeView]) -> Markup {
                 }
                 p.quiet { (event_type.spec.description) }
                 @if let Ok(example) = endpoint_message::first_example_payload(event_type.clone()) {
-                    details.fold { summary { "Example" } (json(&example)) }
+                    details.fold { summary { "Example" } (render_pretty_json(&example)) }
                 }
                 @if let Some(schemas) = &event_type.spec.schemas {
-                    details.fold { summary { "Schema" } (json(schemas.as_bytes())) }
+                    details.fold { summary { "Schema" } (render_pretty_json(schemas.as_bytes())) }
                 }
             }
         }

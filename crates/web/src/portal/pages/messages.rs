@@ -6,11 +6,11 @@ use onceward_core::webhooks::{
     ListPage, MessageId, MessageView,
 };
 
-use super::{done, endpoint_path, endpoints::address};
+use super::{endpoint_path, endpoints::display_url, render_action_confirmation};
 use crate::{
     page::{
-        icon, json, query,
-        text::{NONE, count, exact_time, number, time},
+        icon, query_string, render_pretty_json,
+        text::{NONE, exact_time, format_number, pluralize, relative_time},
         ui::{self, Tone, badge},
     },
     portal::{
@@ -19,14 +19,14 @@ use crate::{
     },
 };
 
-pub fn status(delivery: &DeliveryRow) -> Markup {
+pub fn render_status(delivery: &DeliveryRow) -> Markup {
     let message = &delivery.message;
     if delivery.is_retrying() {
         return html! {
             (badge(Tone::Warning, "Retrying")) " "
             div.quiet {
                 "Next attempt "
-                @if let Some(next) = message.next_attempt_wall_ms { (time(next)) } @else { "when the endpoint is enabled" }
+                @if let Some(next) = message.next_attempt_wall_ms { (relative_time(next)) } @else { "when the endpoint is enabled" }
             }
         };
     }
@@ -45,11 +45,16 @@ pub fn status(delivery: &DeliveryRow) -> Markup {
 }
 
 /// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
-pub fn list(endpoint: EndpointId, found: &ListPage<DeliveryRow>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
+pub fn render_list(
+    endpoint: EndpointId,
+    found: &ListPage<DeliveryRow>,
+    shown: &PortalQuery,
+    job: Option<&JobView>,
+) -> Markup {
     html! {
         @if let Some(job) = job {
-            (ui::success(html! {
-                "Resending " (count(job.sent, "message"))
+            (ui::success_notice(html! {
+                "Resending " (pluralize(job.sent, "message"))
                 @match job.state {
                     JobState::Running => ", and more will follow.",
                     JobState::Finished => ".",
@@ -63,16 +68,16 @@ pub fn list(endpoint: EndpointId, found: &ListPage<DeliveryRow>, shown: &PortalQ
                 tbody { @for delivery in &found.items { (row(endpoint, delivery)) } }
             }
         } @else if !found.done {
-            (ui::empty(icon::SEARCH, "No messages on this page", "There may be some among the older messages."))
+            (ui::empty_state(icon::SEARCH, "No messages on this page", "There may be some among the older messages."))
         } @else if !shown.q.is_empty() {
-            (ui::empty(icon::SEARCH, "No messages found", "Enter a whole message ID, event ID, event type or status code."))
+            (ui::empty_state(icon::SEARCH, "No messages found", "Enter a whole message ID, event ID, event type or status code."))
         } @else if shown.only_failed() {
-            (ui::empty(icon::CHECK, "No failed messages", "Messages that fail or wait for a retry appear here."))
+            (ui::empty_state(icon::CHECK, "No failed messages", "Messages that fail or wait for a retry appear here."))
         } @else {
-            (ui::empty(icon::SEND, "No messages yet", "Send an example to test this endpoint."))
+            (ui::empty_state(icon::SEND, "No messages yet", "Send an example to test this endpoint."))
         }
         @if let Some(last) = found.cursor.filter(|_| !found.done) {
-            @let older = query(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
+            @let older = query_string(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
             div.pager { a.button href=(endpoint_path(endpoint, &format!("?{older}"))) { "Older messages" } }
         }
     }
@@ -85,17 +90,22 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
         tr {
             td.name.mono { a id=(id) href=(endpoint_path(endpoint, &format!("/message/{id}"))) { (id) } }
             td data-label="Event type" { (message.event_type.as_str()) }
-            td data-label="Status" { div { (status(delivery)) } }
+            td data-label="Status" { div { (render_status(delivery)) } }
             td data-label="Response" {
-                @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
+                @if let Some(attempt) = &delivery.last_attempt { (ui::status_code_badge(attempt.response.status_code)) } @else { (NONE) }
             }
-            td.quiet data-label="Created" { (time(message.created_wall_ms)) }
+            td.quiet data-label="Created" { (relative_time(message.created_wall_ms)) }
         }
     }
 }
 
-pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
-    let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
+pub fn render_message_page(
+    endpoint: &EndpointView,
+    render_message_page: &MessageView,
+    attempts: &ListPage<AttemptView>,
+    what: &str,
+) -> Markup {
+    let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", render_message_page.id));
     let actions = html! {
         @if endpoint.spec.ordering != DeliveryOrder::BestEffort {
             form method="post" action=(path("skip")) { button { "Skip" } }
@@ -103,45 +113,45 @@ pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &ListPa
         form method="post" action=(path("resend")) { button.primary { "Resend" } }
     };
     html! {
-        (ui::back(&endpoint_path(endpoint.id, ""), "Endpoint"))
-        (ui::heading(message.event_type.as_str(), "", actions))
-        (done(what))
+        (ui::back_link(&endpoint_path(endpoint.id, ""), "Endpoint"))
+        (ui::heading(render_message_page.event_type.as_str(), "", actions))
+        (render_action_confirmation(what))
         dl.card.details {
-            div { dt { "Message ID" } dd.mono { (message.id) } }
-            @if let Some(id) = &message.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
-            div { dt { "Created" } dd { (exact_time(message.created_wall_ms)) } }
-            div { dt { "Endpoint" } dd { (address(endpoint)) } }
+            div { dt { "Message ID" } dd.mono { (render_message_page.id) } }
+            @if let Some(id) = &render_message_page.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
+            div { dt { "Created" } dd { (exact_time(render_message_page.created_wall_ms)) } }
+            div { dt { "Endpoint" } dd { (display_url(endpoint)) } }
         }
-        (payload_and_attempts(message, attempts))
+        (payload_and_attempts(render_message_page, attempts))
     }
 }
 
 pub fn payload_and_attempts(message: &MessageView, attempts: &ListPage<AttemptView>) -> Markup {
     html! {
         (ui::card("Payload", "", match &message.payload {
-            Some(payload) => json(payload),
+            Some(payload) => render_pretty_json(payload),
             None => html! { p.quiet { "The payload is no longer kept." } },
         }))
         (ui::card("Attempts", "", html! {
-            @if attempts.items.is_empty() && attempts.done { (ui::empty(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
+            @if attempts.items.is_empty() && attempts.done { (ui::empty_state(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
             @for attempt in &attempts.items {
                 details.fold {
                     summary {
                         @if has_failed(attempt) { (badge(Tone::Bad, "Failed")) } @else { (badge(Tone::Good, "Delivered")) }
-                        " " (ui::status_code(attempt.response.status_code))
-                        " " span.quiet { (time(attempt.response.started_wall_ms)) }
-                        " " span.quiet { (number(attempt.response.duration_ms.into())) " ms" }
+                        " " (ui::status_code_badge(attempt.response.status_code))
+                        " " span.quiet { (relative_time(attempt.response.started_wall_ms)) }
+                        " " span.quiet { (format_number(attempt.response.duration_ms.into())) " ms" }
                     }
                     pre tabindex="0" { (attempt.response.body) }
                 }
             }
-            (older_attempts(attempts, |last| format!("?before={last}")))
+            (older_attempts_link(attempts, |last| format!("?before={last}")))
         }))
     }
 }
 
 /// Renders the link to the next page of attempts, if there is one.
-pub fn older_attempts(attempts: &ListPage<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
+pub fn older_attempts_link(attempts: &ListPage<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
     html! {
         @if let Some(last) = attempts.cursor.filter(|_| !attempts.done) {
             div.pager { a.button href=(address(DeliveryAttemptId(last))) { "Older attempts" } }

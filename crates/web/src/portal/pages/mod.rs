@@ -35,7 +35,8 @@ impl From<Problem> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.status, page(None, "Error", ui::error_page(&self.0, "/portal", "Back to endpoints"))).into_response()
+        (self.0.status, render_page(None, "Error", ui::error_page(&self.0, "/portal", "Back to endpoints")))
+            .into_response()
     }
 }
 
@@ -43,7 +44,7 @@ pub fn endpoint_path(endpoint: EndpointId, query: &str) -> String {
     format!("/portal/endpoint/{endpoint}{query}")
 }
 
-pub fn page(session: Option<&PortalSession>, title: &str, content: Markup) -> Markup {
+pub fn render_page(session: Option<&PortalSession>, title: &str, content: Markup) -> Markup {
     let name = session.map_or("", |session| session.app.spec.name.as_str());
     let links: &[NavLink] = match session {
         None => &[],
@@ -62,10 +63,10 @@ pub fn page(session: Option<&PortalSession>, title: &str, content: Markup) -> Ma
         styles: &[],
         scripts: &[page::PORTAL],
     };
-    frame.around(&content)
+    frame.render_with_content(&content)
 }
 
-pub fn sign_in(why: Option<&str>) -> Markup {
+pub fn render_sign_in_page(why: Option<&str>) -> Markup {
     html! {
         h1 { "Sign in" }
         @if let Some(why) = why { div role="alert" { (ui::notice(Tone::Bad, why)) } }
@@ -81,8 +82,8 @@ pub fn sign_in(why: Option<&str>) -> Markup {
 }
 
 /// Renders the confirmation for the action that redirected to this page.
-pub fn done(what: &str) -> Markup {
-    ui::success(match what {
+pub fn render_action_confirmation(what: &str) -> Markup {
+    ui::success_notice(match what {
         "created" => "The endpoint is ready. Send an example to test it.",
         "changed" => "The changes are saved.",
         "enabled" => "The endpoint is enabled. Use Recover to send the messages that it missed.",

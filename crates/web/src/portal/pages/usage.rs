@@ -9,11 +9,11 @@ pub fn content(meters: &[UsageMeter]) -> Markup {
         (ui::heading("Usage", "What you have used of your limits, and when they reset.", ""))
         (ui::card("Your limits", "", html! {
             @if meters.is_empty() {
-                (ui::empty(icon::GAUGE, "No usage yet", "Your limits appear here once you have a plan or make requests."))
+                (ui::empty_state(icon::GAUGE, "No usage yet", "Your limits appear here once you have a plan or make requests."))
             } @else {
-                div.meters { @for meter in meters { (meter.show(&meter.usage.policy, "")) } }
+                div.meters { @for meter in meters { (meter.to_markup(&meter.usage.policy, "")) } }
             }
         }))
-        (history::cards(meters))
+        (history::render_period_cards(meters))
     }
 }
