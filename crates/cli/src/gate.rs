@@ -195,7 +195,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
             reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
-            let gate = input::read_document(&file, YamlNode::restore_templates)?;
+            let gate = input::read_document(&file, YamlNode::restore_unquoted_templates)?;
             let api_request = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
             let response = target.client()?.send(&api_request).await?;
             format.print(&response, &render_gate(&response)?)?;

@@ -15,7 +15,7 @@ struct ExpandedSize {
 }
 
 /// Rejects a document that would exceed `budget` with its aliases expanded. Other errors are left to the parser.
-pub fn check(text: &str, budget: &Budget) -> Result<(), String> {
+pub fn check_expanded_size(text: &str, budget: &Budget) -> Result<(), String> {
     let (mut total, mut anchors) = (ExpandedSize::default(), HashMap::new());
     // A stack of the open lists and mappings, each with its anchor and the total size before it began.
     let mut open = Vec::new();

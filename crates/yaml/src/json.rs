@@ -14,7 +14,7 @@ const JSON_BYTES_MAX: usize = 16 << 20;
 
 /// Converts a YAML document to JSON. The error includes the position of the mistake.
 pub fn to_json(yaml: &str) -> Result<String, String> {
-    let options = crate::options_for(yaml, Budget::default().max_depth)?;
+    let options = crate::parser_options(yaml, Budget::default().max_depth)?;
     let JsonWriter(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json).expect("JSON is written in UTF-8"))
 }
@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for JsonWriter {
 }
 
 impl JsonWriter {
-    fn write<E: Error>(&mut self, scalar: impl Serialize) -> Result<(), E> {
+    fn write_scalar<E: Error>(&mut self, scalar: impl Serialize) -> Result<(), E> {
         serde_json::to_writer(&mut self.0, &scalar).map_err(E::custom)?;
         match self.0.len() > JSON_BYTES_MAX {
             true => Err(E::custom(format!("the document has more than {JSON_BYTES_MAX} bytes as JSON"))),
@@ -45,7 +45,7 @@ impl JsonWriter {
     }
 
     /// Closes an array or an object, removing the trailing comma.
-    fn close(&mut self, bracket: u8) {
+    fn close_container(&mut self, bracket: u8) {
         self.0.pop_if(|last| *last == b',');
         self.0.push(bracket);
     }
@@ -67,39 +67,39 @@ impl<'de> Visitor<'de> for &mut JsonWriter {
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
-        self.write(())
+        self.write_scalar(())
     }
 
     fn visit_none<E: Error>(self) -> Result<(), E> {
-        self.write(())
+        self.write_scalar(())
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_i128<E: Error>(self, value: i128) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_u128<E: Error>(self, value: u128) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<(), E> {
-        self.write(value)
+        self.write_scalar(value)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
@@ -107,19 +107,19 @@ impl<'de> Visitor<'de> for &mut JsonWriter {
         while list.next_element_seed(&mut *self)?.is_some() {
             self.0.push(b',');
         }
-        self.close(b']');
+        self.close_container(b']');
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         self.0.push(b'{');
         while let Some(name) = object.next_key::<Option<String>>()? {
-            self.write(name.as_deref().unwrap_or("null"))?;
+            self.write_scalar(name.as_deref().unwrap_or("null"))?;
             self.0.push(b':');
             object.next_value_seed(&mut *self)?;
             self.0.push(b',');
         }
-        self.close(b'}');
+        self.close_container(b'}');
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ pub use tree::{NodeContent, Scalar, SyntaxError, YamlNode};
 const NODES_MAX: usize = 1_000_000;
 
 /// Returns the parser options for `text`, or an error if its aliases would expand beyond the limits.
-fn options_for(text: &str, depth_max: usize) -> Result<Options, String> {
+fn parser_options(text: &str, depth_max: usize) -> Result<Options, String> {
     let options = serde_saphyr::options! {
         // In YAML 1.2, `NO` and `on` are strings.
         strict_booleans: true,
@@ -33,6 +33,6 @@ fn options_for(text: &str, depth_max: usize) -> Result<Options, String> {
             enforce_alias_anchor_ratio: false,
         },
     };
-    options.budget.iter().try_for_each(|budget| aliases::check(text, budget))?;
+    options.budget.iter().try_for_each(|budget| aliases::check_expanded_size(text, budget))?;
     Ok(options)
 }

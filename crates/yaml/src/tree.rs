@@ -74,12 +74,12 @@ impl fmt::Display for SyntaxError {
 impl YamlNode {
     /// Parses all documents in a text, and leaves out empty ones.
     pub fn read_all(text: &str) -> Result<Vec<YamlNode>, SyntaxError> {
-        YamlNode::read_within(text, DEPTH_MAX)
+        YamlNode::read_all_with_depth(text, DEPTH_MAX)
     }
 
-    fn read_within(text: &str, depth_max: usize) -> Result<Vec<YamlNode>, SyntaxError> {
+    fn read_all_with_depth(text: &str, depth_max: usize) -> Result<Vec<YamlNode>, SyntaxError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let options = crate::options_for(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
+        let options = crate::parser_options(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
         mistakes::check_tags(text)?;
         let documents = serde_saphyr::from_multiple_with_options::<LocatedValue>(text, options);
         let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
@@ -94,9 +94,8 @@ impl YamlNode {
     /// Like [`YamlNode::read`], with a lower depth limit. Each level uses much stack, and only the main thread has
     /// enough for the default depth.
     pub fn read_with_depth(text: &str, depth_max: usize) -> Result<YamlNode, SyntaxError> {
-        let [node] = YamlNode::read_within(text, depth_max)?.try_into().map_err(|all: Vec<YamlNode>| SyntaxError {
-            line: None,
-            message: format!("the text must have one document, not {}", all.len()),
+        let [node] = YamlNode::read_all_with_depth(text, depth_max)?.try_into().map_err(|all: Vec<YamlNode>| {
+            SyntaxError { line: None, message: format!("the text must have one document, not {}", all.len()) }
         })?;
         Ok(node)
     }
@@ -178,21 +177,21 @@ impl YamlNode {
     }
 
     /// Returns the deepest existing node along a path like `.routes[0].limits` or `["a b"].rate`.
-    pub fn nearest(&self, path: &str) -> &YamlNode {
+    pub fn deepest_node_on_path(&self, path: &str) -> &YamlNode {
         let elements = self.elements().iter().enumerate().map(|(at, node)| (format!("[{at}]"), node));
         let members = self.members().iter();
         let members = members.flat_map(|(name, node)| [(format!("[{name:?}]"), node), (format!(".{name}"), node)]);
         let rests = elements.chain(members).filter_map(|(step, node)| Some((path.strip_prefix(&step)?, node)));
         let rests = rests.filter(|(rest, _)| rest.is_empty() || rest.starts_with(['.', '[']));
-        rests.min_by_key(|(rest, _)| rest.len()).map_or(self, |(rest, node)| node.nearest(rest))
+        rests.min_by_key(|(rest, _)| rest.len()).map_or(self, |(rest, node)| node.deepest_node_on_path(rest))
     }
 
     /// Restores unquoted key templates. YAML parses `key: {account}` as a mapping with a null value, and this turns it
     /// back into a string.
-    pub fn restore_templates(&mut self) {
+    pub fn restore_unquoted_templates(&mut self) {
         if let [(name, YamlNode { content: NodeContent::Scalar(Scalar::Null, written), .. })] = self.members()
             && written.is_empty()
-            && is_template_part(name)
+            && is_template_placeholder(name)
         {
             self.content = NodeContent::Text(format!("{{{name}}}"));
         }
@@ -206,7 +205,7 @@ impl YamlNode {
                     if name == "hosts" { NodeContent::List(Vec::new()) } else { NodeContent::Map(Vec::new()) };
             }
         }
-        self.children_mut().into_iter().for_each(YamlNode::restore_templates);
+        self.children_mut().into_iter().for_each(YamlNode::restore_unquoted_templates);
     }
 
     pub fn to_json(&self) -> String {
@@ -221,7 +220,7 @@ impl YamlNode {
 
 /// Returns whether a mapping's only key looks like a template placeholder. No field of a gate has a dot or a `|` in its
 /// name. `account` is a field, but never the only one.
-fn is_template_part(name: &str) -> bool {
+fn is_template_placeholder(name: &str) -> bool {
     name.contains(['.', '|']) || ["account", "client", "method", "route"].contains(&name)
 }
 
@@ -332,7 +331,7 @@ mod tests {
 
     fn value(text: &str) -> Value {
         let mut node = YamlNode::read(text).unwrap();
-        node.restore_templates();
+        node.restore_unquoted_templates();
         serde_json::from_str(&node.to_json()).unwrap()
     }
 
@@ -357,10 +356,13 @@ mod tests {
     #[test]
     fn path_lookup_returns_the_line_of_the_deepest_existing_node() {
         let node = YamlNode::read("a:\n  b c:\n    - x: 1\n    - x: 2\n      y: 1.10\nab: 3").unwrap();
-        let lines =
-            [".a[\"b c\"][1].y", ".a[\"b c\"][1].missing", ".a.other", ".ab"].map(|path| node.nearest(path).line);
+        let lines = [".a[\"b c\"][1].y", ".a[\"b c\"][1].missing", ".a.other", ".ab"]
+            .map(|path| node.deepest_node_on_path(path).line);
         assert_eq!(lines, [5, 4, 1, 6]);
-        assert_eq!(node.nearest(".a.b c[1].y").content, NodeContent::Scalar(Scalar::Float(1.1), "1.10".to_owned()));
+        assert_eq!(
+            node.deepest_node_on_path(".a.b c[1].y").content,
+            NodeContent::Scalar(Scalar::Float(1.1), "1.10".to_owned())
+        );
     }
 
     #[test]

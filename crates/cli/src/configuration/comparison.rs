@@ -146,8 +146,8 @@ impl EntryChange {
         let written = configuration.entry(self.section, &self.name).map(|entry| &entry.written);
         for change in &self.fields {
             let field = &change.field;
-            let is_secret =
-                field != "owner" && written.is_some_and(|it| has_reference(it.nearest(&format!(".{field}"))));
+            let is_secret = field != "owner"
+                && written.is_some_and(|it| has_reference(it.deepest_node_on_path(&format!(".{field}"))));
             let shown = |value: &Option<Value>| match value {
                 Some(value) => truncate_chars(
                     &configuration.secrets.redact(&truncate_chars(&value.to_string(), 2 * VALUE_CHARS_MAX)),
@@ -178,7 +178,7 @@ impl ValidationFinding {
         let Some((title, path, entry)) = found else {
             return escape_single_line(&format!("{} {}", self.field, self.message));
         };
-        let node = entry.written.nearest(path);
+        let node = entry.written.deepest_node_on_path(path);
         let (number, message) =
             source_line_of_domain_message(entry, &self.message).unwrap_or((node.line, &self.message));
         let (separator, message) =

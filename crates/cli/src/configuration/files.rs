@@ -157,7 +157,7 @@ impl Configuration {
     ) {
         let (at, mut body, mut domain_lines) = (format!("{}.{name}", section.name()), written.clone(), Vec::new());
         if section == Section::Gates {
-            body.restore_templates();
+            body.restore_unquoted_templates();
         }
         coercion::fill_defaults(section, &mut body);
         find_misspelt_references(&written, &mut |line, name| {

@@ -123,7 +123,7 @@ const FIELDS: [&str; 16] = [
 pub(super) fn parse_domain(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    aliases::check(text, &parser_budget(text)).map_err(ConfigError)?;
+    aliases::check_expanded_size(text, &parser_budget(text)).map_err(ConfigError)?;
     let strict = match serde_saphyr::from_str_with_options(text, parser_options(text, DuplicateKeyPolicy::Error)) {
         Ok(read) => return Ok(read),
         Err(error) => error,

@@ -47,7 +47,7 @@ fn to_json(yaml: &str) -> Result<Bytes, Problem> {
         Problem::invalid(format!("the body is not valid YAML: {why}{cause}"))
     };
     let mut gate = YamlNode::read_with_depth(yaml, DEPTH_MAX).map_err(invalid)?;
-    gate.restore_templates();
+    gate.restore_unquoted_templates();
     match gate.to_json() {
         json if json.len() <= POLICY_BODY_BYTES_MAX => Ok(json.into()),
         _ => {
