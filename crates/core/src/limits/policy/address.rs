@@ -80,7 +80,7 @@ fn noncanonical_address_gets_a_hint_with_its_key_and_a_canonical_one_does_not() 
 }
 
 #[test]
-fn noncanonical_address_at_the_end_of_a_key_also_gets_a_hint() {
+fn canonical_spelling_is_suggested_for_a_key_that_ends_in_an_ipv6_address() {
     let keys = ["ann:2001%3Adb8%3A%3A", "ann:2001:db8::/64"];
     for text in ["ann:2001:db8::5", "ann:2001:db8::", "ann:2001%3Adb8%3A%3A5"] {
         assert!(
