@@ -220,7 +220,7 @@ impl CallQueue {
     }
 
     #[cfg(test)]
-    fn slots(&self) -> (usize, usize, usize) {
+    fn queue_sizes(&self) -> (usize, usize, usize) {
         let state = self.state();
         (state.waiting.len(), state.waiting_bytes, state.sent.len())
     }

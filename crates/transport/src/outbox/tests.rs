@@ -36,7 +36,7 @@ async fn failed_call_is_not_sent_if_still_queued_and_has_an_unknown_outcome_othe
     assert_eq!(sent.await, Err(CallError::Lost("gone".to_owned())));
     assert_eq!(waiting.await, Err(CallError::NotSent("gone".to_owned())));
     assert_eq!(call(&calls, b"", LONG_TIMEOUT).await, Err(CallError::NotSent("gone".to_owned())));
-    assert_eq!(calls.slots(), (0, 0, 0));
+    assert_eq!(calls.queue_sizes(), (0, 0, 0));
 }
 
 #[tokio::test]
@@ -44,17 +44,17 @@ async fn dropped_call_is_removed_from_the_queue_and_never_sent() {
     let calls = Arc::new(CallQueue::default());
     let mut waiting = call(&calls, b"xyz", LONG_TIMEOUT);
     assert!((&mut waiting).now_or_never().is_none());
-    assert_eq!(calls.slots(), (1, 3, 0));
+    assert_eq!(calls.queue_sizes(), (1, 3, 0));
     drop(waiting);
-    assert_eq!(calls.slots(), (0, 0, 0));
+    assert_eq!(calls.queue_sizes(), (0, 0, 0));
     assert!(drain(&*calls).is_empty());
 
     let mut sent = call(&calls, b"xyz", LONG_TIMEOUT);
     assert!((&mut sent).now_or_never().is_none());
     drain(&*calls);
-    assert_eq!(calls.slots(), (0, 0, 1));
+    assert_eq!(calls.queue_sizes(), (0, 0, 1));
     drop(sent);
-    assert_eq!(calls.slots(), (0, 0, 0));
+    assert_eq!(calls.queue_sizes(), (0, 0, 0));
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn not_sent_is_reported_for_exactly_the_calls_that_the_writer_never_took()
             let not_sent = matches!(outcome, Err(CallError::NotSent(_)));
             assert_eq!(not_sent, !taken.contains(&number), "call {number}: {outcome:?}");
         }
-        assert_eq!(calls.slots(), (0, 0, 0));
+        assert_eq!(calls.queue_sizes(), (0, 0, 0));
     }
 }
 
