@@ -20,7 +20,8 @@ use crate::{
     new_id,
 };
 
-/// The most unconfirmed leases that are being released at once. During an outage, every request has one.
+/// The most concurrent releases of leases that a shard may have granted without confirming it. During an outage every
+/// request leaves such a lease, so further ones are left to expire.
 pub(crate) const UNCONFIRMED_LEASES_MAX: usize = 100;
 
 /// The lease on a check's slots and reservations. If it is dropped before it is settled, it is released at no cost.

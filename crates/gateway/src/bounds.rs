@@ -12,7 +12,7 @@ pub const SERVER_AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// The shortest interval between log lines about a server that keeps failing.
 pub const SERVER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// The most headers in an upstream's response. A web page may have a `RouteLink` header for each of its files.
+/// The most headers in an upstream's response. A web page may have a `Link` header for each of its files.
 pub const RESPONSE_HEADERS_MAX: usize = 256;
 
 /// How long an idle connection to an upstream is kept. Common servers close idle connections after 2 s or more.

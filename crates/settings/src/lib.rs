@@ -92,7 +92,7 @@ section! {
         /// A connection is closed if no complete request head arrives for this long, or if the client reads nothing of
         /// its answers for this long. Load balancers keep their connections for 60 s, and must not find a closed one.
         idle_timeout_ms: u32 = 75_000, in 100..=3_600_000;
-        /// Proxies whose `ForwardResponse` and `X-Forwarded-For` name the client. They may use all connections.
+        /// Proxies whose `Forwarded` and `X-Forwarded-For` name the client. They may use all connections.
         trusted_proxies: List<Cidr> = List(Vec::new());
         /// How long `/readyz` answers 503 before a stopping node stops accepting connections.
         drain_ms: u32 = 200, in 0..=60_000;

@@ -52,7 +52,7 @@ impl CallerClock {
 /// The listener's lower bound of the caller's clock, from which it estimates the delay of requests.
 #[derive(Debug)]
 pub(crate) struct DelayEstimator {
-    /// An instant by which the caller's clock had reached `time`.
+    /// A local instant at which the caller's clock showed at least `time`.
     at: Instant,
     time: Duration,
     last_stamp: Option<Duration>,

@@ -13,14 +13,16 @@
 //!
 //! 1. Publishing is one log entry. It stores the message, and a *delivery* for each endpoint that matches at that
 //!    moment, with that endpoint's next sequence number. Each delivery also gets a row in the *due index*, which is
-//!    sorted by endpoint and due time, and serves as the queue.
+//!    sorted by endpoint and due time, and serves as the queue. Only an endpoint that polls for its messages needs
+//!    none.
 //! 2. The *dispatcher*, which runs on the shard's leader and outside this crate, reads the due rows, signs each message
 //!    and sends it. Reading removes nothing from the index.
 //! 3. It reports each attempt's outcome in another log entry. A success deletes the due row, and a failure moves it to
 //!    the time of the next retry. The dispatcher chooses that backoff and puts it in the outcome, so applying it needs
 //!    no settings or randomness.
 //! 4. After the last retry fails, the delivery is *exhausted*, and waits for a manual resend. An endpoint whose
-//!    deliveries keep being exhausted is eventually disabled. New messages for it are still numbered, but not sent.
+//!    deliveries keep being exhausted is eventually disabled, and one that responds with 410 at once. New messages for
+//!    it are still numbered, but not sent.
 //!
 //! A new leader scans the same index, so it resends whatever its predecessor didn't report. The `webhook-id` header
 //! stays the same, so that receivers can drop duplicates.

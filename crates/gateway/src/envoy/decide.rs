@@ -52,7 +52,7 @@ enum DescriptorLimit {
     /// No rule matches the descriptor.
     Unmatched,
     Unlimited,
-    DescriptorCheck(DescriptorCheck),
+    Limited(DescriptorCheck),
 }
 
 struct DescriptorCheck {
@@ -154,7 +154,7 @@ impl EnvoyRateLimiter {
             caller.check_limit_key(&key)?;
             let hits = hits(request, descriptor);
             let EnvoyLimit { name, is_shadow, is_quota, .. } = limit;
-            Ok(DescriptorLimit::DescriptorCheck(DescriptorCheck {
+            Ok(DescriptorLimit::Limited(DescriptorCheck {
                 rate,
                 name,
                 is_shadow,
@@ -174,7 +174,7 @@ impl EnvoyRateLimiter {
         is_overloaded: bool,
     ) -> DescriptorDecision {
         let counted = match asked {
-            DescriptorLimit::DescriptorCheck(counted) => counted,
+            DescriptorLimit::Limited(counted) => counted,
             DescriptorLimit::Unmatched | DescriptorLimit::Unlimited => {
                 let left = if matches!(asked, DescriptorLimit::Unlimited) { u32::MAX } else { 0 };
                 let status = answer::Status { code: Verdict::Ok.into(), limit_remaining: left, ..Default::default() };

@@ -26,7 +26,7 @@ static HOP_BY_HOP: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 /// Request headers that are unsafe to forward. Some frameworks trust them over the request line, which would let
-/// another path bypass a limit. Old CGI programs mistake `ForwardAuthProxy` for their own proxy setting.
+/// another path bypass a limit. Old CGI programs mistake `Proxy` for their own proxy setting.
 const UNSAFE_TO_FORWARD: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
 /// The headers that override the request's method. They are forwarded only after that method has been checked.
 const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];

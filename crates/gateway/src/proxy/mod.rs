@@ -18,8 +18,8 @@
 //!    costs are taken under a lease, which a background task renews.
 //! 4. **Claim the idempotency key**, if the route uses keys and the request has one. A retry waits up to 5 s for the
 //!    first request, and gets its stored response.
-//! 5. **Forward.** Without a key, both bodies stream. With a key, the call runs in its own task, so it survives a
-//!    client that disconnects, and its response is stored.
+//! 5. **Forward.** Without a key, both bodies stream, unless a limit needs the request's body. With a key, the call
+//!    runs in its own task, so it survives a client that disconnects, and its response is stored.
 //! 6. **Settle.** Dropping the request's lease guard frees its slots and replaces estimates with the real cost. The end
 //!    of the response waits up to 2 s for that.
 //!

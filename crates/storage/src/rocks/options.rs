@@ -41,7 +41,7 @@ impl StoreOptions {
     }
 
     /// Returns how much RocksDB may write at startup before it frees anything: the table files that it makes from the
-    /// write-ahead logs, and a new log.
+    /// write-ahead logs, and a new log. It is 0 if no free space is to be kept.
     pub(super) fn reserve_bytes(&self) -> u64 {
         if self.min_free_bytes == 0 { 0 } else { 2 * self.wal_bytes() }
     }

@@ -94,7 +94,7 @@ impl OverdueCheck {
     }
 }
 
-/// Returns the attempts that have a hold on this shard.
+/// Returns the ids of the two-phase commits that hold tokens on this shard and are not resolved yet.
 pub fn attempts_with_holds(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError> {
     let mut attempts = BTreeSet::new();
     for (row, value) in rows.scan(Table::State, &Kind::Hold.prefix(), None, usize::MAX)? {

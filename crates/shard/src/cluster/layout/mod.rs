@@ -20,7 +20,8 @@
 //! 3. The shard's leader adds that replica as a learner, which doesn't vote, and sends it a rate-limited snapshot. When
 //!    the learner is at most 64 entries behind, the leader changes the voters by Raft's joint consensus, and then
 //!    clears the marks in the layout. A leader that is itself leaving first hands the shard over.
-//! 4. The source node sees that the layout no longer has its replica, and deletes it.
+//! 4. The source node sees that the layout no longer has its replica, and deletes it. Only the system shard stays, as a
+//!    learner, because every node has a replica of it.
 //!
 //! Normally one shard moves at a time. Each step starts from stored state, so it resumes after a crash. If the target
 //! node is down or low on disk space for 10 s, the planner reverses the move by swapping the two marks.

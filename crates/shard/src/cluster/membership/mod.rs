@@ -15,8 +15,9 @@
 //!
 //! 1. The node starts with an empty directory, and waits. The members reject its unknown incarnation.
 //! 2. An operator runs `onceward replace`, or self-healing does the equivalent. This is refused unless every shard in
-//!    which the node votes has a live majority without it. The registry marks the node as `Awaited`, and the members
-//!    accept its connections.
+//!    which the node votes has a live majority without it, and also if the node still runs with the only intact
+//!    replica. The registry marks the node as `Awaited`, and the members accept its connections. Until the next step,
+//!    the replacement can be cancelled.
 //! 3. The leader of the system shard records the new incarnation under the next generation, and marks the node as
 //!    `Filling`. Any member then *adopts* the node by sending it the cluster's configuration, and it opens empty
 //!    replicas.
@@ -45,8 +46,8 @@
 //!
 //! # Files
 //!
-//! - [`identity`] stores a directory's incarnation, and [`replacement`] runs the steps above. [`peer_evidence`] serves
-//!   self-healing.
+//! - [`identity`] stores a directory's incarnation, and [`replacement`] runs the steps above. Once the cluster has a
+//!   stored layout, `layout` does step 4. [`peer_evidence`] serves self-healing.
 //! - [`bootstrap`] creates a cluster. The [`local_node`] waits until it is [`serving`], and stores its
 //!   [`known_layout`].
 //! - [`start_history`] detects a stale copy of a directory, which has the right incarnation but has forgotten writes.

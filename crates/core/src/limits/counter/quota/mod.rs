@@ -13,9 +13,9 @@
 //! that they can't cover is denied.
 //!
 //! Corrections use event sourcing. Each charge, purchase, revocation, reset or new period is a *step*, stored with the
-//! limits and the date that applied. The row's *journal* keeps the steps since the oldest charge that may still be
-//! lowered, and the balance before them. Steps are numbered by *epochs*, and a reservation remembers the epoch of its
-//! step.
+//! limits and the date that applied. Consecutive charges under the same plan and sources share a step. The row's
+//! *journal* keeps the steps since the oldest charge that may still be lowered, and the balance before them. Steps are
+//! numbered by *epochs*, and a reservation remembers the epoch of its step.
 //!
 //! - Settling **below** the estimate lowers the cost of the reservation's own step, and replays the journal from the
 //!   saved balance. Later charges then move to the sources that became free. A refund works the same way.
@@ -50,7 +50,8 @@
 //! # Files
 //!
 //! [`balance`] applies one step, [`charges`] makes steps and gives costs back, and [`journal`] keeps and replays them.
-//! [`periods`] follows the date, and [`tally`] has a period's totals.
+//! [`periods`] follows the date, and [`tally`] has a period's totals. A reservation is stored as a lease
+//! (`tx/leases.rs`), and as a claim in the quota's ledger. Settling it begins in `counter/mod.rs`.
 
 mod balance;
 mod charges;

@@ -147,8 +147,8 @@ impl PeriodTally {
         self.unsettled.expire(now);
     }
 
-    /// Returns for how long a refund or a settlement may still change the totals. A hold has no known end, so it counts
-    /// as at least [`SETTLE_ROUNDING_US`].
+    /// Returns for how long a refund or a settlement may still change the totals. While a check over several shards is
+    /// undecided, the end is unknown, so this returns at least [`SETTLE_ROUNDING_US`].
     pub(crate) fn until_final_us(&self, now: ShardTime) -> u64 {
         let until = self.unsettled.last_expiry().map_or(self.open_until, |end| end.max(self.open_until));
         let us = until.since_us(now).max(if self.has_holds() { SETTLE_ROUNDING_US } else { 0 });
