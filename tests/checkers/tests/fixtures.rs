@@ -139,7 +139,7 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g7-message", "message acct/e1 on node 2 at 3.001000 s: not found, although it existed by 2.001000 s"),
     ("g7-message-id", "message acct/e1 has the ids"),
     ("g8-states", "shard 2 at index 70: node 1 had aa11"),
-    ("g9-policy", "policy api: Terms"),
+    ("g9-policy", "policy api: PolicyLimit"),
     ("g9-endpoint", "endpoint acct/hook: \"v2\": refused at 2.001000 s, but read at 3.001000 s"),
     ("g9-publish", "message acct/e1: refused at 1.001000 s, but delivered at 2.000000 s"),
     ("g9-completion", "completion with \"one\": refused at 2.001000 s, but replayed"),
