@@ -7,8 +7,8 @@ use hyper::Uri;
 
 use crate::{
     client::{ApiRequest, Client},
+    dev_state,
     error::CliError,
-    state_file_path,
 };
 
 /// The default node URLs, which `scripts/cluster` and normally `onceward dev` use.
@@ -55,7 +55,7 @@ fn default_nodes() -> Result<(Vec<Uri>, Option<String>), CliError> {
         return Ok((urls.map_err(|error| CliError::new(format!("ONCEWARD_URL: {error}")))?, None));
     }
     let (running, token) =
-        state_file_path::running_cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
+        dev_state::running_cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
     let local = DEFAULT_URLS.map(str::to_owned).into_iter().filter(|url| token.is_none() && !running.contains(url));
     let nodes = running.iter().cloned().chain(local).filter_map(|url| parse_node_url(&url).ok()).collect();
     Ok((nodes, token))

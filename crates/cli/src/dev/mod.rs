@@ -30,10 +30,10 @@ use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
     configuration::{self, Configuration},
+    dev_state::StateFileGuard,
     error::CliError,
     local,
     output::{print, print_notice},
-    state_file_path::StateFileGuard,
     target::parse_node_url,
 };
 

@@ -57,7 +57,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     // During a membership change, both the old and the new voters need a majority.
     let agreed = sets.iter().map(|set| {
         let of_set = others.iter().filter(|(node, _)| set.iter().any(|voter| voter.node == *node));
-        // `choose_time` always counts the leader's own reading. In a set without the leader, raise the majority by one
+        // `choose_recovered_time` always counts the leader's own reading. In a set without the leader, raise the majority by one
         // to make up for that.
         let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
         choose_recovered_time(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)

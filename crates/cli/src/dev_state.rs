@@ -21,14 +21,14 @@ pub struct StateFileGuard {
 }
 
 /// Returns the path `$XDG_STATE_HOME/onceward/dev.json`, or `None` if there is no home directory.
-fn file() -> Option<PathBuf> {
+fn state_file_path() -> Option<PathBuf> {
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from).or_else(home)?;
     Some(state.join("onceward/dev.json"))
 }
 
 fn read() -> Option<DevCluster> {
-    serde_json::from_slice(&fs::read(file()?).ok()?).ok()
+    serde_json::from_slice(&fs::read(state_file_path()?).ok()?).ok()
 }
 
 /// Returns the cluster of the most recently started `onceward dev`, if that is still running.
@@ -41,7 +41,7 @@ impl StateFileGuard {
     /// Writes the state file with the URLs of this process's nodes.
     pub fn write(urls: Vec<String>, token: Option<String>) -> Result<StateFileGuard, CliError> {
         let running = DevCluster { pid: process::id().cast_signed(), urls, token };
-        if let Some(file) = file() {
+        if let Some(file) = state_file_path() {
             let error = |error: &dyn std::fmt::Display| CliError::new(format!("{}: {error}", file.display()));
             fs::create_dir_all(file.parent().expect("it is in a directory")).map_err(|e| error(&e))?;
             fs::write(&file, serde_json::to_vec(&running).map_err(|e| error(&e))?).map_err(|e| error(&e))?;
@@ -54,7 +54,7 @@ impl Drop for StateFileGuard {
     fn drop(&mut self) {
         // A cluster that was started later may have replaced the file with its own.
         if read().is_some_and(|running| running.pid == self.pid)
-            && let Some(file) = file()
+            && let Some(file) = state_file_path()
         {
             // Ignore errors, because the file is disregarded once its process has exited.
             let _ = fs::remove_file(file);
