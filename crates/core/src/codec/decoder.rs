@@ -32,8 +32,8 @@ impl<'de> Decoder<'de> {
     }
 
     /// Returns whether all bytes were read.
-    pub(super) fn is_at_end(self) -> bool {
-        parser::is_at_end(self.parser)
+    pub(super) fn consumed_all_input(self) -> bool {
+        parser::consumed_all_input(self.parser)
     }
 
     fn enter_collection(&mut self, unread: usize) -> Result<CollectionReader<'_, 'de>, Error> {

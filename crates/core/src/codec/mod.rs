@@ -68,7 +68,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
     let mut decoder = Decoder::new(body);
     let value = T::deserialize(&mut decoder).map_err(|error| DecodeError::Malformed(error.to_string()))?;
-    if decoder.is_at_end() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
+    if decoder.consumed_all_input() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
 
 /// Implements `Serialize` and `Deserialize` for large types that derive them with `#[serde(remote = "Self")]`.

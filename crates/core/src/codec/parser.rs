@@ -85,7 +85,7 @@ impl<'de> serde::Deserialize<'de> for NoopValue {
 }
 
 /// Returns whether all bytes were read.
-pub(super) fn is_at_end(mut parser: Parser<'_>) -> bool {
+pub(super) fn consumed_all_input(mut parser: Parser<'_>) -> bool {
     // A parser that borrows its input doesn't expose its position. It is at the end if it fails to read another value's
     // marker byte.
     matches!(bool::deserialize(&mut parser), Err(decode::Error::InvalidMarkerRead(_)))
