@@ -50,7 +50,7 @@ fn chunks(shard: ShardId) -> Vec<Vec<u8>> {
     state.put(Table::State, Bytes::from_static(b"\xfekey"), format!("a row of shard {shard}").into());
     state.set_applied(Bytes::from_static(b"position"));
     state.flush().unwrap();
-    state.rows().freeze().unwrap().chunks().map(|piece| piece.unwrap().0).collect()
+    state.rows().freeze().unwrap().chunks().map(|chunk| chunk.unwrap().0).collect()
 }
 
 #[async_trait]
@@ -141,8 +141,8 @@ async fn corrupt_shard_stream_is_retried_and_the_system_shard_is_copied_last() {
     assert_eq!(backup.manifest, manifest);
     for shard in (0..=2).map(ShardId) {
         let mut read = backup.open_shard(shard).await.unwrap();
-        for piece in chunks(shard) {
-            assert_eq!(read.next_chunk().await.unwrap().unwrap(), piece);
+        for chunk in chunks(shard) {
+            assert_eq!(read.next_chunk().await.unwrap().unwrap(), chunk);
         }
         assert_eq!(read.next_chunk().await, Ok(None));
     }

@@ -31,8 +31,8 @@ pub fn escape_single_line(text: &str) -> String {
 
 /// Escapes the control characters in JSON without changing its meaning. Of the first 32 characters, valid JSON can only
 /// contain white space.
-pub fn escape_json(escape_json: &str) -> String {
-    escape_with(&escape_json.replace('\r', ""), &['\n', '\t'], |character| format!("\\u{:04x}", u32::from(character)))
+pub fn escape_json(json: &str) -> String {
+    escape_with(&json.replace('\r', ""), &['\n', '\t'], |character| format!("\\u{:04x}", u32::from(character)))
 }
 
 /// Quotes an argument of a command that the user may copy into a shell.

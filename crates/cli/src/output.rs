@@ -147,8 +147,8 @@ impl ProgressCounter {
 }
 
 /// Formats a node's warnings, one on each line.
-pub fn format_warnings(format_warnings: &[String]) -> String {
-    format_warnings.iter().map(|warning| format!("warning: {}\n", escape_single_line(warning))).collect()
+pub fn format_warnings(warnings: &[String]) -> String {
+    warnings.iter().map(|warning| format!("warning: {}\n", escape_single_line(warning))).collect()
 }
 
 /// Joins the items with a separator, or returns `None` if there are none.
@@ -184,9 +184,9 @@ pub fn format_table<const N: usize>(header: [&str; N], rows: impl IntoIterator<I
 }
 
 /// Formats names and values as two aligned columns. Pairs without a value are left out.
-pub fn format_key_value_pairs<const N: usize>(format_key_value_pairs: [(&str, Option<String>); N]) -> String {
-    let width = format_key_value_pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let lines = format_key_value_pairs
+pub fn format_key_value_pairs<const N: usize>(pairs: [(&str, Option<String>); N]) -> String {
+    let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+    let lines = pairs
         .iter()
         .filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", escape_single_line(value.as_ref()?))));
     lines.collect()

@@ -103,11 +103,11 @@ pub async fn diff_configuration(
     request: Request,
 ) -> Result<Json<DiffOut>, Problem> {
     let only_reads = request.uri().query().is_some_and(|query| query.split('&').any(|it| it == "read_only=true"));
-    let has = |right| caller.check_access(AccessRequirement::Unbound(right));
+    let has = |permission| caller.check_access(AccessRequirement::Unbound(permission));
     let may_compare = |section: Section| match section.permission() {
         _ if only_reads && has(Permission::Diff).is_ok() => Ok(()),
         Permission::Policies if only_reads && has(Permission::Limits).is_ok() => Ok(()),
-        right => has(right),
+        permission => has(permission),
     };
     // Check permissions before reading the body, so that a tenant's API token can't make the node read a large one.
     if Section::ALL.into_iter().all(|section| may_compare(section).is_err()) {

@@ -129,8 +129,8 @@ pub async fn put_owner(
     JsonBody(body): JsonBody,
 ) -> Result<StatusCode, Problem> {
     let unknown = || Problem::not_found(format!("the sections are {}", Section::ALL.map(Section::name).join(", ")));
-    let right = Section::ALL.into_iter().find(|known| known.name() == section).ok_or_else(unknown)?.permission();
-    caller.check_access(AccessRequirement::Unbound(right))?;
+    let permission = Section::ALL.into_iter().find(|known| known.name() == section).ok_or_else(unknown)?.permission();
+    caller.check_access(AccessRequirement::Unbound(permission))?;
     let mut validator = Validator::default();
     let body: OwnerBody = read_object(&body, &mut validator)?;
     if name.len() > NAME_BYTES_MAX {

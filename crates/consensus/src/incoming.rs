@@ -108,13 +108,13 @@ impl SnapshotReceiver {
     }
 
     /// Loads a chunk. After an error the leader has to start the transfer again.
-    pub(crate) async fn receive_chunk(&self, from: MemberId, receive_chunk: SnapshotChunk) -> Result<(), String> {
-        let receiving = match self.matching_transfer(from, &receive_chunk.transfer) {
-            Err(_) if receive_chunk.offset == 0 => self.begin_transfer(from, receive_chunk.transfer)?,
+    pub(crate) async fn receive_chunk(&self, from: MemberId, chunk: SnapshotChunk) -> Result<(), String> {
+        let receiving = match self.matching_transfer(from, &chunk.transfer) {
+            Err(_) if chunk.offset == 0 => self.begin_transfer(from, chunk.transfer)?,
             expected => expected?,
         };
         // Loading may block on the disk, and it continues if the leader stops waiting.
-        spawn_blocking_or_inline(move || receiving.load_chunk(receive_chunk.offset, &receive_chunk.bytes))
+        spawn_blocking_or_inline(move || receiving.load_chunk(chunk.offset, &chunk.bytes))
             .await
             .map_err(|error| error.to_string())?
     }

@@ -397,9 +397,9 @@ impl ReplicaState {
     }
 
     /// Wraps a loaded state in openraft's snapshot type.
-    pub(crate) fn to_raft_snapshot(&self, to_raft_snapshot: LoadedState) -> Result<RaftSnapshot, ConsensusError> {
-        let meta = self.decode_loaded_position(&to_raft_snapshot)?.snapshot_meta();
-        Ok(Snapshot { meta, snapshot: SnapshotSource::Loaded(to_raft_snapshot) })
+    pub(crate) fn to_raft_snapshot(&self, loaded: LoadedState) -> Result<RaftSnapshot, ConsensusError> {
+        let meta = self.decode_loaded_position(&loaded)?.snapshot_meta();
+        Ok(Snapshot { meta, snapshot: SnapshotSource::Loaded(loaded) })
     }
 
     fn decode_loaded_position(&self, loaded: &LoadedState) -> Result<AppliedPosition, ConsensusError> {

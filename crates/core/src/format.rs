@@ -114,8 +114,8 @@ pub enum Capability {
     CompressedPayloads,
     /// A data directory has blob files, which older releases neither free nor recover.
     BlobFiles,
-    /// A gate can declare how its upstream interprets requests, with `guesses`, `"paths": "rails"` and the filter
-    /// `stem`.
+    /// A gate can say how its upstream parses paths: `"guesses": false` allows only one reading, `"paths": "rails"`
+    /// takes `/export.1` for `/export`, and the filter `stem` cuts such a suffix off a key.
     StatedReadings,
     /// A write to a policy can be conditional on the revision that it replaces.
     ConditionalPolicies,

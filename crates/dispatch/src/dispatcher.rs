@@ -315,10 +315,10 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn on_endpoints_changed(&mut self, on_endpoints_changed: ChangedEndpoints, myself: &ActorRef<DispatcherEvent>) {
+    fn on_endpoints_changed(&mut self, changed: ChangedEndpoints, myself: &ActorRef<DispatcherEvent>) {
         self.changes_received.notify_one();
         let LeadershipPhase::Leading(term) = self.phase else { return };
-        let endpoints = match on_endpoints_changed {
+        let endpoints = match changed {
             ChangedEndpoints::Endpoints(endpoints) => endpoints.into_iter().collect(),
             ChangedEndpoints::All => {
                 let _ = myself.cast(DispatcherEvent::Load { term, after: None });

@@ -225,10 +225,10 @@ impl HttpSender {
         self.send_with_timeout(OutboundCall::Delivery(post)).await
     }
 
-    async fn send_with_timeout(&self, send_with_timeout: OutboundCall<'_>) -> AttemptResponse {
+    async fn send_with_timeout(&self, call: OutboundCall<'_>) -> AttemptResponse {
         let began = Instant::now();
         let mut answered = AttemptResponse::default();
-        let ended = timeout_at(began + self.timeout, self.exchange(send_with_timeout, &mut answered)).await;
+        let ended = timeout_at(began + self.timeout, self.exchange(call, &mut answered)).await;
         answered.failure = match ended {
             Ok(Ok(())) => None,
             Ok(Err(failure)) => Some(failure),

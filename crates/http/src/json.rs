@@ -308,7 +308,7 @@ macro_rules! object {
                 extra: &mut Vec<$crate::json::ExtraMember>,
             ) -> Result<Self, A::Error> {
                 $(let mut $field = $crate::json::Field::Absent;)*
-                while let Some($crate::json::Name(name)) = object.next_key()? {
+                while let Some($crate::json::MemberName(name)) = object.next_key()? {
                     match name.as_ref() {
                         $($crate::json::object!(@name $field $($name)?)
                             if matches!($field, $crate::json::Field::Absent) =>
@@ -350,9 +350,9 @@ pub fn truncate_for_error(text: &str) -> String {
 }
 
 /// A member's name, borrowed from the body unless it has escapes.
-pub struct Name<'de>(pub Cow<'de, str>);
+pub struct MemberName<'de>(pub Cow<'de, str>);
 
-impl<'de> Deserialize<'de> for Name<'de> {
+impl<'de> Deserialize<'de> for MemberName<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_str(NameVisitor)
     }
@@ -361,18 +361,18 @@ impl<'de> Deserialize<'de> for Name<'de> {
 struct NameVisitor;
 
 impl<'de> Visitor<'de> for NameVisitor {
-    type Value = Name<'de>;
+    type Value = MemberName<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a name")
     }
 
     fn visit_borrowed_str<E: Error>(self, name: &'de str) -> Result<Self::Value, E> {
-        Ok(Name(Cow::Borrowed(name)))
+        Ok(MemberName(Cow::Borrowed(name)))
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(Name(Cow::Owned(name.to_owned())))
+        Ok(MemberName(Cow::Owned(name.to_owned())))
     }
 }
 

@@ -58,10 +58,10 @@ pub fn clock() -> Option<Arc<dyn Clock>> {
 }
 
 /// Wraps the store so that it has the disk faults from the failpoints file.
-pub fn with_disk_faults(with_disk_faults: Arc<dyn Store>) -> Arc<dyn Store> {
+pub fn with_disk_faults(store: Arc<dyn Store>) -> Arc<dyn Store> {
     match FAILPOINTS.get() {
-        Some(failpoints) => Arc::new(FailingStore::new(with_disk_faults, failpoints.disk.clone())),
-        None => with_disk_faults,
+        Some(failpoints) => Arc::new(FailingStore::new(store, failpoints.disk.clone())),
+        None => store,
     }
 }
 

@@ -284,8 +284,8 @@ fn check_permissions(path: &str, token: &TokenSettings, errors: &mut Vec<Invalid
         _ => {}
     }
     let (never, allowed): (Vec<Permission>, Vec<Permission>) =
-        Permission::ALL.iter().partition(|right| Permission::NEVER_BOUND.contains(right));
-    if token.account.is_some() && token.rights().iter().any(|right| never.contains(right)) {
+        Permission::ALL.iter().partition(|permission| Permission::NEVER_BOUND.contains(permission));
+    if token.account.is_some() && token.rights().iter().any(|permission| never.contains(permission)) {
         errors.push(InvalidSetting(format!(
             "{path}.account: a token for one account never has the rights {}; it may have {}",
             join_names(&never, Permission::as_str),

@@ -334,9 +334,9 @@ mod tests {
         let traffic = TrafficStats::default();
         (0..=POLICIES_MAX as u64)
             .for_each(|n| traffic.record([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
-        let aggregates = traffic.policies(300);
+        let policies = traffic.policies(300);
         assert_eq!(
-            (aggregates.len(), aggregates.contains_key("0"), aggregates.contains_key("1")),
+            (policies.len(), policies.contains_key("0"), policies.contains_key("1")),
             (POLICIES_MAX, false, true)
         );
     }

@@ -116,9 +116,9 @@ impl HeaderValueBuffer {
         self
     }
 
-    fn push_number(&mut self, before: &str, push_number: u64) -> &mut HeaderValueBuffer {
+    fn push_number(&mut self, before: &str, number: u64) -> &mut HeaderValueBuffer {
         self.0.put_slice(before.as_bytes());
-        self.0.put_slice(itoa::Buffer::new().format(push_number).as_bytes());
+        self.0.put_slice(itoa::Buffer::new().format(number).as_bytes());
         self
     }
 

@@ -44,8 +44,8 @@ pub(crate) use routes::routes;
 pub use url_guard::UrlGuard;
 
 /// Returns the 404 error for an object that a query did not find.
-fn not_found_problem(not_found_problem: MissingObject) -> Problem {
-    Problem::not_found(match not_found_problem {
+fn not_found_problem(missing: MissingObject) -> Problem {
+    Problem::not_found(match missing {
         MissingObject::App => "there is no such application",
         MissingObject::Endpoint => "there is no such endpoint",
         MissingObject::PolledEndpoint => {

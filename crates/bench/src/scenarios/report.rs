@@ -34,22 +34,13 @@ pub fn print_latency(what: &str, latency_us: &Histogram<u64>) {
 }
 
 /// Prints the fsyncs, log entries, log bytes and CPU time per operation.
-pub fn print_resource_usage(what: &str, operations: u64, print_resource_usage: &ResourceUsage) {
+pub fn print_resource_usage(what: &str, operations: u64, usage: &ResourceUsage) {
     let operations = operations.max(1) as f64;
-    print_result(&format!("fsyncs a {what}, all nodes"), format!("{:.4}", print_resource_usage.fsyncs / operations));
-    print_result(&format!("log entries a {what}"), format!("{:.4}", print_resource_usage.entries / operations));
-    print_result(
-        &format!("log bytes a {what}, all nodes"),
-        format!("{:.0}", print_resource_usage.log_bytes / operations),
-    );
-    if print_resource_usage.cpu_us.is_finite() {
-        print_result(
-            &format!("CPU µs a {what}, all nodes"),
-            format!("{:.1}", print_resource_usage.cpu_us / operations),
-        );
+    print_result(&format!("fsyncs a {what}, all nodes"), format!("{:.4}", usage.fsyncs / operations));
+    print_result(&format!("log entries a {what}"), format!("{:.4}", usage.entries / operations));
+    print_result(&format!("log bytes a {what}, all nodes"), format!("{:.0}", usage.log_bytes / operations));
+    if usage.cpu_us.is_finite() {
+        print_result(&format!("CPU µs a {what}, all nodes"), format!("{:.1}", usage.cpu_us / operations));
     }
-    print_result(
-        &format!("CPU µs a {what}, generator"),
-        format!("{:.1}", print_resource_usage.generator_cpu_us / operations),
-    );
+    print_result(&format!("CPU µs a {what}, generator"), format!("{:.1}", usage.generator_cpu_us / operations));
 }

@@ -59,24 +59,24 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
 }
 
 impl Exporter {
-    async fn export_section(&mut self, export_section: Section) -> Result<Vec<(String, YamlNode)>, CliError> {
+    async fn export_section(&mut self, section: Section) -> Result<Vec<(String, YamlNode)>, CliError> {
         let mut entries = Vec::new();
-        for mut entry in self.fetch_entries(export_section).await? {
+        for mut entry in self.fetch_entries(section).await? {
             let text = |name: &str| entry.get(name).and_then(YamlNode::as_text).map(str::to_owned);
             let id = text("id").unwrap_or_default();
             let name = entry.as_text().map(str::to_owned).or_else(|| text("name")).or_else(|| text("uid"));
             let name = name.unwrap_or_else(|| id.replace('_', "-"));
-            if export_section == Section::EnvoyDomains {
+            if section == Section::EnvoyDomains {
                 entry = YamlNode::text(
                     self.client
-                        .send_with_retries(&ApiRequest::get(&export_section.api_path(&[&name])))
+                        .send_with_retries(&ApiRequest::get(&section.api_path(&[&name])))
                         .await?
                         .error_for_status()?
                         .text,
                 );
             }
             escape(&mut entry);
-            match export_section {
+            match section {
                 Section::Policies => tidy_policy(&mut entry),
                 Section::Gates => self.tidy_gate(&name, &mut entry),
                 Section::EventTypes => tidy_event_type(&mut entry),

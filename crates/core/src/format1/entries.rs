@@ -27,8 +27,8 @@ fn is_peek(command: &mut Value) -> bool {
     matches!(enum_variant_mut(command), Some(("Check", check)) if check[0].as_str() == Some("Peek"))
 }
 
-fn convert_command(convert_command: &mut Value) -> ConversionResult {
-    match enum_variant_mut(convert_command) {
+fn convert_command(command: &mut Value) -> ConversionResult {
+    match enum_variant_mut(command) {
         Some(("Check", check)) => {
             // Remove the check's `mode` field.
             struct_fields_mut(check, 3)?.remove(0);
@@ -57,11 +57,11 @@ fn convert_new_message(message: &mut Value) -> ConversionResult {
     append_fields(message, 6, [Value::Nil])
 }
 
-fn convert_webhook_action(convert_webhook_action: &mut Value) -> ConversionResult {
+fn convert_webhook_action(action: &mut Value) -> ConversionResult {
     // In format 2, commands that change an endpoint carry the retention of the operational events that they cause.
     // Format 1 had no such events.
     let retention = || [Value::from(0)];
-    match enum_variant_mut(convert_webhook_action) {
+    match enum_variant_mut(action) {
         Some(("CreateEndpoint", create)) => {
             let old = struct_fields_mut(create, 5)?;
             convert_endpoint_spec(&mut old[2])?;

@@ -81,8 +81,8 @@ pub(super) fn convert_endpoint(fields: &mut [Value]) -> ConversionResult {
 }
 
 /// Wraps the value of each header in a `SealedSecret`. Nil means that the header is removed, and is left unchanged.
-pub(super) fn convert_headers(convert_headers: &mut Value) -> ConversionResult {
-    let Value::Map(entries) = convert_headers else { return Err(malformed_error("headers are expected")) };
+pub(super) fn convert_headers(headers: &mut Value) -> ConversionResult {
+    let Value::Map(entries) = headers else { return Err(malformed_error("headers are expected")) };
     entries.iter_mut().filter(|(_, value)| !value.is_nil()).try_for_each(|(_, value)| wrap_in_sealed_secret(value))
 }
 

@@ -24,7 +24,7 @@ pub struct KeyTemplate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TemplateSegment {
     Text(String),
-    KeyPlaceholder(KeyPlaceholder),
+    Placeholder(KeyPlaceholder),
 }
 
 /// A placeholder in a key template, written `{part|filter|filter}`.
@@ -152,7 +152,7 @@ impl KeyTemplate {
             }
             let inner = from_brace.strip_prefix('{').and_then(|inner| inner.split_once('}'));
             let (slot, behind) = inner.ok_or(TemplateError::Brace)?;
-            segments.push(TemplateSegment::KeyPlaceholder(KeyPlaceholder::parse(slot)?));
+            segments.push(TemplateSegment::Placeholder(KeyPlaceholder::parse(slot)?));
             rest = behind;
         }
         Ok(KeyTemplate { text: text.to_owned(), segments })
@@ -163,17 +163,17 @@ impl KeyTemplate {
     }
 
     pub(super) fn placeholders(&self) -> impl Iterator<Item = &KeyPlaceholder> {
-        self.segments.iter().filter_map(|piece| match piece {
+        self.segments.iter().filter_map(|segment| match segment {
             TemplateSegment::Text(_) => None,
-            TemplateSegment::KeyPlaceholder(slot) => Some(slot),
+            TemplateSegment::Placeholder(slot) => Some(slot),
         })
     }
 
     /// Returns the literal text between the placeholders.
     pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
-        self.segments.iter().filter_map(|piece| match piece {
+        self.segments.iter().filter_map(|segment| match segment {
             TemplateSegment::Text(text) => Some(text.as_str()),
-            TemplateSegment::KeyPlaceholder(_) => None,
+            TemplateSegment::Placeholder(_) => None,
         })
     }
 
@@ -200,7 +200,7 @@ impl KeyTemplate {
     /// Returns the placeholder, if the template consists of exactly one.
     pub(super) fn only_placeholder(&self) -> Option<&KeyPlaceholder> {
         match &self.segments[..] {
-            [TemplateSegment::KeyPlaceholder(slot)] => Some(slot),
+            [TemplateSegment::Placeholder(slot)] => Some(slot),
             _ => None,
         }
     }
@@ -223,10 +223,10 @@ impl KeyTemplate {
             Some(slot) => value(slot)?.into_owned(),
             None => {
                 let mut key = String::new();
-                for piece in &self.segments {
-                    match piece {
+                for segment in &self.segments {
+                    match segment {
                         TemplateSegment::Text(text) => key.push_str(text),
-                        TemplateSegment::KeyPlaceholder(slot) => {
+                        TemplateSegment::Placeholder(slot) => {
                             key.push_str(&value(slot)?.replace('%', "%25").replace(':', "%3A"));
                         }
                     }

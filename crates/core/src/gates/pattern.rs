@@ -179,7 +179,7 @@ impl PathPattern {
 
     /// Returns whether each handler that this pattern matches has a counterpart under `other`: this pattern has no
     /// wildcards, or the same ones.
-    pub fn can_map_paths_to(&self, other: &PathPattern) -> bool {
+    pub fn is_literal_or_has_same_wildcards(&self, other: &PathPattern) -> bool {
         let is_literal = !self.is_open && self.segments.iter().all(|it| matches!(it, Segment::Literal { .. }));
         is_literal || self.has_same_wildcards(other)
     }

@@ -334,9 +334,9 @@ impl FieldErrors {
         }
     }
 
-    fn check_count(&mut self, field: impl Into<String>, check_count: usize, min: usize, max: usize) {
-        if !(min..=max).contains(&check_count) {
-            self.add(field, format!("must have {min} to {max} entries, not {check_count}"));
+    fn check_count(&mut self, field: impl Into<String>, count: usize, min: usize, max: usize) {
+        if !(min..=max).contains(&count) {
+            self.add(field, format!("must have {min} to {max} entries, not {count}"));
         }
     }
 

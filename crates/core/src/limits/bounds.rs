@@ -71,8 +71,8 @@ pub const BAN_MS_MAX: u64 = 365 * 86_400_000;
 pub const LATE_SETTLE_US: u64 = 3_600_000_000;
 /// The maximum number of policies under which one `request_id` can have leases on one key. They all share a row.
 pub const LEASES_OF_ID_MAX: usize = 64;
-/// The retry delay that a denied caller gets when slots or reservations are in the way, which may be released at any
-/// moment.
+/// Bounds a denied caller's retry delay when slots or reservations are in the way, which may be released at any moment.
+/// Slots and quotas report at most this, and a bucket at least this.
 pub const RESERVATION_RETRY_US: u64 = 1_000_000;
 
 /// How many characters of an invalid input an error message quotes, which is enough to find it.

@@ -7,7 +7,7 @@
 mod rewrite;
 pub mod salvage;
 
-pub use rewrite::{CopiedRevisions, DataShardRewriter, SystemConfig, rewrite_system_shard};
+pub use rewrite::{DataShardRewriter, HighestSyncedRevisions, SystemConfig, rewrite_system_shard};
 use serde::{Deserialize, Serialize};
 
 pub use crate::restore_record::RestoreRecord;

@@ -34,12 +34,12 @@ const BATCH_ROWS: usize = 1_024;
 /// The highest revisions of the policies and operational endpoints that any data shard has copied from the system
 /// shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct CopiedRevisions {
+pub struct HighestSyncedRevisions {
     policies: u64,
     operational: u64,
 }
 
-impl CopiedRevisions {
+impl HighestSyncedRevisions {
     /// Raises the revisions to at least those of this data shard.
     pub fn raise_to_shard(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
         self.policies = self.policies.max(limits::synced_revision(rows)?);
@@ -63,7 +63,7 @@ pub fn rewrite_system_shard(
     rows: &mut dyn Rows,
     manifest: &Manifest,
     layout: &Layout,
-    copied: CopiedRevisions,
+    copied: HighestSyncedRevisions,
     restored: &RestoreRecord,
 ) -> Result<SystemConfig, RowsError> {
     RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;

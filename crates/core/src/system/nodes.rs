@@ -110,9 +110,9 @@ pub(super) fn finish_replace(
     Ok(store_record(rows, found.with_state(ReplaceState::No)))
 }
 
-pub(super) fn store_record(rows: &mut dyn Rows, store_record: NodeRecord) -> NodeReply {
-    rows.put(Table::State, keys::node(store_record.entry.id), codec::encode(&store_record));
-    NodeReply::Recorded(store_record)
+pub(super) fn store_record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {
+    rows.put(Table::State, keys::node(record.entry.id), codec::encode(&record));
+    NodeReply::Recorded(record)
 }
 
 /// All nodes by ascending id.

@@ -25,46 +25,46 @@ use crate::{
 /// # Panics
 ///
 /// If the round trip changes the row, or if a cancelled delivery is still pending.
-pub fn fuzz_row(kind: Kind, fuzz_row: &[u8]) -> bool {
+pub fn fuzz_row(kind: Kind, row: &[u8]) -> bool {
     match kind {
-        Kind::Ids => round_trip::<LastId>(fuzz_row).is_some(),
-        Kind::App => round_trip::<AppRow>(fuzz_row).is_some(),
-        Kind::AppUid => round_trip::<AppId>(fuzz_row).is_some(),
-        Kind::Inbox => round_trip::<super::EndpointKey>(fuzz_row).is_some(),
-        Kind::Endpoint => round_trip::<EndpointRow>(fuzz_row).is_some(),
-        Kind::EndpointUid | Kind::AttemptOfEndpoint | Kind::Numbered => round_trip::<MessageId>(fuzz_row).is_some(),
-        Kind::EndpointState => round_trip::<EndpointState>(fuzz_row).is_some(),
-        Kind::EventId => round_trip::<EventIdRow>(fuzz_row).is_some(),
-        Kind::Attempt => round_trip::<AttemptRow>(fuzz_row).is_some(),
-        Kind::Request => round_trip::<StoredReplyRow>(fuzz_row).is_some(),
-        Kind::EventType => round_trip::<EventTypeRow>(fuzz_row).is_some(),
-        Kind::Clearing => round_trip::<DeletionCursor>(fuzz_row).is_some(),
-        Kind::Job => round_trip::<JobRow>(fuzz_row).is_some(),
-        Kind::PortalToken => round_trip::<PortalTokenRow>(fuzz_row).is_some(),
-        Kind::DeletedEndpoint => round_trip::<EndpointView>(fuzz_row).is_some(),
-        Kind::Queue => round_trip::<QueueRow>(fuzz_row).is_some(),
-        Kind::Queued => round_trip::<QueuedMessageRow>(fuzz_row).is_some(),
-        Kind::EventTypes => round_trip::<EventTypeTotalsRow>(fuzz_row).is_some(),
+        Kind::Ids => round_trip::<LastId>(row).is_some(),
+        Kind::App => round_trip::<AppRow>(row).is_some(),
+        Kind::AppUid => round_trip::<AppId>(row).is_some(),
+        Kind::Inbox => round_trip::<super::EndpointKey>(row).is_some(),
+        Kind::Endpoint => round_trip::<EndpointRow>(row).is_some(),
+        Kind::EndpointUid | Kind::AttemptOfEndpoint | Kind::Numbered => round_trip::<MessageId>(row).is_some(),
+        Kind::EndpointState => round_trip::<EndpointState>(row).is_some(),
+        Kind::EventId => round_trip::<EventIdRow>(row).is_some(),
+        Kind::Attempt => round_trip::<AttemptRow>(row).is_some(),
+        Kind::Request => round_trip::<StoredReplyRow>(row).is_some(),
+        Kind::EventType => round_trip::<EventTypeRow>(row).is_some(),
+        Kind::Clearing => round_trip::<DeletionCursor>(row).is_some(),
+        Kind::Job => round_trip::<JobRow>(row).is_some(),
+        Kind::PortalToken => round_trip::<PortalTokenRow>(row).is_some(),
+        Kind::DeletedEndpoint => round_trip::<EndpointView>(row).is_some(),
+        Kind::Queue => round_trip::<QueueRow>(row).is_some(),
+        Kind::Queued => round_trip::<QueuedMessageRow>(row).is_some(),
+        Kind::EventTypes => round_trip::<EventTypeTotalsRow>(row).is_some(),
         Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextPiece => {
-            round_trip::<u64>(fuzz_row).is_some()
+            round_trip::<u64>(row).is_some()
         }
         Kind::Message => {
-            let Some(message) = round_trip::<MessageRow>(fuzz_row) else { return false };
+            let Some(message) = round_trip::<MessageRow>(row) else { return false };
             assert!(message.payload_expires_at.is_some() || message.next_expiry() == message.expires_at);
             true
         }
         Kind::Delivery => {
-            let Some(delivery) = round_trip::<DeliveryRow>(fuzz_row) else { return false };
+            let Some(delivery) = round_trip::<DeliveryRow>(row) else { return false };
             let was_due = delivery.due.is_some() || delivery.status == DeliveryStatus::Pending;
             let given_up = delivery.into_cancelled();
             let is_settled = matches!(given_up.status, DeliveryStatus::Failed | DeliveryStatus::Succeeded);
             assert!(given_up.due.is_none() && (!was_due || is_settled));
             true
         }
-        Kind::DeliveryCounts => round_trip::<super::deliveries::counts::CountsRow>(fuzz_row).is_some(),
-        Kind::Due => round_trip::<u32>(fuzz_row).is_some(),
-        Kind::Payload => super::messages::payload::to_uncompressed(&fuzz_row.to_vec().into()).is_some(),
-        Kind::Turn | Kind::Piece => fuzz_row.is_empty(),
+        Kind::DeliveryCounts => round_trip::<super::deliveries::counts::CountsRow>(row).is_some(),
+        Kind::Due => round_trip::<u32>(row).is_some(),
+        Kind::Payload => super::messages::payload::to_uncompressed(&row.to_vec().into()).is_some(),
+        Kind::Turn | Kind::Piece => row.is_empty(),
         _ => false,
     }
 }

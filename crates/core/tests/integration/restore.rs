@@ -55,7 +55,7 @@ fn manifest(cluster_id: u128, nodes: &[u16]) -> Manifest {
 
 /// Rewrites both shards for a new cluster that consists of node 2, and returns the data shard's record of the restore.
 fn restore_with(system: &mut Shard, data: &mut Shard, restored: &RestoreRecord) -> RestoreRecord {
-    let (manifest, mut copied) = (manifest(8, &[2]), CopiedRevisions::default());
+    let (manifest, mut copied) = (manifest(8, &[2]), HighestSyncedRevisions::default());
     copied.raise_to_shard(&data.rows).unwrap();
     let layout = Layout::restored(&manifest, 3, Default::default());
     let copies = rewrite_system_shard(&mut system.rows, &manifest, &layout, copied, restored).unwrap();

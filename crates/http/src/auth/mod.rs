@@ -197,7 +197,11 @@ mod tests {
     fn everything_is_allowed_until_a_reload_adds_tokens() {
         let authenticator = Authenticator::new(&AuthSettings::default());
         let anybody = authenticator.identify(&HeaderMap::new(), CLIENT).expect("no token is asked for");
-        assert!(Permission::ALL.iter().all(|right| anybody.check_access(AccessRequirement::Unbound(*right)).is_ok()));
+        assert!(
+            Permission::ALL
+                .iter()
+                .all(|permission| anybody.check_access(AccessRequirement::Unbound(*permission)).is_ok())
+        );
         assert!(authenticator.reload(&AuthSettings { tokens: vec![token("admin", Role::Admin)] }));
         assert_eq!(code(authenticator.identify(&HeaderMap::new(), CLIENT)), Some(Code::Unauthorized));
         // A reload without tokens changes nothing.

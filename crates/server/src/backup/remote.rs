@@ -23,17 +23,17 @@ pub(super) struct RemoteSource {
     next_node: AtomicUsize,
     /// Whether the first call has been made. If that one reaches no node, the address is probably wrong, so it is not
     /// retried.
-    was_reached: AtomicBool,
+    has_called: AtomicBool,
 }
 
 impl RemoteSource {
     pub(super) fn new(client: Client) -> RemoteSource {
-        RemoteSource { client, next_node: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
+        RemoteSource { client, next_node: AtomicUsize::new(0), has_called: AtomicBool::new(false) }
     }
 
     /// Sends a request, and returns the response if it is a success.
     async fn send(&self, request: ApiRequest) -> Result<StreamingResponse, Error> {
-        let is_first = !self.was_reached.swap(true, Relaxed);
+        let is_first = !self.has_called.swap(true, Relaxed);
         let response = self.client.download(&request.extra_timeout(EXTRA_TIMEOUT), self.next_node.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),

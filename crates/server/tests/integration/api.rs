@@ -269,7 +269,7 @@ async fn policies_are_created_replaced_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_sliding_window_has_no_burst() {
+async fn response_for_a_sliding_window_policy_omits_the_burst_field() {
     let stored = api().call("PUT", "/v1/policies/api", r#"{"rate": "2/s", "algorithm": "sliding_window"}"#).await;
     assert_eq!((stored.status, stored.json().get("burst")), (201, None));
 }

@@ -50,7 +50,7 @@ pub trait ClusterCalls {
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
     fn change_layout(
         &self,
-        change_layout: LayoutChange,
+        change: LayoutChange,
         deadline: Instant,
     ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>>;
     /// Sends one command to the leader of a shard.
@@ -114,12 +114,12 @@ impl ClusterCalls for Node {
 
     fn change_layout(
         &self,
-        change_layout: LayoutChange,
+        change: LayoutChange,
         deadline: Instant,
     ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
-        Box::pin(async move {
-            change_requests::submit(&self.local, &self.serving_node()?.router, &change_layout, deadline).await
-        })
+        Box::pin(
+            async move { change_requests::submit(&self.local, &self.serving_node()?.router, &change, deadline).await },
+        )
     }
 
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply> {

@@ -107,9 +107,9 @@ impl<T> CommandOutcome<T> {
         self.try_map_reply(R::try_from)
     }
 
-    fn try_map_reply<R, E>(self, try_map_reply: impl FnOnce(T) -> Result<R, E>) -> CommandOutcome<R> {
+    fn try_map_reply<R, E>(self, map: impl FnOnce(T) -> Result<R, E>) -> CommandOutcome<R> {
         match self {
-            CommandOutcome::Applied(reply) => try_map_reply(reply).map_or_else(
+            CommandOutcome::Applied(reply) => map(reply).map_or_else(
                 |_| {
                     // Log only the expected type, because the reply itself may contain secrets.
                     error!(expected = type_name::<R>(), "{UnexpectedReply}");

@@ -129,15 +129,15 @@ impl WebhookService {
 
     pub(crate) async fn submit_write(
         &self,
-        submit_write: WebhookWrite,
+        write: WebhookWrite,
         deadline: Instant,
     ) -> Result<WebhookReply, ServiceError> {
-        let not_found_reply = match submit_write.action {
+        let not_found_reply = match write.action {
             WebhookAction::ChangeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
             WebhookAction::DeletePortalToken { .. } => WebhookReply::Done,
             _ => WebhookReply::Refused(WebhookRefusal::NoApp),
         };
-        let Some(PreparedCommand { shard, command, is_idempotent }) = self.prepare_command(submit_write) else {
+        let Some(PreparedCommand { shard, command, is_idempotent }) = self.prepare_command(write) else {
             return Ok(not_found_reply);
         };
         let keyed = command.request.is_some();

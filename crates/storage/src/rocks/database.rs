@@ -43,8 +43,8 @@ impl Database {
     }
 
     /// Converts a RocksDB error. If an error handler is set, it also records any damage and calls the handler.
-    pub(super) fn report_error(&self, report_error: &rocksdb::Error) -> StorageError {
-        let error = self.convert_error(report_error);
+    pub(super) fn report_error(&self, error: &rocksdb::Error) -> StorageError {
+        let error = self.convert_error(error);
         let Some(on_failure) = self.on_failure.get() else { return error };
         let error = self.record_damage(error);
         on_failure(error.clone());

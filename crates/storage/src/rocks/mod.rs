@@ -201,8 +201,8 @@ impl RocksStore {
         self.engine.family(family)
     }
 
-    fn report_error(&self, report_error: rocksdb::Error) -> StorageError {
-        self.engine.report_error(&report_error)
+    fn report_error(&self, error: rocksdb::Error) -> StorageError {
+        self.engine.report_error(&error)
     }
 }
 

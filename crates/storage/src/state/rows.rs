@@ -95,9 +95,9 @@ impl ShardRows {
         if let Some(changed) = current.layers.get(Table::State, key) {
             return Some(changed.cloned());
         }
-        let row_cache = self.row_cache().get(key, u64::MAX);
+        let cached = self.row_cache().get(key, u64::MAX);
         let prefix = keys::state_prefix(self.shard, current.head.generation);
-        row_cache.or_else(|| self.store.get_cached(Family::State, &[&prefix[..], key].concat()))
+        cached.or_else(|| self.store.get_cached(Family::State, &[&prefix[..], key].concat()))
     }
 
     /// Estimates how many rows have changed since the last flush began.

@@ -213,8 +213,8 @@ pub async fn submit_edit(
 
 /// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
 /// finished.
-fn condition_if_supported(console: &Console, condition_if_supported: WriteCondition) -> Option<WriteCondition> {
-    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition_if_supported)
+fn condition_if_supported(console: &Console, condition: WriteCondition) -> Option<WriteCondition> {
+    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition)
 }
 
 /// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit

@@ -41,8 +41,8 @@ impl ConsoleSession {
         Ok(self.caller.clone())
     }
 
-    pub fn has_permission(&self, right: Permission) -> bool {
-        self.caller.check_access(AccessRequirement::Unbound(right)).is_ok()
+    pub fn has_permission(&self, permission: Permission) -> bool {
+        self.caller.check_access(AccessRequirement::Unbound(permission)).is_ok()
     }
 
     pub fn may_reset(&self, policy: &Policy) -> bool {
@@ -56,13 +56,13 @@ impl ConsoleSession {
 
     /// Like [`ConsoleSession::if_permitted`], for a section of a customer's page, which the permission `support` may
     /// also see.
-    pub async fn if_permitted_or_support<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
-        self.if_permitted(if self.has_permission(right) { right } else { Permission::Support }, read).await
+    pub async fn if_permitted_or_support<T>(&self, permission: Permission, read: impl Future<Output = T>) -> Option<T> {
+        self.if_permitted(if self.has_permission(permission) { permission } else { Permission::Support }, read).await
     }
 
     /// Runs `read` only if the session has the permission, and otherwise returns `None`.
-    pub async fn if_permitted<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
-        if self.has_permission(right) { Some(read.await) } else { None }
+    pub async fn if_permitted<T>(&self, permission: Permission, read: impl Future<Output = T>) -> Option<T> {
+        if self.has_permission(permission) { Some(read.await) } else { None }
     }
 
     pub fn render_page(&self, link: NavLink, content: Markup) -> Markup {
@@ -73,7 +73,7 @@ impl ConsoleSession {
     pub fn render_subpage(&self, link: NavLink, title: &str, content: Markup) -> Markup {
         let links: Vec<NavLink> = pages::LINKS
             .iter()
-            .filter(|(_, rights)| rights.iter().any(|right| self.has_permission(*right)))
+            .filter(|(_, rights)| rights.iter().any(|permission| self.has_permission(*permission)))
             .map(|(link, _)| *link)
             .chain([pages::REFERENCE])
             .collect();

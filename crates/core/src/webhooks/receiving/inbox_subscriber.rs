@@ -29,7 +29,7 @@ pub struct InboxSubscriber {
     pub event: ByteArray<32>,
     /// Hashes of everything that distinguishes this subscriber from others, apart from the secret.
     pub names: [ByteArray<32>; 2],
-    /// The secrets that verified the request's signature.
+    /// The fingerprints of the secrets that verified the request's signature.
     pub verified_by: Vec<u32>,
     /// The successors and predecessors of the secrets in `verified_by`.
     pub related: Vec<u32>,

@@ -118,7 +118,7 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
 }
 
 #[test]
-fn format_6_adds_journals_policy_generations_and_ranges() {
+fn format_6_encodes_quota_journals_deleted_policies_and_exempt_ip_ranges() {
     let (spec, name) = (quota_keeping_periods(2, "1/day+9", &[]), PolicyName::parse("api").unwrap());
     let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FOUR, spec.clone()), Vec::new());
     ["a", "b"].into_iter().for_each(|id| _ = shard.add_credits(id, 7, None));

@@ -65,7 +65,7 @@ fn validation_error_truncates_a_long_invalid_value() {
 }
 
 #[test]
-fn a_sliding_window_has_no_burst() {
+fn response_for_a_sliding_window_policy_omits_the_burst_field() {
     let sliding = |rate: &str, burst| PolicyDraft { algorithm: Some("sliding_window".into()), burst, ..draft(rate) };
     assert_eq!(sliding("7/s", None).validate().expect("valid").burst, 7);
     assert_eq!(faulty_fields(sliding("7/s", Some(7))), ["burst"]);

@@ -486,30 +486,30 @@ impl GateParser<'_> {
         Some(JwtSpec { keys: keys?, issuer, audience })
     }
 
-    fn parse_route(&mut self, at: &str, parse_route: RouteBody) -> Option<RouteSpec> {
+    fn parse_route(&mut self, at: &str, route: RouteBody) -> Option<RouteSpec> {
         let path = |name: &str| format!("{at}.{name}");
-        let pattern = self.required(parse_route.path, &path("path"), "a pattern like \"/users/{id}\"");
+        let pattern = self.required(route.path, &path("path"), "a pattern like \"/users/{id}\"");
         let pattern = pattern.and_then(|text| self.ok_or_record_error(&path("path"), PathPattern::parse(&text)));
-        let exempt = self.optional(parse_route.exempt, &path("exempt"), "true or false").unwrap_or(false);
-        let limits = self.optional(parse_route.limits, &path("limits"), "a list of limits");
+        let exempt = self.optional(route.exempt, &path("exempt"), "true or false").unwrap_or(false);
+        let limits = self.optional(route.limits, &path("limits"), "a list of limits");
         let limits = self.object_list(limits, &path("limits"));
         let limits = limits.into_iter().filter_map(|(at, limit)| self.parse_limit(&at, limit)).collect();
         let timeouts = RouteTimeouts {
-            response_ms: self.optional(parse_route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
-            connect_ms: self.optional(parse_route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
-            idle_ms: self.optional(parse_route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
-            read_on_ms: self.optional(parse_route.read_on_ms, &path("read_on_ms"), MILLISECONDS),
+            response_ms: self.optional(route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
+            connect_ms: self.optional(route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
+            idle_ms: self.optional(route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
+            read_on_ms: self.optional(route.read_on_ms, &path("read_on_ms"), MILLISECONDS),
         };
         let call_ms = timeouts.response_ms.map_or(CALL_MS_DEFAULT, |ms| ms.clamp(CALL_MS_MIN, CALL_MS_MAX));
-        let keyed = self.optional(parse_route.idempotency, &path("idempotency"), "an object");
+        let keyed = self.optional(route.idempotency, &path("idempotency"), "an object");
         let is_keyed = keyed.is_some();
         let idempotency = keyed.and_then(|keyed| self.parse_idempotency(&path("idempotency"), keyed, call_ms));
-        let receive = self.optional(parse_route.receive, &path("receive"), "an object");
+        let receive = self.optional(route.receive, &path("receive"), "an object");
         let receive =
             receive.and_then(|receive| self.parse_receive(&path("receive"), receive, pattern.as_ref())).map(Box::new);
         let of_provider =
             receive.as_ref().map(|it| if it.verify_token.is_some() { &["GET", "POST"][..] } else { &["POST"] });
-        let methods = match parse_route.methods {
+        let methods = match route.methods {
             Field::Absent | Field::Null if of_provider.is_some() => {
                 of_provider.into_iter().flatten().map(|it| (*it).to_owned()).collect()
             }
@@ -533,36 +533,35 @@ impl GateParser<'_> {
         Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive })
     }
 
-    fn parse_limit(&mut self, at: &str, parse_limit: LimitBody) -> Option<LimitSpec> {
+    fn parse_limit(&mut self, at: &str, limit: LimitBody) -> Option<LimitSpec> {
         let path = |name: &str| format!("{at}.{name}");
-        let policy = self.required(parse_limit.policy, &path("policy"), "the name of a policy");
+        let policy = self.required(limit.policy, &path("policy"), "the name of a policy");
         let policy = policy.and_then(|name| self.ok_or_record_error(&path("policy"), PolicyName::parse(&name)));
-        let key = self.required(parse_limit.key, &path("key"), "a template like \"{account}\" or \"{client}\"");
+        let key = self.required(limit.key, &path("key"), "a template like \"{account}\" or \"{client}\"");
         let key = key.and_then(|text| self.ok_or_record_error(&path("key"), KeyTemplate::parse(&text)));
-        let cost = self.optional(parse_limit.cost, &path("cost"), "a whole number").unwrap_or(1);
-        let plan =
-            self.optional(parse_limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
+        let cost = self.optional(limit.cost, &path("cost"), "a whole number").unwrap_or(1);
+        let plan = self.optional(limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
         let plan = plan.and_then(|text| self.ok_or_record_error(&path("plan"), KeyTemplate::parse(&text)));
-        let settle = self.optional(parse_limit.settle, &path("settle"), COST_SOURCES).and_then(|word| {
+        let settle = self.optional(limit.settle, &path("settle"), COST_SOURCES).and_then(|word| {
             let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
             self.ok_or_record_error(
                 &path("settle"),
                 source.ok_or_else(|| format!("must be {COST_SOURCES}, not {:?}", truncate_for_error(&word))),
             )
         });
-        if matches!(&parse_limit.counts, Field::Given(list) if list.count == 0) {
+        if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
             self.validator.reject(path("counts"), "must have a status; leave it out if all statuses count");
         }
-        let counts = self.parse_statuses(parse_limit.counts, &path("counts"));
-        if matches!(&parse_limit.resets, Field::Given(list) if list.count == 0) {
+        let counts = self.parse_statuses(limit.counts, &path("counts"));
+        if matches!(&limit.resets, Field::Given(list) if list.count == 0) {
             self.validator.reject(path("resets"), "must have a status; leave it out if none clears the key");
         }
-        let resets = self.parse_statuses(parse_limit.resets, &path("resets"));
-        let estimate = self.optional(parse_limit.estimate, &path("estimate"), "an object with from and max");
+        let resets = self.parse_statuses(limit.resets, &path("resets"));
+        let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
         let tokens = TokenOptions {
             estimate: estimate.and_then(|estimate| self.parse_estimate(&path("estimate"), estimate)),
-            include_usage: self.optional(parse_limit.include_usage, &path("include_usage"), "true or false"),
-            background: self.optional(parse_limit.background, &path("background"), "true or false"),
+            include_usage: self.optional(limit.include_usage, &path("include_usage"), "true or false"),
+            background: self.optional(limit.background, &path("background"), "true or false"),
         };
         Some(LimitSpec {
             policy: policy?,
@@ -590,14 +589,9 @@ impl GateParser<'_> {
         statuses.map(|status| status as u16).collect()
     }
 
-    fn parse_idempotency(
-        &mut self,
-        at: &str,
-        parse_idempotency: Object<KeyedBody>,
-        call_ms: u64,
-    ) -> Option<IdempotencySpec> {
+    fn parse_idempotency(&mut self, at: &str, body: Object<KeyedBody>, call_ms: u64) -> Option<IdempotencySpec> {
         const ALLOWED: &str = "\"hold\" (a person decides) or \"takeover\" (the API tolerates a repeated call)";
-        let keyed = self.validator.object(parse_idempotency, format_args!("{at}."));
+        let keyed = self.validator.object(body, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
         let on_lease_expiry = match self.required(keyed.on_lease_expiry, &path("on_lease_expiry"), ALLOWED)?.as_str() {
             "hold" => Some(OnLeaseExpiry::Hold),

@@ -147,7 +147,7 @@ fn link_routes<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<E
             let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
             let serves_all = match has_path || is_new && is_merged {
                 true => from.path == to.path || keeps_all || !adds_route,
-                false => with_path.is_none() && keeps_all && from.path.can_map_paths_to(&to.path),
+                false => with_path.is_none() && keeps_all && from.path.is_literal_or_has_same_wildcards(&to.path),
             };
             // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
             // inbox.

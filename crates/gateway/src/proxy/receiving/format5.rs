@@ -55,7 +55,7 @@ impl UnrecordedEdit<'_> {
                 let keeps_all =
                     path.eq_ignoring_spelling(&then.path) || then.secrets.len() <= secrets.subscriber_count();
                 let has_moved = self.at_target.is_some()
-                    && then.path.can_map_paths_to(path)
+                    && then.path.is_literal_or_has_same_wildcards(path)
                     && (then.secrets.len() == 1 || keeps_all && !self.is_secret_elsewhere);
                 (then.path == *path || has_moved)
                     && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)

@@ -47,15 +47,15 @@ impl IncludeUsageInjector {
 
     /// Removes the usage event from the response if the client didn't ask for it. Fails if the response is a stream but
     /// the request couldn't be parsed.
-    pub fn filter_response(&self, mut filter_response: Response) -> Result<Response, UpstreamError> {
-        let kind = filter_response.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
+    pub fn filter_response(&self, mut response: Response) -> Result<Response, UpstreamError> {
+        let kind = response.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
         match self.0.get() {
-            Some(true) if filter_response.status().is_success() => {
-                filter_response.headers_mut().remove(header::CONTENT_LENGTH);
-                Ok(filter_response.map(|body| Body::new(EditedBody::new(body, UsageEventFilter::default(), None))))
+            Some(true) if response.status().is_success() => {
+                response.headers_mut().remove(header::CONTENT_LENGTH);
+                Ok(response.map(|body| Body::new(EditedBody::new(body, UsageEventFilter::default(), None))))
             }
             None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(UpstreamError::Unmetered),
-            _ => Ok(filter_response),
+            _ => Ok(response),
         }
     }
 }

@@ -35,8 +35,8 @@ pub(crate) struct QuarantineOrder {
 }
 
 /// Orders a node to quarantine its files. If the node refuses, the error is its reason.
-pub(super) async fn send_order(links: &dyn Links, to: NodeId, send_order: &QuarantineOrder) -> Result<(), String> {
-    match wire::call_with_body(links, to, Method::Quarantine, wire::encode(send_order)).await {
+pub(super) async fn send_order(links: &dyn Links, to: NodeId, order: &QuarantineOrder) -> Result<(), String> {
+    match wire::call_with_body(links, to, Method::Quarantine, wire::encode(order)).await {
         Ok(_) => Ok(()),
         Err(CallError::Refused { message, .. }) => Err(message),
         Err(_) => Err("it doesn't answer".to_owned()),

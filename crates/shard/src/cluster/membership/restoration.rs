@@ -13,7 +13,7 @@ use onceward_core::{
     format::{Capability, Format},
     layout::Layout,
     placement::ShardIdAndCount,
-    restore::{CopiedRevisions, DataShardRewriter, RestoreRecord, rewrite_system_shard},
+    restore::{DataShardRewriter, HighestSyncedRevisions, RestoreRecord, rewrite_system_shard},
     rows::RowsError,
     seams::Entropy,
     system::{Gate, gate_set_if_newer},
@@ -142,7 +142,7 @@ impl Restoration {
         let (manifest, layout) = cluster.manifest_and_layout(identity.incarnation, self.data_shards, entropy.nonce());
         let me = MemberId::new(cluster.node, Generation(0));
 
-        let mut copied = CopiedRevisions::default();
+        let mut copied = HighestSyncedRevisions::default();
         for shard in self.shards().skip(1) {
             copied.raise_to_shard(&self.open_shard(shard)?)?;
         }

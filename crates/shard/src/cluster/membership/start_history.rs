@@ -100,10 +100,10 @@ impl StartHistory {
         })
     }
 
-    fn update_row(&self, update_row: impl FnOnce(&mut StartHistoryRow)) -> Result<(), StorageError> {
+    fn update_row(&self, change: impl FnOnce(&mut StartHistoryRow)) -> Result<(), StorageError> {
         let _writing = self.writing.lock();
         let mut row = self.row.lock().clone();
-        update_row(&mut row);
+        change(&mut row);
         if row != *self.row.lock() {
             let mut set = WriteSet::new();
             set.put(Family::RaftMeta, keys::process_starts(), codec::encode(&row));

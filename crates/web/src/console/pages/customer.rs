@@ -44,8 +44,8 @@ pub struct CustomerPage<'p> {
     pub session: &'p ConsoleSession,
 }
 
-fn render_section<T>(title: &str, render_section: &SectionData<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
-    match render_section {
+fn render_section<T>(title: &str, section: &SectionData<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
+    match section {
         None => html! {},
         Some(Err(problem)) => ui::card(title, "", ui::error_notice(problem)),
         Some(Ok(found)) => {

@@ -138,7 +138,7 @@ fn event_id(event: &MessageView) -> &str {
 
 pub fn render_event_page(
     inbox: &QualifiedInboxName,
-    render_event_page: &MessageView,
+    event: &MessageView,
     attempts: &ListPage<AttemptView>,
     what: &str,
 ) -> Markup {
@@ -148,17 +148,17 @@ pub fn render_event_page(
     };
     html! {
         (ui::back_link(&path(inbox), inbox.as_str()))
-        (ui::heading(render_event_page.event_type.as_str(), "", actions))
+        (ui::heading(event.event_type.as_str(), "", actions))
         (render_action_confirmation(what))
         dl.card.details {
-            div { dt { "Event ID" } dd.mono { (event_id(render_event_page)) } }
-            div { dt { "Message ID" } dd.mono { (render_event_page.id) } }
-            div { dt { "Received" } dd { (exact_time(render_event_page.created_wall_ms)) } }
-            @if let Some(arrivals) = render_event_page.arrivals.filter(|it| it.duplicates > 0) {
+            div { dt { "Event ID" } dd.mono { (event_id(event)) } }
+            div { dt { "Message ID" } dd.mono { (event.id) } }
+            div { dt { "Received" } dd { (exact_time(event.created_wall_ms)) } }
+            @if let Some(arrivals) = event.arrivals.filter(|it| it.duplicates > 0) {
                 div { dt { "Duplicates" } dd { (format_number(arrivals.duplicates.into())) ", the last " (relative_time(arrivals.last_wall_ms)) } }
             }
-            @if let Some(key) = &render_event_page.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
+            @if let Some(key) = &event.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
         }
-        (messages::payload_and_attempts(render_event_page, attempts))
+        (messages::payload_and_attempts(event, attempts))
     }
 }

@@ -23,23 +23,23 @@ pub fn checks_chart(now: &LiveReport) -> Chart<'static> {
     Chart::from_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
 }
 
-pub fn render_live_fragment(render_live_fragment: &LiveReport) -> Markup {
+pub fn render_live_fragment(report: &LiveReport) -> Markup {
     html! {
-        (checks_chart(render_live_fragment).card())
+        (checks_chart(report).card())
         div.columns {
-            (ui::card("Most denied keys", "", render_key_rates("denied", "No denied requests", &render_live_fragment.refused)))
-            (ui::card("Most active keys", "", render_key_rates("checked", "No checks", &render_live_fragment.busiest)))
+            (ui::card("Most denied keys", "", render_key_rates("denied", "No denied requests", &report.refused)))
+            (ui::card("Most active keys", "", render_key_rates("checked", "No checks", &report.busiest)))
         }
     }
 }
 
-fn render_key_rates(id: &str, none: &str, render_key_rates: &[KeyRate]) -> Markup {
+fn render_key_rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
     html! {
-        @if render_key_rates.is_empty() { (ui::empty_state(icon::PULSE, none, "This list covers the last 10 to 20 seconds.")) } @else {
+        @if rates.is_empty() { (ui::empty_state(icon::PULSE, none, "This list covers the last 10 to 20 seconds.")) } @else {
             table.compact {
                 thead { tr { th { "Key" } th { "Policy" } th.number { "Per second" } } }
                 tbody {
-                    @for rate in render_key_rates.iter().take(KEYS_SHOWN) {
+                    @for rate in rates.iter().take(KEYS_SHOWN) {
                         @let path = policy_path(&rate.policy, &[("key", &rate.key)]);
                         tr {
                             td.name {
@@ -53,7 +53,7 @@ fn render_key_rates(id: &str, none: &str, render_key_rates: &[KeyRate]) -> Marku
                 }
             }
         }
-        @if render_key_rates.len() >= KEYS_SHOWN {
+        @if rates.len() >= KEYS_SHOWN {
             p.quiet.unused { "These are the first " (KEYS_SHOWN) ". Search " a href=(CUSTOMERS.address) { "Customers" } " for any other key." }
         }
     }

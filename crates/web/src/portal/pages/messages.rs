@@ -101,11 +101,11 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
 
 pub fn render_message_page(
     endpoint: &EndpointView,
-    render_message_page: &MessageView,
+    message: &MessageView,
     attempts: &ListPage<AttemptView>,
     what: &str,
 ) -> Markup {
-    let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", render_message_page.id));
+    let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
     let actions = html! {
         @if endpoint.spec.ordering != DeliveryOrder::BestEffort {
             form method="post" action=(path("skip")) { button { "Skip" } }
@@ -114,15 +114,15 @@ pub fn render_message_page(
     };
     html! {
         (ui::back_link(&endpoint_path(endpoint.id, ""), "Endpoint"))
-        (ui::heading(render_message_page.event_type.as_str(), "", actions))
+        (ui::heading(message.event_type.as_str(), "", actions))
         (render_action_confirmation(what))
         dl.card.details {
-            div { dt { "Message ID" } dd.mono { (render_message_page.id) } }
-            @if let Some(id) = &render_message_page.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
-            div { dt { "Created" } dd { (exact_time(render_message_page.created_wall_ms)) } }
+            div { dt { "Message ID" } dd.mono { (message.id) } }
+            @if let Some(id) = &message.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
+            div { dt { "Created" } dd { (exact_time(message.created_wall_ms)) } }
             div { dt { "Endpoint" } dd { (display_url(endpoint)) } }
         }
-        (payload_and_attempts(render_message_page, attempts))
+        (payload_and_attempts(message, attempts))
     }
 }
 

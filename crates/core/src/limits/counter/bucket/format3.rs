@@ -112,7 +112,7 @@ impl Bucket {
     }
 
     /// Ends a reservation by spending or releasing its tokens. If it no longer exists, it has already counted as spent.
-    /// A reset of the bucket in between makes no difference, because a reset leaves reserved tokens out.
+    /// A reset in between makes no difference: it refills the bucket except for the reserved tokens.
     pub(crate) fn end_grant(&mut self, id: HoldId, holder: u128, spent: bool) {
         let Some(at) = self.grants.iter().position(|grant| grant.id == id && grant.holder == holder) else { return };
         let grant = self.grants.remove(at);
