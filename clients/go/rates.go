@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// These are the names of policies and the spellings of rates, as a node reads them (crates/core/src/limits/rate.rs).
+// These are the names of policies and the spellings of rates, as a node reads them (crates/core/src/limits/policy/rate.rs).
 var (
 	policyPattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_.-]{0,62}$`)
 	ratePattern   = regexp.MustCompile(`(?i)^(\d+\.?\d*|\.\d+)\s*(?:r|req|requests?)?\s*(?:/|per)\s*(\d*)\s*([a-z]+)$`)
