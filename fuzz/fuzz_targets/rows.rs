@@ -306,20 +306,20 @@ fn hash(state: &mut ShardState) -> StateHash {
 /// have the hash that the snapshot contains.
 fn snapshot(bytes: &[u8]) {
     const SHARD: ShardId = ShardId(1);
-    let (mut reader, mut pieces) = (SnapshotReader::new(SHARD), Vec::new());
+    let (mut reader, mut chunks) = (SnapshotReader::new(SHARD), Vec::new());
     reader.push(bytes);
     let expected = loop {
         let Ok(Some(chunk)) = reader.next_chunk(|_, _, _| Ok(())) else { return };
-        pieces.push(chunk);
+        chunks.push(chunk);
         if let Some((_, hash)) = reader.verified_totals() {
             break hash;
         }
     };
-    assert!(bytes.starts_with(&pieces.concat()));
+    assert!(bytes.starts_with(&chunks.concat()));
 
     let mut state = empty_state(SHARD);
     let mut install = begin_install(&mut state);
-    pieces.iter().for_each(|chunk| install.load_chunk(chunk).expect("the piece was verified"));
+    chunks.iter().for_each(|chunk| install.load_chunk(chunk).expect("the piece was verified"));
     state.switch_to(install.finish().expect("the snapshot was verified")).expect("memory takes every write");
     assert_eq!(hash(&mut state), expected);
 }
@@ -331,12 +331,12 @@ fn begin_install(state: &mut ShardState) -> SnapshotInstall {
 /// Builds a snapshot file with valid checksums and a valid footer from the chunks of an input. The first is the applied
 /// position, and the others are the bodies of the file's chunks.
 fn with_valid_checksums(input: &[u8]) -> Vec<u8> {
-    let mut pieces = input_chunks(input).map(|(_, chunk)| chunk);
-    let applied = pieces.next().unwrap_or_default();
+    let mut chunks = input_chunks(input).map(|(_, chunk)| chunk);
+    let applied = chunks.next().unwrap_or_default();
     let mut file = [b"ONCESNAP\0\x01\0\x01", &(applied.len() as u32).to_be_bytes()[..], applied].concat();
     append_checksum(&mut file, 0);
     let mut rows = Vec::new();
-    for body in pieces {
+    for body in chunks {
         let start = file.len();
         file.push(1);
         file.extend_from_slice(&(body.len() as u32).to_be_bytes());

@@ -113,7 +113,7 @@ pub async fn export_shard(
     let no_shard = || Problem::not_found("there is no such shard; GET /v1/cluster/backup tells how many there are");
     let shard = ShardId(shard.parse().map_err(|_| no_shard())?);
     let export = app.service.export_shard(shard, app.backup_bytes_per_s, deadline).await?;
-    let ShardExport { cluster_id, term, index, chunks: pieces } = export.ok_or_else(no_shard)?;
+    let ShardExport { cluster_id, term, index, chunks } = export.ok_or_else(no_shard)?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (header::CACHE_CONTROL, "no-store".to_owned()),
@@ -121,10 +121,10 @@ pub async fn export_shard(
         (HeaderName::from_static("onceward-term"), term.to_string()),
         (HeaderName::from_static("onceward-index"), index.to_string()),
     ];
-    let pieces = pieces.take_until(app.frontend.stopping.clone().cancelled_owned()).map(move |chunk| {
+    let chunks = chunks.take_until(app.frontend.stopping.clone().cancelled_owned()).map(move |chunk| {
         chunk.inspect_err(|error| warn!(%shard, error, "a shard was not sent to its end")).map_err(io::Error::other)
     });
-    Ok((headers, Body::from_stream(pieces)).into_response())
+    Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
 /// Records a completed backup. The metric for the last successful backup then shows its time.

@@ -18,8 +18,8 @@ impl Backup {
     /// Reads all files, and checks their sizes, checksums and hashes.
     pub async fn verify(&self) -> Result<(), Error> {
         for file in &self.manifest.shards {
-            let mut pieces = self.open_shard(file.shard).await?;
-            while pieces.next_chunk().await?.is_some() {}
+            let mut reader = self.open_shard(file.shard).await?;
+            while reader.next_chunk().await?.is_some() {}
         }
         Ok(())
     }

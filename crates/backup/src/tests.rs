@@ -62,12 +62,12 @@ impl BackupSource for FakeCluster {
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         self.calls.lock().unwrap().push(shard.to_string());
-        let (mut cluster_id, mut pieces) = (self.cluster().await?.cluster_id, chunks(shard));
+        let (mut cluster_id, mut snapshot) = (self.cluster().await?.cluster_id, chunks(shard));
         let fault = if shard.0 == 2 { self.faults.lock().unwrap().pop() } else { None };
         match fault {
-            Some(StreamFault::EndsEarly) => _ = pieces.pop(),
-            Some(StreamFault::FlipsABit) => pieces[1][12] ^= 1,
-            Some(StreamFault::LacksItsRows) => _ = pieces.remove(1),
+            Some(StreamFault::EndsEarly) => _ = snapshot.pop(),
+            Some(StreamFault::FlipsABit) => snapshot[1][12] ^= 1,
+            Some(StreamFault::LacksItsRows) => _ = snapshot.remove(1),
             Some(StreamFault::OtherCluster) => cluster_id = "f".repeat(32),
             Some(StreamFault::Hangs) => {
                 self.hangs.notify_one();
@@ -75,7 +75,7 @@ impl BackupSource for FakeCluster {
             }
             None => {}
         }
-        let parts: Vec<_> = pieces.concat().chunks(7).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
+        let parts: Vec<_> = snapshot.concat().chunks(7).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
         Ok(ShardStream { cluster_id, term: 2, index: 40, parts: stream::iter(parts).boxed() })
     }
 

@@ -58,10 +58,10 @@ impl IncomingSnapshot {
         self.loading.lock()
     }
 
-    fn load_chunk(&self, offset: u64, piece: &Bytes) -> Result<(), String> {
+    fn load_chunk(&self, offset: u64, chunk: &Bytes) -> Result<(), String> {
         let mut loading = self.loading();
         loading.last_chunk_at = Instant::now();
-        let end = offset.saturating_add(piece.len() as u64);
+        let end = offset.saturating_add(chunk.len() as u64);
         if end == loading.offset {
             return Ok(());
         }
@@ -69,7 +69,7 @@ impl IncomingSnapshot {
             return Err(format!("a piece at {offset} of a snapshot, expected {}", loading.offset));
         }
         let mut install = loading.install.take().ok_or("this transfer of a snapshot has failed")?;
-        install.load_chunk(piece).map_err(|error| error.to_string())?;
+        install.load_chunk(chunk).map_err(|error| error.to_string())?;
         (loading.offset, loading.install) = (end, Some(install));
         Ok(())
     }

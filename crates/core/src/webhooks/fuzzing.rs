@@ -45,7 +45,7 @@ pub fn fuzz_row(kind: Kind, row: &[u8]) -> bool {
         Kind::Queue => round_trip::<QueueRow>(row).is_some(),
         Kind::Queued => round_trip::<QueuedMessageRow>(row).is_some(),
         Kind::EventTypes => round_trip::<EventTypeTotalsRow>(row).is_some(),
-        Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextPiece => {
+        Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextTask => {
             round_trip::<u64>(row).is_some()
         }
         Kind::Message => {
@@ -64,7 +64,7 @@ pub fn fuzz_row(kind: Kind, row: &[u8]) -> bool {
         Kind::DeliveryCounts => round_trip::<super::deliveries::counts::CountsRow>(row).is_some(),
         Kind::Due => round_trip::<u32>(row).is_some(),
         Kind::Payload => super::messages::payload::to_uncompressed(&row.to_vec().into()).is_some(),
-        Kind::Turn | Kind::Piece => row.is_empty(),
+        Kind::Turn | Kind::Task => row.is_empty(),
         _ => false,
     }
 }
@@ -93,7 +93,7 @@ mod tests {
                 continue;
             };
             let kind = Kind::from_key(&bytes(key)).expect("a kind");
-            let is_newer = (Kind::Job as u8..=Kind::NextPiece as u8).contains(&(kind as u8));
+            let is_newer = (Kind::Job as u8..=Kind::NextTask as u8).contains(&(kind as u8));
             if (Kind::Ids as u8..=Kind::OperationalRevision as u8).contains(&(kind as u8)) || is_newer {
                 assert!(fuzz_row(kind, &bytes(value)), "{kind:?} {value}");
                 kinds.insert(kind as u8);

@@ -171,9 +171,9 @@ impl BackupSource for BackupScheduler {
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         let export = self.service.export_shard(shard, self.schedule.settings.bytes_per_s, request_deadline()).await;
-        let ShardExport { cluster_id, term, index, chunks: pieces } =
+        let ShardExport { cluster_id, term, index, chunks } =
             export.map_err(to_backup_error)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
-        Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
+        Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: chunks })
     }
 
     async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error> {

@@ -42,9 +42,9 @@ fn small(shard: ShardId) -> Vec<Bytes> {
     chunks(&mut state)
 }
 
-fn install(state: &mut ShardState, pieces: &[Bytes]) -> Result<(), StorageError> {
+fn install(state: &mut ShardState, snapshot: &[Bytes]) -> Result<(), StorageError> {
     let mut install = state.begin_install(disk_space(state));
-    pieces.iter().try_for_each(|chunk| install.load_chunk(chunk))?;
+    snapshot.iter().try_for_each(|chunk| install.load_chunk(chunk))?;
     state.switch_to(install.finish()?)?;
     state.rows().store().sync()
 }
@@ -88,7 +88,7 @@ fn snapshot_round_trip_preserves_the_state_on_every_store() {
 #[test]
 fn crash_at_any_step_of_a_snapshot_install_leaves_the_old_state_or_the_new_one() {
     let mut sender = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"new");
-    let (pieces, new_hash) = (chunks(&mut sender), hash(&mut sender));
+    let (snapshot, new_hash) = (chunks(&mut sender), hash(&mut sender));
     let base = MemoryStore::new();
     let old_hash = hash(&mut filled_state(&(Arc::new(base.clone()) as Arc<dyn Store>), 10, b"old"));
     base.sync().unwrap();
@@ -98,7 +98,7 @@ fn crash_at_any_step_of_a_snapshot_install_leaves_the_old_state_or_the_new_one()
         let disk = base.crash();
         let mut state = ShardState::open(Arc::new(disk.clone()), SHARD).unwrap();
         disk.fail_after(operations);
-        let installed = install(&mut state, &pieces).is_ok();
+        let installed = install(&mut state, &snapshot).is_ok();
         for kept in 0..=disk.unsynced_writes() {
             let survivor: Arc<dyn Store> = Arc::new(disk.crash_keeping(kept));
             let mut state = ShardState::open(Arc::clone(&survivor), SHARD).unwrap();
@@ -148,8 +148,8 @@ fn abandoned_snapshot_install_is_deleted_and_does_not_affect_the_next_one() {
 fn snapshot_install_detects_every_corrupt_or_missing_byte() {
     let good = small(SHARD);
     let mut state = ShardState::open(Arc::new(MemoryStore::new()), SHARD).unwrap();
-    let mut refused = |pieces: &[Bytes]| {
-        let error = install(&mut state, pieces).expect_err("the damage is noticed");
+    let mut refused = |snapshot: &[Bytes]| {
+        let error = install(&mut state, snapshot).expect_err("the damage is noticed");
         assert!(matches!(error, StorageError::Snapshot { .. }), "{error}");
     };
     for at in 0..good.len() {
@@ -174,13 +174,13 @@ fn snapshot_install_detects_every_corrupt_or_missing_byte() {
 #[test]
 fn snapshot_install_fails_without_enough_free_space() {
     let mut state = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
-    let pieces = chunks(&mut state);
+    let snapshot = chunks(&mut state);
     let [_, disk] = disks::each();
     let full = DiskSpace::new(Arc::clone(&disk.store), u64::MAX / 2);
     assert!(disk.store.free_bytes().unwrap() < u64::MAX / 2, "a real disk");
     let mut install = state.begin_install(full);
-    install.load_chunk(&pieces[0]).unwrap();
-    assert!(matches!(install.load_chunk(&pieces[1]), Err(StorageError::NoSpace { .. })));
+    install.load_chunk(&snapshot[0]).unwrap();
+    assert!(matches!(install.load_chunk(&snapshot[1]), Err(StorageError::NoSpace { .. })));
 }
 
 /// Pins a snapshot's bytes in backups and between nodes. If they change, the format has changed and needs a new

@@ -161,7 +161,7 @@ impl Policy {
     }
 
     fn segment(&self, at_us: u64) -> &Segment {
-        &self.segments[self.segments.partition_point(|piece| piece.from_us <= at_us) - 1]
+        &self.segments[self.segments.partition_point(|segment| segment.from_us <= at_us) - 1]
     }
 
     /// The greatest capacity that is possible at this time, in tokens.
@@ -187,8 +187,8 @@ impl Policy {
 
     /// The most that can have been refilled from 0 to this time, in millionths.
     pub(super) fn refilled(&self, at_us: u64) -> i128 {
-        let piece = self.segment(at_us);
-        piece.refilled + refill(piece.rate, at_us - piece.from_us)
+        let segment = self.segment(at_us);
+        segment.refilled + refill(segment.rate, at_us - segment.from_us)
     }
 
     /// How much of a sum over an interval may be lost by rounding.

@@ -91,9 +91,9 @@ pub enum Kind {
     /// The earliest due time among the [`Kind::Turn`] rows.
     NextTurn = 46,
     /// The next batch of a job or a removal, by application and due time.
-    Piece = 47,
+    Task = 47,
     /// The due time of an application's earliest batch of background work.
-    NextPiece = 48,
+    NextTask = 48,
     /// The storage format of the shard. There is no such row at format 2.
     Format = 49,
     /// The last row that was converted, while the conversion from format 1 is under way.
@@ -226,8 +226,8 @@ impl Kind {
             Kind::Consumer,
             Kind::Turn,
             Kind::NextTurn,
-            Kind::Piece,
-            Kind::NextPiece,
+            Kind::Task,
+            Kind::NextTask,
             Kind::Format,
             Kind::Conversion,
             Kind::DefaultBucket,

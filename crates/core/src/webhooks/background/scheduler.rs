@@ -51,7 +51,7 @@ impl TaskQueue {
 
     /// Returns an application's queue of jobs and bulk deletions.
     fn for_app(app: AppId) -> TaskQueue {
-        TaskQueue { prefix: keys::app_rows_prefix(Kind::Piece, app), head: keys::app_rows_prefix(Kind::NextPiece, app) }
+        TaskQueue { prefix: keys::app_rows_prefix(Kind::Task, app), head: keys::app_rows_prefix(Kind::NextTask, app) }
     }
 
     fn first_due(&self, tx: &WebhookTx<'_>) -> Result<Option<ShardTime>, RowsError> {

@@ -58,8 +58,8 @@ fn format_1_row_conversion_resumes_wherever_it_stopped() {
         let mut converted = rows(&format!("format-1/{file}"));
         let (before, mut left) = (converted.state.len(), dry_run_conversion(&converted).unwrap().rows);
         assert!(left > 0);
-        while let Some(piece) = convert_batch(&mut converted).unwrap() {
-            left -= piece.rows;
+        while let Some(batch) = convert_batch(&mut converted).unwrap() {
+            left -= batch.rows;
             assert_eq!(dry_run_conversion(&converted).unwrap().rows, left);
         }
         assert_eq!((left, converted.state.len()), (0, before + 1));

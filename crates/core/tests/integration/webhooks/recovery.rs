@@ -349,7 +349,7 @@ fn jobs_and_removals_scheduled_in_the_expiry_table_by_older_versions_continue() 
     let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
     shard.rows.state.retain(|key, _| {
-        !matches!(Kind::from_key(key), Some(Kind::Turn | Kind::NextTurn | Kind::Piece | Kind::NextPiece))
+        !matches!(Kind::from_key(key), Some(Kind::Turn | Kind::NextTurn | Kind::Task | Kind::NextTask))
     });
     // Simulate the older row of a job, which had one field less. The field count follows the version byte, and the
     // field is one byte.

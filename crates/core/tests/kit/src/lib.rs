@@ -216,10 +216,10 @@ impl Shard {
         let (apps, mut rows) = (self.queue(&Kind::Turn.prefix(), &keys::NEXT_TURN), Vec::new());
         for app in apps.iter().flat_map(|row| keys::parse_ids(row)).map(AppId) {
             rows.extend(
-                self.queue(&keys::app_rows_prefix(Kind::Piece, app), &keys::app_rows_prefix(Kind::NextPiece, app)),
+                self.queue(&keys::app_rows_prefix(Kind::Task, app), &keys::app_rows_prefix(Kind::NextTask, app)),
             );
         }
-        assert_eq!((apps.len(), rows.len()), (self.rows_of(Kind::NextPiece), self.rows_of(Kind::Piece)));
+        assert_eq!((apps.len(), rows.len()), (self.rows_of(Kind::NextTask), self.rows_of(Kind::Task)));
         assert!(rows.iter().all(|row| matches!(Kind::from_key(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
         rows.sort_unstable();
         assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");
