@@ -50,8 +50,8 @@ fn traffic_class(traffic_class: TrafficClass, input: &[u8]) {
 }
 
 /// Returns the frames of a stream, and whether decoding ended with an error.
-fn frames(lane: TrafficClass, stream: &[u8], chunk_bytes: usize) -> (Vec<Frame>, bool) {
-    let (decoder, mut received) = (FrameDecoder::new(lane), BytesMut::new());
+fn frames(class: TrafficClass, stream: &[u8], chunk_bytes: usize) -> (Vec<Frame>, bool) {
+    let (decoder, mut received) = (FrameDecoder::new(class), BytesMut::new());
     let mut frames = Vec::new();
     for chunk in stream.chunks(chunk_bytes.max(1)) {
         received.extend_from_slice(chunk);
@@ -73,11 +73,11 @@ fn frame(bytes: &[u8]) {
     }
 }
 
-fn assert_round_trips(lane: TrafficClass, frame: &Frame) {
+fn assert_round_trips(class: TrafficClass, frame: &Frame) {
     let mut written = BytesMut::new();
     frame.encode_head(&mut written);
     written.extend_from_slice(frame.body());
-    let read: Result<Option<Frame>, FrameError> = FrameDecoder::new(lane).next(&mut written);
+    let read: Result<Option<Frame>, FrameError> = FrameDecoder::new(class).next(&mut written);
     assert_eq!(read.expect("what was written is readable").as_ref(), Some(frame));
     assert!(written.is_empty());
 }

@@ -117,7 +117,7 @@ enum Packet {
     },
     Part {
         connection: DirectedLink,
-        lane: TrafficClass,
+        class: TrafficClass,
         call: u64,
         body: Bytes,
     },
@@ -125,7 +125,7 @@ enum Packet {
     /// other here, unlike on a real connection.
     Answer {
         connection: DirectedLink,
-        lane: TrafficClass,
+        class: TrafficClass,
         call: u64,
         parts: Vec<Bytes>,
         answer: Answer,
@@ -137,9 +137,9 @@ impl Packet {
     fn load(&self) -> ((DirectedLink, TrafficClass), usize) {
         match self {
             Packet::Call { connection, request, .. } => ((*connection, request.class), request.body.len()),
-            Packet::Part { connection, lane, body, .. } => ((*connection, *lane), body.len()),
-            Packet::Answer { connection, lane, answer, .. } => {
-                ((*connection, *lane), answer.as_ref().map_or(0, Bytes::len))
+            Packet::Part { connection, class, body, .. } => ((*connection, *class), body.len()),
+            Packet::Answer { connection, class, answer, .. } => {
+                ((*connection, *class), answer.as_ref().map_or(0, Bytes::len))
             }
         }
     }
@@ -395,10 +395,10 @@ impl Net {
         let (net, handler) = (self.clone(), port.handler.clone());
         port.runtime.spawn(async move {
             let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
-            let Request { class: lane, method, shard, body, .. } = request;
+            let Request { class, method, shard, body, .. } = request;
             let from = Peer { hello, address: address(hello.node) };
-            let caller = Arc::new(RemoteCaller { net: net.clone(), connection, lane, call, parts: Mutex::default() });
-            let inbound = InboundRequest { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
+            let caller = Arc::new(RemoteCaller { net: net.clone(), connection, class, call, parts: Mutex::default() });
+            let inbound = InboundRequest { from, class, method, shard, body, deadline, caller: caller.clone() };
             let answer = match handler.try_respond_inline(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
                 None => match timeout_at(deadline, handler.handle(inbound)).await {
@@ -408,7 +408,7 @@ impl Net {
             };
             let answer = answer.map_err(|CallRefusal { code, message }| CallError::Refused { code, message });
             let parts = std::mem::take(&mut *caller.parts.lock());
-            net.send(Packet::Answer { connection, lane, call, parts, answer });
+            net.send(Packet::Answer { connection, class, call, parts, answer });
         });
     }
 
@@ -440,7 +440,7 @@ impl Net {
 struct RemoteCaller {
     net: Net,
     connection: DirectedLink,
-    lane: TrafficClass,
+    class: TrafficClass,
     call: u64,
     parts: Mutex<Vec<Bytes>>,
 }
@@ -448,7 +448,7 @@ struct RemoteCaller {
 impl CallerHandle for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         self.parts.lock().push(body.clone());
-        self.net.send(Packet::Part { connection: self.connection, lane: self.lane, call: self.call, body });
+        self.net.send(Packet::Part { connection: self.connection, class: self.class, call: self.call, body });
     }
 
     fn release_permit(&self) {}
@@ -456,12 +456,12 @@ impl CallerHandle for RemoteCaller {
 
 impl State {
     fn holds_up(&mut self, packet: &Packet, now_ms: u64) -> bool {
-        let ((from, to), (lane @ (connection, _), bytes)) = (packet.way(), packet.load());
+        let ((from, to), (stream @ (connection, _), bytes)) = (packet.way(), packet.load());
         self.stuck.retain(|_, until_ms| now_ms < *until_ms);
         if self.narrow.get(&(from, to)).is_some_and(|bytes_max| bytes > *bytes_max) {
-            self.stuck.entry(lane).or_insert(now_ms + DEAD_AFTER_MS);
+            self.stuck.entry(stream).or_insert(now_ms + DEAD_AFTER_MS);
         }
-        self.stuck.contains_key(&lane)
+        self.stuck.contains_key(&stream)
             || self.firewalled.contains(&connection)
             || self.cut.contains(&(from, to))
             || self.silent.contains(&from)

@@ -60,7 +60,7 @@ impl RelayingLinks {
 
 /// Acts as the relay: forwards a call to its destination, and returns the response. It always uses the direct link.
 pub(crate) async fn forward_as_relay(direct: &dyn NodeLinks, request: InboundRequest) -> Result<Bytes, CallRefusal> {
-    let InboundRequest { from: Peer { hello, .. }, class: lane, shard, body, deadline, caller, .. } = request;
+    let InboundRequest { from: Peer { hello, .. }, class, shard, body, deadline, caller, .. } = request;
     let RelayRequest { to, method, body } =
         wire::decode(&body).map_err(|why| CallRefusal::new(RefusalCode::Invalid, why))?;
     let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
@@ -68,7 +68,7 @@ pub(crate) async fn forward_as_relay(direct: &dyn NodeLinks, request: InboundReq
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Release the incoming connection's permit, because the outgoing link has its own limits.
     caller.release_permit();
-    let request = Request { class: lane, method: Method::Relayed.code(), shard, body, timeout };
+    let request = Request { class, method: Method::Relayed.code(), shard, body, timeout };
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
         Err(CallError::NotSent(why)) => Err(CallRefusal::new(RefusalCode::Unavailable, why)),
         Err(CallError::Refused { code, message }) => Err(CallRefusal { code, message }),
@@ -100,8 +100,8 @@ impl NodeLinks for RelayingLinks {
         self.route(to, request, |next, request| self.direct.call_in_parts(next, request, on_part))
     }
 
-    fn bytes_completed(&self, node: NodeId, lane: TrafficClass) -> u64 {
-        self.direct.bytes_completed(node, lane)
+    fn bytes_completed(&self, node: NodeId, class: TrafficClass) -> u64 {
+        self.direct.bytes_completed(node, class)
     }
 
     fn peer_hello(&self, node: NodeId) -> Option<Hello> {
