@@ -261,7 +261,7 @@ pub async fn purge_deleted_policy(
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
-    require_cluster_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
+    require_cluster_format(&app, "purging one of a name's deleted policies", Capability::PolicyGenerations.format())?;
     remove_policy(&app, &policy, PolicyRemoval::PurgeOne(id), deadline)
         .await?
         .ok_or_else(|| deleted_policy_not_found(&policy))

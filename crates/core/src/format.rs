@@ -109,7 +109,7 @@ pub enum Capability {
     Journals,
     /// The generations of a policy name are distinguished: in lists of periods, in events, in the requests that they
     /// have admitted, and when they are purged or restored.
-    Namesakes,
+    PolicyGenerations,
     /// Large message payloads are compressed in log entries and rows, and large responses are not hashed.
     CompressedPayloads,
     /// A data directory has blob files, which older releases neither free nor recover.
@@ -194,7 +194,7 @@ impl Capability {
             | Capability::GateTraffic => Format::FIVE,
             Capability::ExemptRanges
             | Capability::Journals
-            | Capability::Namesakes
+            | Capability::PolicyGenerations
             | Capability::CompressedPayloads
             | Capability::BlobFiles
             | Capability::SubscriberSecrets

@@ -146,7 +146,7 @@ async fn require_policy_with_periods(app: &App, policy: &str, deadline: Instant)
 
 /// Finds the policy of this name and id, which may be deleted.
 async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<PolicyGeneration, Problem> {
-    require_cluster_format(app, "the periods of one of a name's policies", Capability::Namesakes.format())?;
+    require_cluster_format(app, "the periods of one of a name's policies", Capability::PolicyGenerations.format())?;
     let name = policies::parse_policy_name(policy)?;
     if deleted_policies::deleted_generations(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
         return Ok(PolicyGeneration { name, id, revision: 0 });
@@ -163,7 +163,7 @@ async fn query_other_generations(
     span: CalendarSpan,
     deadline: Instant,
 ) -> Result<OtherGenerations, ServiceError> {
-    if !app.service.format().supports(Capability::Namesakes) {
+    if !app.service.format().supports(Capability::PolicyGenerations) {
         return Ok(OtherGenerations::default());
     }
     let ask = async |shard| {
@@ -186,7 +186,7 @@ async fn query_periods(
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
     let (revision, limit) = (policy.revision, limit as u32);
-    let created_revision = app.service.format().supports(Capability::Namesakes).then_some(policy.id);
+    let created_revision = app.service.format().supports(Capability::PolicyGenerations).then_some(policy.id);
     let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit, created_revision };
     let answer = app.service.query(shard, query::Query::Periods(query), deadline).await?;
     let page: Option<PeriodsPage> = answer.try_into().map_err(|_| ServiceError::Unknown)?;

@@ -72,7 +72,7 @@ struct PeriodPage {
     #[serde(default)]
     truncated: bool,
     #[serde(flatten)]
-    namesakes: EarlierGenerations,
+    generations: EarlierGenerations,
 }
 
 /// The earlier generations of this policy name that charged something in the requested month or day.
@@ -142,8 +142,8 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
     let (mut progress, mut open, mut is_complete) = (ProgressCounter::new("period"), 0, true);
     let (mut header, mut lack) = ((!json).then_some(COLUMNS), None);
     loop {
-        let PeriodPage { data, iterator, complete, truncated, namesakes } = response.parse()?;
-        lack = lack.or(selection.incomplete_export_reason(truncated, &namesakes));
+        let PeriodPage { data, iterator, complete, truncated, generations } = response.parse()?;
+        lack = lack.or(selection.incomplete_export_reason(truncated, &generations));
         if let Some((why, advice)) = lack.take_if(|_| *must_be_final) {
             return Err(CliError::new(why).with_advice(advice));
         }
@@ -210,9 +210,13 @@ impl PeriodSelection {
     }
 
     /// If the export is permanently incomplete, returns the reason and advice.
-    fn incomplete_export_reason(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
+    fn incomplete_export_reason(
+        &self,
+        is_truncated: bool,
+        generations: &EarlierGenerations,
+    ) -> Option<(String, String)> {
         let (EarlierGenerations { policy_id, deleted, purged }, period) =
-            (namesakes, escape::escape_single_line(&self.period));
+            (generations, escape::escape_single_line(&self.period));
         if !deleted.is_empty() {
             let commands = self.suggested_export_commands(deleted.iter().copied().chain([*policy_id]));
             let and_purged = if *purged { ", and so had one that is purged" } else { "" };

@@ -10,7 +10,7 @@ use crate::rows::{RowsError, read};
 
 impl LimitsView<'_> {
     pub(crate) fn lacks_loss_records(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.supports(Capability::Namesakes))
+        Ok(!self.format()?.supports(Capability::PolicyGenerations))
     }
 
     /// Returns whether the format predates storing the overage cap in a quota's row.
@@ -21,7 +21,7 @@ impl LimitsView<'_> {
     /// Returns whether the format ignores earlier generations of a policy's name, so that settlements, refunds and
     /// events only concern the live policy.
     pub(crate) fn ignores_earlier_generations(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.supports(Capability::Namesakes))
+        Ok(!self.format()?.supports(Capability::PolicyGenerations))
     }
 
     /// Returns the last day of the latest period that a policy may have lost. If that was never recorded, or the policy

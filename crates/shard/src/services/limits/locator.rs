@@ -51,7 +51,8 @@ impl BucketLocator<'_> {
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
     /// refund or a settlement may have to go there.
     pub(super) fn shard_under_deleted_policy(&mut self, policy: &str, key: &str) -> Option<ShardId> {
-        if !self.router.cluster_format().supports(Capability::Namesakes) || !self.has_deleted_generation(policy) {
+        if !self.router.cluster_format().supports(Capability::PolicyGenerations) || !self.has_deleted_generation(policy)
+        {
             return None;
         }
         let (own, shards) = (self.shard(policy, key), self.router.context.manifest.data_shards);
