@@ -19,13 +19,13 @@ use crate::{
 pub struct Service {
     pub onceward: Onceward,
     pub ledger: Arc<Ledger>,
-    pub terms: Terms,
+    pub settings: CallSettings,
     /// Deliberate failures for demonstrations. `None` in real use.
     pub rehearsal: Option<Rehearsal>,
 }
 
 /// The parameters of this service's calls to Onceward.
-pub struct Terms {
+pub struct CallSettings {
     pub policy: String,
     pub lease_ms: u64,
     pub ttl_ms: u64,
@@ -51,7 +51,7 @@ pub struct Answer {
 impl Service {
     /// Counts the request against the rate limit of its account.
     pub async fn admit(&self, account: &str, attempt_id: &str) -> Result<(), Problem> {
-        match self.onceward.check_request(&self.terms.policy, account, attempt_id).await {
+        match self.onceward.check_request(&self.settings.policy, account, attempt_id).await {
             Ok(decision) if decision.allowed => Ok(()),
             Ok(decision) => Err(Problem::rate_limited(decision.headers)),
             Err(error) => Err(did_not_pay(error)),
@@ -109,8 +109,8 @@ impl Service {
             key: &call.key.quoted(),
             fingerprint: &call.fingerprint,
             attempt_id: &call.attempt_id,
-            lease: Duration::from_millis(self.terms.lease_ms),
-            ttl: Duration::from_millis(self.terms.ttl_ms),
+            lease: Duration::from_millis(self.settings.lease_ms),
+            ttl: Duration::from_millis(self.settings.ttl_ms),
             on_lease_expiry: OnLeaseExpiry::Takeover,
         };
         self.onceward.begin(&begin).await

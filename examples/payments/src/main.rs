@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    attempt::{Service, Terms},
+    attempt::{CallSettings, Service},
     demo::Rehearsal,
     ledger::Ledger,
 };
@@ -79,7 +79,7 @@ async fn main() -> Result<()> {
             .with_token(options.onceward_token)
             .with_deadline(Duration::from_millis(options.deadline_ms)),
         ledger: Arc::new(ledger),
-        terms: Terms { policy: options.policy, lease_ms: options.lease_ms, ttl_ms: options.ttl_ms },
+        settings: CallSettings { policy: options.policy, lease_ms: options.lease_ms, ttl_ms: options.ttl_ms },
         rehearsal: options
             .demo
             .then_some(Rehearsal { crash_at: options.crash_at, work: Duration::from_millis(options.work_ms) }),

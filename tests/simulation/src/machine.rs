@@ -335,10 +335,10 @@ async fn serve(
         Ok(node) => node,
         Err(error) => return on_fatal(format!("it does not start: {error}")),
     };
-    let doors = Frontends::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
-    let doors = doors.expect("the settings name no file");
+    let frontends = Frontends::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
+    let frontends = frontends.expect("the settings name no file");
     // Only this task sets these two, and each only once.
-    drop(live.set(RunningNode { node: node.clone(), edge: doors.http_service(), ports: OnceLock::new() }));
+    drop(live.set(RunningNode { node: node.clone(), edge: frontends.http_service(), ports: OnceLock::new() }));
     let ports = node.dispatch_handles().await;
     let feeds = shard_feeds(ports.clone());
     if let Some(live) = live.get() {

@@ -53,7 +53,7 @@ impl HoldCommand {
     fn reserve_costs(&self, tx: &mut LimitsTx<'_>, assessment: CheckAssessment<'_>) -> Result<Hold, RowsError> {
         let (mut claims, taken_at, ends_at) =
             (Vec::new(), tx.now, ExpiringAmounts::rounded_expiry(tx.now, HOLD_CLAIM_US));
-        let set_aside =
+        let reserve =
             |PendingCharge { item_index, counter, effective_limit, cost, created_revision, lease }: PendingCharge<
                 '_,
             >| {
@@ -63,7 +63,7 @@ impl HoldCommand {
                 counter.reserve(effective_limit, &claim);
                 claims.push(HeldClaim { place: item_index, created_revision, claim });
             };
-        let decision = assessment.take_costs(tx, ChargeOrigin::Hold, set_aside)?;
+        let decision = assessment.take_costs(tx, ChargeOrigin::Hold, reserve)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
         let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
         refund_blocker_keys(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));

@@ -48,12 +48,12 @@ impl LimitsTx<'_> {
                 Ok(Counter::Quota(quota).next_expiry_check(self.now).max(last_epoch))
             }
             (Some(Kind::Quota), _) => {
-                let books = quota.map(|quota| quota.accounting).unwrap_or_default();
-                if books.has_credits() {
+                let accounting = quota.map(|quota| quota.accounting).unwrap_or_default();
+                if accounting.has_credits() {
                     return Ok(Some(self.now.plus_us(BUCKET_RECHECK_US)));
                 }
                 self.update_losses((policy, &of.chain), |it| {
-                    books.tallies.iter().for_each(|own| it.lost.add(own.last_day))
+                    accounting.tallies.iter().for_each(|own| it.lost.add(own.last_day))
                 })?;
                 Ok(None)
             }
