@@ -47,6 +47,10 @@ def end(call, key, attempt, **more):
     return post(f"/v1/idempotency/{call}", account="shop", key=key, token=attempt, **more)
 
 
+def abandon(key, attempt):
+    return post("/v1/idempotency/abandon", account="shop", key=key, attempt_id=attempt)
+
+
 def complete(key, attempt, body="paid", **more):
     return end("complete", key, attempt, response={"status": 201, "headers": {}, "body": body}, **more)
 
@@ -64,6 +68,7 @@ def until_it_changes(call):
     return (*call, "waits")
 
 
+TAKEOVER = {"on_lease_expiry": "takeover"}
 PLANS = {"pro": {"rate": "5/year"}, "unpaid": "deny"}
 TABLE = [
     policy("trial", rate="2/year", shadow=True),
@@ -121,14 +126,23 @@ TABLE = [
     *[publish("shop", "1", n=1), publish("shop", "1", n=1), publish("shop", "1", n=2)],
     *map(refused, [publish("nobody", "1"), publish("shop", "2", "no type!"), publish("shop", "no id!")]),
     refused(post("/api/v1/app/shop/msg", eventType="paid", payload="text")),
+    post("/api/v1/app/new/msg", eventType="paid", payload={}, application={"name": "new", "uid": "new"}),
+    publish("new", "1"),
     *[begin("k", "1"), begin("k", "1"), begin("k", "2"), begin("k", "1", fingerprint="g"), end("abandon", "k", "1")],
     *[begin("k", "2"), complete("k", "1"), end("extend", "k", "1", lease_ms=60_000), end("extend", "k", "2", lease_ms=60_000)],
     *[complete("k", "2"), complete("k", "2"), complete("k", "2", "other"), end("abandon", "k", "2")],
     *[begin("k", "2"), begin('"k"', "3"), ("DELETE", "/v1/idempotency/shop/k", None), begin("k", "4")],
-    *[begin("taken", "1", lease_ms=100, on_lease_expiry="takeover"), until_it_changes(begin("taken", "2"))],
+    *[begin("taken", "1", lease_ms=100, **TAKEOVER), until_it_changes(begin("taken", "2", **TAKEOVER))],
     *[complete("taken", "1"), complete("taken", "2")],
     *[begin("held", "1", lease_ms=100, on_lease_expiry="hold"), until_it_changes(begin("held", "2"))],
     *[complete("held", "1"), begin("held", "2")],
+    *[begin("default", "1", lease_ms=100), until_it_changes(begin("default", "2", **TAKEOVER))],
+    *[abandon("default", "2"), begin("default", "3"), abandon("default", "1"), begin("default", "4")],
+    *[begin("mixed", "1", lease_ms=100, **TAKEOVER), until_it_changes(begin("mixed", "2")), begin("mixed", "3", **TAKEOVER)],
+    *[begin("failed", "1", **TAKEOVER), end("extend", "failed", "1", lease_ms=100)],
+    until_it_changes(begin("failed", "2", **TAKEOVER)),
+    *[abandon("lost", "0"), begin("lost", "1"), abandon("lost", "2"), begin("lost", "3"), abandon("lost", "1")],
+    *[begin("lost", "4"), complete("lost", "4"), abandon("lost", "4"), begin("lost", "5")],
     *[begin("brief", "1", ttl_ms=1_000), complete("brief", "1"), until_it_changes(begin("brief", "2"))],
     *[begin("large", "1"), refused(complete("large", "1", "a" * 300_000))],
     *[begin("event", "1"), refused(complete("event", "1", messages=[{"eventType": "no type!", "payload": {}}]))],

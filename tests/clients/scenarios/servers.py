@@ -94,7 +94,7 @@ def send_lines(call, count, *headers):
 
 
 def requests_of(call, name):
-    """The bodies of the begins or the completions that a call carries."""
+    """The bodies of the begins, the completions or the abandons that a call carries."""
     items = call.body["requests"] if is_batch_of_keys(call) else [{call.path.rpartition("/")[2]: call.body}]
     return [item[name] for item in items if name in item]
 
@@ -108,8 +108,19 @@ def node(call, *headers):
         call.send(200, "\n".join([*lines, ""]), "onceward-node: 1", "content-type: application/x-ndjson", *headers)
     elif "checks" in call.body:
         call.answer(429, decision(False), *headers)
+    elif call.path.endswith("abandon"):
+        call.answer(200, {"state": "abandoned"}, *headers)
     else:
         call.answer(201 if call.path.endswith("begin") else 200, {"state": "started", "token": 1}, *headers)
+
+
+def slow(call):
+    """A node that takes long enough for further calls to share a batch."""
+    asyncio.get_running_loop().call_later(0.2, node, call)
+
+
+def refusing(status, code):
+    return lambda call: call.answer(status, {"code": code})
 
 
 def unknown(call):
@@ -132,5 +143,9 @@ def proxy(status):
     return lambda call: call.send(status)
 
 
-def when(is_chosen, behave):
-    return lambda call: (behave if is_chosen(call) else node)(call)
+def shedding(status):
+    return lambda call: call.send(status, f"<html><body><h1>{status}</h1></body></html>", "content-type: text/html")
+
+
+def when(is_chosen, behave, otherwise=node):
+    return lambda call: (behave if is_chosen(call) else otherwise)(call)

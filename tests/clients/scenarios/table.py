@@ -6,7 +6,22 @@ import socket
 import time
 from functools import partial
 
-from servers import decision, frozen, is_batch_of_keys, node, overloaded, proxy, requests_of, resetting, send_lines, unknown, when
+from servers import (
+    decision,
+    frozen,
+    is_batch_of_keys,
+    node,
+    overloaded,
+    proxy,
+    refusing,
+    requests_of,
+    resetting,
+    send_lines,
+    shedding,
+    slow,
+    unknown,
+    when,
+)
 
 SCENARIOS = {}
 
@@ -50,6 +65,15 @@ def at_the_first_address():
     """The system may sort the addresses of a name, so the first is the one that is called first."""
     called = {}
     return lambda call: called.setdefault("first", call.server) is call.server
+
+
+def the_first(count, name):
+    """Chooses that many of the calls that begin, complete or abandon a key."""
+    return lambda call: requests_of(call, name) and len(sent(call.server, name)) <= count
+
+
+def sent(server, name):
+    return [body for call in server.calls for body in requests_of(call, name)]
 
 
 @scenario
@@ -168,15 +192,74 @@ async def frozen_batches_of_begins_starve_no_completion(world):
     same((await results, server.most_open < 300), ({"done"}, True))
 
 
-@scenarios(by_a_node=None, by_an_older_node=(400, "invalid_request"), before_the_upgrade_is_finished=(409, "conflict"))
-async def an_attempt_whose_begin_was_lost_is_retired(refusal, world):
-    server = await world.server(lambda call: call.answer(504, {"code": "outcome_unknown"}))
+# Calls on keys that are shed
+
+
+@scenarios(**{f"{name}_{status}": (name, status) for name in ("begin", "complete") for status in (408, 429)})
+async def a_call_that_is_shed_is_retried(case, world):
+    name, status = case
+    server = await world.server(when(the_first(3, name), shedding(status)))
+    same(await world.in_turn(1, "once"), {"done"})
+    same(sent(server, name), sent(server, name)[:1] * 4)
+
+
+@scenarios(with_408=408, with_429=429)
+async def batches_go_on_after_one_is_shed(status, world):
+    def kinds(calls):
+        return {name for name in ("begin", "complete") for call in filter(is_batch_of_keys, calls) if requests_of(call, name)}
+
+    def is_first_of_its_kind(call):
+        return kinds([call]) - kinds(call.server.calls[:-1])
+
+    server = await world.server(when(is_first_of_its_kind, shedding(status), otherwise=slow))
+    same((await world.at_once(100, "once"), kinds(server.calls)), ({"done"}, {"begin", "complete"}))
+    before = len(server.calls)
+    same((await world.at_once(100, "once"), kinds(server.calls[before:])), ({"done"}, {"begin", "complete"}))
+    same(len({completion["key"] for completion in sent(server, "complete")}), 200)
+
+
+@scenarios(by_a_node=refusing(401, "unauthenticated"), by_a_proxy=proxy(403))
+async def a_completion_that_is_refused_is_no_success(behave, world):
+    await world.server(when(lambda call: requests_of(call, "complete"), behave))
     assert "done" not in await world.in_turn(1, "once")
-    server.behave = when(
-        lambda call: refusal and "retire" in call.body, lambda call: call.answer(refusal[0], {"code": refusal[1]})
-    )
-    expected = [True, None] if refusal else [True]
-    await until(lambda: [body.get("retire") for call in server.calls for body in requests_of(call, "abandon")] == expected)
+
+
+# Begins whose outcome is unknown
+
+
+def abandon_of(begin):
+    return {name: begin[name] for name in ("account", "key", "attempt_id")}
+
+
+@scenario
+async def an_attempt_whose_begins_are_all_lost_is_abandoned_by_its_id(world):
+    server = await world.server(when(lambda call: requests_of(call, "begin"), refusing(504, "outcome_unknown")))
+    assert "done" not in await world.in_turn(1, "once")
+    await until(lambda: sent(server, "abandon"))
+    same(sent(server, "abandon"), [abandon_of(sent(server, "begin")[0])])
+
+
+@scenarios(
+    its_lease_has_ended=(refusing(504, "outcome_unknown"), refusing(409, "indeterminate")),
+    its_lease_has_ended_after_a_reset=(resetting, refusing(409, "indeterminate")),
+    by_a_proxy=(proxy(502), proxy(403)),
+)
+async def an_attempt_whose_retry_is_refused_is_abandoned_by_its_id(case, world):
+    begins = when(the_first(1, "begin"), case[0], otherwise=case[1])
+    server = await world.server(when(lambda call: requests_of(call, "begin"), begins))
+    assert "done" not in await world.in_turn(1, "once")
+    await until(lambda: sent(server, "abandon"))
+    same((sent(server, "abandon"), len(sent(server, "begin"))), ([abandon_of(sent(server, "begin")[0])], 2))
+
+
+@scenarios(with_408=408, with_429=429)
+async def an_abandon_that_is_shed_is_retried(status, world):
+    begins = when(the_first(1, "begin"), refusing(504, "outcome_unknown"), otherwise=refusing(409, "indeterminate"))
+    others = when(the_first(3, "abandon"), shedding(status))
+    server = await world.server(when(lambda call: requests_of(call, "begin"), begins, otherwise=others))
+    assert "done" not in await world.in_turn(1, "once")
+    await until(lambda: len(sent(server, "abandon")) > 3)
+    same(sent(server, "abandon"), [abandon_of(sent(server, "begin")[0])] * 4)
 
 
 # Outages
