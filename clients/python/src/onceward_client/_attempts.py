@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import base64
 import math
+import re
+import threading
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ._calls import Pause, Steps, Unavailable, problem_of
 from ._clock import monotonic
 from ._connections import log
 from ._errors import Fenced, Refused, refusal
+from ._messages import with_application
 from ._nodes import Call, Nodes
 from ._transport.exchange import Answer
 from ._transport.routes import BEGINS, COMPLETIONS
@@ -30,6 +33,8 @@ Stored = dict[str, Any]
 BACKGROUND_MAX = 60.0
 # How long the lease of a handler is renewed. After that, the key of one that hangs follows `on_lease_expiry`.
 RENEW_MAX = 600.0
+# The shortest lease that a node grants.
+LEASE_MIN = 0.1
 # How long one `begin` waits on its node for another attempt.
 WAIT_STEP = 1.0
 # The shortest time between two of them, for a node that doesn't wait.
@@ -67,26 +72,35 @@ def body_of(stored: Stored) -> str | bytes:
 def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -> Steps[Answer]:
     """Begins a key, and waits up to `wait` seconds for another attempt to end. Each call has `deadline` seconds."""
     begin = begin | {"attempt_id": uuid.uuid4().hex}
-    end, step = monotonic() + wait, 0.0
-    while True:
-        if step and len(_waiters) >= WAITERS_MAX:
-            yield Pause(min(step, POLL_CROWDED))
-            step = 0.0
-        call = _begin_call(begin, step)
-        if step:
-            _waiters.add(call)
-        try:
-            answer = yield from nodes.ask(call, deadline)
-        except BaseException as error:
-            if call.unclear and not isinstance(error, GeneratorExit):
-                nodes.start(_free_unclear(nodes, begin, call))
-            raise
-        finally:
-            _waiters.discard(call)
-        step = min(end - monotonic(), WAIT_STEP)
-        if problem_of(answer).get("code") != "in_progress" or step <= 0:
-            return answer
-        yield Pause(POLL_MIN)
+    end, step, is_unclear = monotonic() + wait, 0.0, False
+    call = _begin_call(begin, step)
+    try:
+        while True:
+            try:
+                answer = yield from nodes.ask(call, deadline)
+            finally:
+                _waiters.discard(call)
+                is_unclear |= call.unclear
+            step, code = min(end - monotonic(), WAIT_STEP), problem_of(answer).get("code")
+            if code != "in_progress" or step <= 0:
+                break
+            yield Pause(POLL_MIN)
+            if len(_waiters) >= WAITERS_MAX:
+                yield Pause(min(step, POLL_CROWDED))
+                step = 0.0
+            call = _begin_call(begin, step)
+            if step:
+                _waiters.add(call)
+    except BaseException as error:
+        if is_unclear and not isinstance(error, GeneratorExit):
+            nodes.start(_abandon_by_id(nodes, begin))
+        raise
+    if is_unclear and answer.status_code not in (200, 201):
+        nodes.start(_abandon_by_id(nodes, begin))
+        if code == "indeterminate":
+            # It may be this attempt's own lease that has ended. Then the key is about to be free, and needs no person.
+            raise Unavailable("a begin got no response, and a lease of the key has ended meanwhile")
+    return answer
 
 
 def _begin_call(begin: dict[str, Any], wait: float) -> Call:
@@ -95,14 +109,10 @@ def _begin_call(begin: dict[str, Any], wait: float) -> Call:
     return call
 
 
-def _free_unclear(nodes: Nodes, begin: dict[str, Any], unclear: Call) -> Steps[None]:
-    # A batch that arrived after the key was freed would take it again.
-    while unclear.exchange is not None and unclear.exchange.is_in_flight:
-        yield Pause(POLL_MIN)
-    # The same attempt id gets the same token again.
-    answer = yield from nodes.ask(_begin_call(begin, 0), BACKGROUND_MAX)
-    if answer.status_code == 201:
-        yield from Held(nodes, begin["account"], begin["key"], answer.json()["token"], BACKGROUND_MAX).abandon()
+def _abandon_by_id(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
+    """Frees the key if the attempt has it, and retires its id, so that a `begin` that is still on its way takes nothing."""
+    names = {name: begin[name] for name in ("account", "key", "attempt_id")}
+    yield from nodes.ask(Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), BACKGROUND_MAX)
 
 
 def create_application(nodes: Nodes, account: str, deadline: float | None = None) -> Steps[Answer]:
@@ -127,6 +137,8 @@ class Held:
     key: str
     token: int
     deadline: float
+    #: A renewal holds this lock while it is in flight. `end_lease` takes it for good.
+    _extending: threading.Lock = field(default_factory=threading.Lock, init=False, repr=False, compare=False)
 
     def renew(self, lease: float, seconds: float | None = None) -> Steps[None]:
         """Renews the lease three times in its length. If one renewal fails, the next may succeed."""
@@ -139,11 +151,23 @@ class Held:
                     return
                 log.warning("the work of the idempotency key %r has run for ten minutes: renew_for can bound that", self.key)
                 end = math.inf
+            if not self._extending.acquire(blocking=False):
+                return
             try:
                 if (yield from self._extend(lease)).status_code == 409:
                     return
             except Unavailable as error:
                 log.warning("the lease of the idempotency key %r was not renewed: %s", self.key, error)
+            finally:
+                self._extending.release()
+
+    def end_lease(self) -> Steps[None]:
+        """Lets the lease end at once. A renewal in flight could undo that, so this waits for it."""
+        while not self._extending.acquire(blocking=False):
+            yield Pause(POLL_MIN)
+        # Otherwise the lease ends by itself.
+        with suppress(Unavailable):
+            yield from self._extend(LEASE_MIN)
 
     def confirm(self, lease: float) -> Steps[bool]:
         """Returns whether the attempt certainly still holds the key."""
@@ -153,19 +177,13 @@ class Held:
         return self._ask("extend", {"lease_ms": int(lease * 1000)}, self.deadline)
 
     def abandon(self) -> Steps[None]:
+        """Also retires the attempt's id, so that a `begin` that is still on its way can't take the key again."""
         # A key that isn't freed follows `on_lease_expiry`, which is safe.
         with suppress(Unavailable):
-            yield from self._persist(self._try_abandon)
-
-    def _try_abandon(self, deadline: float) -> Steps[None]:
-        """Retires the attempt's id, so that a `begin` that is still on its way can't take the key again."""
-        answer = yield from self._ask("abandon", {"retire": True}, deadline)
-        is_older_cluster = answer.status_code == 400 or problem_of(answer).get("code") == "conflict"
-        if is_older_cluster:
-            yield from self._ask("abandon", {}, deadline)
+            yield from self._persist(lambda deadline: self._ask("abandon", {"retire": True}, deadline))
 
     def complete(self, response: Stored, messages: list[Any]) -> Steps[bool]:
-        """Stores the response, or returns false. Publishes the messages, or empties their list."""
+        """Stores the response, or returns false. Publishes the messages, but removes those that a node refuses from the list."""
         return self._persist(lambda deadline: self._try_complete(response, messages, deadline))
 
     def _persist(self, steps: Callable[[float], Steps[T]]) -> Steps[T]:
@@ -178,32 +196,28 @@ class Held:
             raise
 
     def _try_complete(self, response: Stored, messages: list[Any], deadline: float) -> Steps[bool]:
-        """Leaves out what the node refuses, the response or the messages, so that the key is completed in any case."""
+        """Leaves out the messages that a node's error names, and a response that can't be stored. Other refusals are raised."""
         is_kept = True
         while True:
-            answer = yield from self._send_completion({"response": response, "messages": messages}, deadline)
+            completion = {"response": response, "messages": with_application(self.account, messages)}
+            answer = yield from self._ask_to_complete(completion, deadline)
             if answer.status_code == 200:
                 return is_kept
-            error = refusal(answer)
+            error, fields = refusal(answer), _wrong_fields(answer)
             if isinstance(error, Fenced):
                 raise error
-            blames_response = any(wrong["field"].startswith("response") for wrong in problem_of(answer).get("errors", ()))
-            if messages and not (blames_response and is_kept):
-                log.error("the events of the idempotency key %r are not published: %s", self.key, error)
-                messages.clear()
-            elif is_kept and answer.status_code in (400, 413):
+            named = {int(found[1]) for name in fields if (found := re.match(r"messages\[(\d+)\]", name))}
+            # A node names no field if it can't read the call, as when the response makes it too large.
+            blames_response = not fields or any(name.startswith("response") for name in fields)
+            if refused := sorted(named & set(range(len(messages))), reverse=True):
+                for index in refused:
+                    event_type = messages.pop(index)["eventType"]
+                    log.error("the event %r of the idempotency key %r is not published: %s", event_type, self.key, error)
+            elif is_kept and blames_response and answer.status_code in (400, 413):
                 log.warning("the response of the idempotency key %r is not kept: %s", self.key, error)
                 response, is_kept = not_kept(response["status"]), False
             else:
                 raise error
-
-    def _send_completion(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
-        answer = yield from self._ask_to_complete(completion, deadline)
-        if answer.status_code != 404 or not completion["messages"]:
-            return answer
-        # This is the account's first message, so its application doesn't exist yet.
-        created = yield from create_application(self.nodes, self.account, deadline)
-        return (yield from self._ask_to_complete(completion, deadline)) if created.status_code < 300 else created
 
     def _ask_to_complete(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
         response = dict(completion["response"])
@@ -227,6 +241,12 @@ class Held:
     def _call(self, operation: str, body: dict[str, Any]) -> Call:
         names = {"account": self.account, "key": self.key, "token": self.token}
         return Call("POST", f"/v1/idempotency/{operation}", names | body, (self.account,))
+
+
+def _wrong_fields(answer: Answer) -> list[str]:
+    """The fields that a node's error names. A proxy's `errors` may have any form."""
+    errors = problem_of(answer).get("errors")
+    return [str(one["field"]) for one in errors if isinstance(one, dict) and "field" in one] if isinstance(errors, list) else []
 
 
 def _take_raw_body(response: Stored) -> bytes | None:

@@ -11,6 +11,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
+from email.utils import mktime_tz, parsedate_tz
 from typing import Any, TypeVar, Union
 
 import httpx
@@ -128,9 +129,11 @@ def repeat(
 
 def retry_after(answer: httpx.Response | Answer) -> float:
     """The seconds that an answer asks to wait. 0 if it doesn't say."""
+    value = answer.headers.get("retry-after", "0")
     try:
-        return min(max(0.0, float(answer.headers.get("retry-after", "0"))), 1e9)
-    except ValueError:
+        date = parsedate_tz(value)
+        return min(max(0.0, float(value) if date is None else mktime_tz(date) - time.time()), 1e9)
+    except (ValueError, OverflowError):
         return 0.0
 
 

@@ -20,8 +20,8 @@ from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, check_call, decide, lease_call
 from ._nodes import Call, Nodes, as_name, clean_token
 from ._once import Errors, Outcome, once
+from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
-from ._results import plain_json
 from ._webhooks import Headers, handle_webhook
 from .receipts._sweep import Swept, sweep
 
@@ -149,8 +149,8 @@ class Onceward(_Calls):
 
         If `work` raises one of `not_done`, it certainly did nothing, and the key is free again. After any other error, or if
         this process dies, nobody knows: the key is `Indeterminate` when the lease ends, and a person decides. With
-        `on_lease_expiry="takeover"`, the next call runs it again instead. The lease is renewed while the work runs, but at most
-        for `renew_for` seconds.
+        `on_lease_expiry="takeover"`, the next call runs it again instead, and an error ends the lease. The lease is renewed while
+        the work runs, but at most for `renew_for` seconds.
 
         `database` is an alias of Django or a session of SQLAlchemy. The work then runs in its transaction, which also commits a
         receipt with the result. After any error or crash, the next call finds that receipt or runs the work.
@@ -168,7 +168,10 @@ class Onceward(_Calls):
         return self._connections.run(once(self._nodes, account, key, work, **options))
 
     def sweep(self, database: Any) -> Swept:
-        """Publishes the events that receipts still have, and deletes expired receipts. Call it every minute."""
+        """Publishes the events that receipts still have, and deletes expired receipts.
+
+        A process that uses receipts does this in the background. Call it every minute only if none stays alive.
+        """
         return self._connections.run(sweep(self._nodes, database))
 
     def handle_webhook(

@@ -83,7 +83,7 @@ class Lease:
             self._give_back()
             raise
         decision = decision_of(answer)
-        degraded = [result.degraded is not None for result in decision.results] if decision else []
+        degraded = [result.degraded is not None for result in decision.results] if decision is not None else []
         if answer.status_code == 200 and decision is not None:
             pairs = list(zip(self._limits, degraded, strict=True))
             self._held = _estimates(limit for limit, is_degraded in pairs if not is_degraded)

@@ -44,7 +44,7 @@ Limits = Iterable[Limit | tuple[str, str] | tuple[str, str, int]]
 
 @dataclass(frozen=True)
 class Decision:
-    """The answer to a check. Two are equal if their first three fields are.
+    """The answer to a check. It is true if the request is allowed. Two are equal if their first three fields are.
 
     Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left.
     They describe a shadow only if there is no other limit.
@@ -83,6 +83,9 @@ class Decision:
     shadow: bool = field(default=False, compare=False)
     #: Whether a shadow would have refused. It is `None` without a shadow, or if its verdict came too late.
     would_refuse: bool | None = field(default=None, compare=False)
+
+    def __bool__(self) -> bool:
+        return self.allowed
 
 
 def decide(nodes: Nodes, call: Call) -> Steps[Decision]:

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from ._nodes import to_bytes, to_json
-from ._results import plain_json
+from ._plain_json import plain_json
 
 MESSAGES_MAX = 16
 # The payloads of one completion count together.

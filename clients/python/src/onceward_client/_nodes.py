@@ -16,7 +16,7 @@ from ._clock import monotonic
 from ._connections import AsyncConnections, Connections
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
-from ._transport.exchange import CHECK_PATH, JSON, RAW, Answer, Exchange, Outcome
+from ._transport.exchange import CHECK_PATH, JSON, RAW, SHED, Answer, Exchange, Outcome
 from ._transport.failures import Cause, NoAnswer
 from ._transport.node import Node, shared_node
 from ._transport.routes import BEGINS, CHECKS, BatchRoute
@@ -36,18 +36,18 @@ SUSPECT_AFTER = 0.1
 RESENDS_MAX = 3
 # For this long after a redirect, more of them are expected.
 REDIRECTS_FOR = 60.0
+# The calls that are retried if they are shed: those on keys and leases, and publishing. To a check, 429 is an answer.
+RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle)|/api/v1/app/[^/]+/msg")
 
 
 class Call:
-    #: It is true while a try may have taken effect without a final response.
+    #: Whether a try may have taken effect, or may still do so, without the caller having its response.
     unclear = False
     #: How often it was sent.
     tries = 0
     #: Whether the answer must have an `httpx.Response`.
     needs_httpx = False
     content_type = JSON
-    #: Its latest try.
-    exchange: Exchange | None = None
 
     def __init__(self, method: str, path: str, body: Any = None, about: tuple[str, ...] = (), wait: float = 0.0) -> None:
         self.method, self.path = method, path
@@ -63,6 +63,11 @@ class Call:
     def append(self, raw: bytes) -> None:
         """These bytes follow the JSON as they are."""
         self.content, self.content_type = b"%b\n%b" % (self.content or b"", raw), RAW
+
+    def is_final(self, answer: Answer) -> bool:
+        if answer.status_code in SHED:
+            return not RETRIED_IF_SHED.fullmatch(self.path)
+        return answer.status_code < 500
 
 
 class Nodes:
@@ -128,13 +133,13 @@ class Nodes:
             return outcome
 
         seconds = (self.deadline if deadline is None else deadline) + call.wait
-        return repeat(send, lambda answer: answer.status_code < 500, seconds, len(order), BACKOFF_MAX)
+        return repeat(send, call.is_final, seconds, len(order), BACKOFF_MAX)
 
     def try_node(self, index: int, call: Call, timeout: float, expires_at: float) -> Steps[Outcome]:
         """Asks one node. A call that still waits behind others at `expires_at` is not sent."""
         node, resends = self.all[index], 0
         while True:
-            exchange = call.exchange = Exchange(node, call.method, call.path, call.content, timeout)
+            exchange = Exchange(node, call.method, call.path, call.content, timeout)
             exchange.wait, exchange.needs_httpx, exchange.is_resent = call.wait, call.needs_httpx, resends > 0
             exchange.expires_at, exchange.content_type = expires_at, call.content_type
             exchange.batch_route = None if call.needs_httpx else call.batch_route
@@ -162,11 +167,10 @@ class Nodes:
             if outcome.cause is not Cause.STALE or resends > RESENDS_MAX:
                 _avoid(node)
                 return outcome
-        if outcome.status_code < 500:
-            call.unclear = False
+        call.unclear = was_unclear or (outcome.status_code >= 500 and outcome.status_code != 503)
+        if call.is_final(outcome):
             self._leaders.learn(call.about, index, outcome)
         else:
-            call.unclear = was_unclear or outcome.status_code != 503
             _avoid(node)
         return outcome
 

@@ -22,6 +22,7 @@ STILL_HELD = "another attempt still holds the key"
 MISMATCH = {"code": "fingerprint_mismatch", "detail": "the key was used for another request"}
 
 Errors = type[BaseException] | tuple[type[BaseException], ...]
+Ending = Callable[[], Steps[None]]
 
 
 @dataclass(frozen=True)
@@ -67,7 +68,8 @@ def once(
     stop_renewing = nodes.start(held.renew(lease, renew_for))
     try:
         if receipt is None:
-            result = yield from _work(work, not_done, held.abandon)
+            end_lease = held.end_lease if begin["on_lease_expiry"] == "takeover" else None
+            result = yield from _work(work, not_done, held.abandon, end_lease)
         elif (found := (yield from receipt.open(held))) is Found.NOTHING:
             result = yield from _work(work, BaseException, partial(_discard, held, receipt))
         elif found is Found.RESPONSE:
@@ -85,13 +87,17 @@ def _replay(codec: Codec, stored: Stored) -> Outcome:
     return Outcome(codec.read(stored), replayed=True)
 
 
-def _work(work: Callable[[], Any], not_done: Errors, free: Callable[[], Steps[None]]) -> Steps[Any]:
+def _work(work: Callable[[], Any], not_done: Errors, free: Ending, end_lease: Ending | None = None) -> Steps[Any]:
     try:
         result = yield Work(work)
     except GeneratorExit:
         raise
     except not_done:
         yield from free()
+        raise
+    except BaseException:
+        if end_lease is not None:
+            yield from end_lease()
         raise
     if inspect.iscoroutine(result):
         result.close()

@@ -13,7 +13,7 @@ from ._calls import Steps
 from ._errors import Refused
 from ._limits import Period, instant, period_of
 from ._nodes import Call, Nodes, as_name
-from ._results import plain_json
+from ._plain_json import plain_json
 
 
 @dataclass(frozen=True)

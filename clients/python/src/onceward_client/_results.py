@@ -7,16 +7,16 @@ A result that is plain JSON is stored as such. In any other, each value of a typ
 from __future__ import annotations
 
 import base64
-import dataclasses
 import json
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum
 from typing import Any
 from uuid import UUID
 
 from ._attempts import Stored, body_of, stored_body
+from ._plain_json import fields_of
+from ._plain_json import plain_json as plain_json
 
 TYPED = "application/vnd.onceward.python+json"
 
@@ -65,7 +65,7 @@ class Codec:
 
 
 def _tag(value: Any, tags: set[str]) -> Any:
-    value = _fields(value)
+    value = fields_of(value)
     if value is None or isinstance(value, str | int | float):
         return value
     if isinstance(value, list):
@@ -81,31 +81,3 @@ def _tag(value: Any, tags: set[str]) -> Any:
 
 def _untag(value: dict[str, Any]) -> Any:
     return TYPES[value["$type"]][2](value["value"]) if "$type" in value else value
-
-
-def _fields(value: Any) -> Any:
-    """The data of a model, a dataclass or an enum member. Every other value stays as it is."""
-    if isinstance(value, type):
-        return value
-    if isinstance(value, Enum):
-        return value.value
-    if hasattr(type(value), "model_dump"):
-        return value.model_dump(mode="json", by_alias=True)
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return value
-
-
-def plain_json(payload: Any) -> Any:
-    """A copy of an event's payload that any receiver can read: times, decimals and UUIDs become strings."""
-
-    def convert(value: Any) -> Any:
-        if isinstance(value, date | time):
-            return value.isoformat()
-        if isinstance(value, Decimal | UUID):
-            return str(value)
-        if (fields := _fields(value)) is not value:
-            return fields
-        raise TypeError(f"a {type(value).__name__} can't be written as JSON")
-
-    return json.loads(json.dumps(payload, default=convert, allow_nan=False))

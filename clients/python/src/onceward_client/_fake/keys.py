@@ -17,6 +17,7 @@ class _Record:
     #: The end of the lease, or of the completion.
     ends_at: float
     completion: Json | None = None
+    is_indeterminate: bool = False
 
 
 class Keys:
@@ -36,7 +37,9 @@ class Keys:
                 return 200, {"state": "completed", "response": known.completion["response"]}
             if is_running and known.begin.get("attempt_id") != body.get("attempt_id", ""):
                 return problem(409, "in_progress", "another attempt holds the key")
-            if not is_running and known.begin.get("on_lease_expiry") == "hold":
+            may_take_over = known.begin.get("on_lease_expiry") == body.get("on_lease_expiry") == "takeover"
+            if not is_running and (known.is_indeterminate or not may_take_over):
+                known.is_indeterminate = True
                 return problem(409, "indeterminate", "an earlier attempt ended without an outcome")
         if not is_running:
             self._tokens[name] += 1
@@ -46,12 +49,14 @@ class Keys:
     def end(self, call: str, body: Json) -> Reply:
         name = _name(body["account"], body["key"])
         known = self._records.get(name)
+        if call == "abandon" and "attempt_id" in body:
+            return self._abandon_by_id(name, body["attempt_id"])
         if known is None or body.get("token") != self._tokens[name]:
             return problem(409, "fenced", "this token doesn't hold the key")
         if known.completion not in (None, body):
             return problem(409, "already_completed", "the key has another response")
         if call == "extend":
-            known.ends_at = monotonic() + body.get("lease_ms", 30_000) / 1000
+            known.ends_at, known.is_indeterminate = monotonic() + body.get("lease_ms", 30_000) / 1000, False
             return 200, {}
         if call == "abandon":
             del self._records[name]
@@ -61,6 +66,14 @@ class Keys:
             for message in body.get("messages", ()):
                 self._publish(body["account"], message)
         return 200, {"state": "completed"}
+
+    def _abandon_by_id(self, name: tuple[str, str], attempt_id: str) -> Reply:
+        known = self._records.get(name)
+        if known and known.completion and monotonic() < known.ends_at:
+            return problem(409, "already_completed", "the key has a response")
+        if known and known.begin.get("attempt_id") == attempt_id:
+            del self._records[name]
+        return 200, {"state": "abandoned"}
 
     def delete(self, account: str, key: str) -> Reply:
         self._records.pop(_name(account, key), None)

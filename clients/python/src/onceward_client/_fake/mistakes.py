@@ -67,7 +67,7 @@ def rules_of(policies: Policies, apps: Container[str], call: list[str], body: Js
                 yield from _of_message(message)
         case ["POST", "api", "v1", "app", app, "msg"]:
             yield from _of_message(body)
-            yield app in apps, "the application must be created first"
+            yield app in apps or body.get("application"), "the application must be created first"
 
 
 def _of_item(spec: Json | None, item: Json) -> Rules:

@@ -22,7 +22,7 @@ class FakeNode:
     def reset(self) -> None:
         self.messages.clear()
         self.policies.assignments.clear()
-        self._limits, self._keys = Limits(self.policies), Keys(self._publish_with_key)
+        self._limits, self._keys = Limits(self.policies), Keys(self._publish)
         self._events: dict[tuple[str, object], tuple[str, Json]] = {}
 
     def answer(self, call: list[str], body: Json) -> tuple[int, Json, dict[str, str]]:
@@ -72,12 +72,10 @@ class FakeNode:
                 return self._publish(app, body)
         return problem(404, "not_found", f"the fake cluster has nothing at /{'/'.join(call[1:])}")
 
-    def _publish_with_key(self, app: str, message: Json) -> None:
-        # The clients create the application for these.
-        self._apps.add(app)
-        self._publish(app, message)
-
     def _publish(self, app: str, message: Json) -> Reply:
+        if message.get("application"):
+            self._apps.add(app)
+        message = message | {"application": None}
         event = app, message.get("eventId") or len(self._events)
         if event not in self._events:
             self._events[event] = f"msg_{len(self._events) + 1}", message

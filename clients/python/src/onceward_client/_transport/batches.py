@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from .._clock import monotonic
-from .exchange import Answer, Exchange
+from .exchange import SHED, Answer, Exchange
 from .failures import Cause, NoAnswer
 from .node import Node
-from .routes import BatchRoute
+from .routes import CHECKS, BatchRoute
 
 BATCH_REQUESTS_MAX = 1_000
 # A node takes 1 MiB, and the envelope needs a little of it.
@@ -138,15 +138,13 @@ class Queue:
         lane.node.waiting_since = 0.0
         # The callbacks refer to the flight, and only the garbage collector would free such a cycle.
         exchange.on_begun = exchange.on_lines = None
-        for request, _ in flight.entries:
-            request.is_in_flight = False
         entries = [entry for entry in flight.entries if not entry[1].done()]
         if entries and outcome is None:
             outcome = NoAnswer(Cause.OWN, f"{lane.node.name}: the call was cancelled", was_sent=True)
         elif entries and len(flight.entries) > 1 and isinstance(outcome, Answer):
             if exchange.is_in_lines:
                 outcome = exchange.failure(Cause.GARBLED)
-            elif outcome.status_code < 500:
+            elif outcome.status_code < 500 and (self.route is CHECKS or outcome.status_code not in SHED):
                 # An older node doesn't know the route, and a proxy or a mock may not know or allow it.
                 self._send_smaller(lane, entries, len(exchange.content or b"") // 2 if outcome.status_code == 413 else 0)
                 entries = []
@@ -206,8 +204,6 @@ class Queue:
         lane.flights += 1
         lane.unanswered += 1
         lane.sent_at = now
-        for request, _ in entries:
-            request.is_in_flight = True
         lane.node.waiting_since = lane.node.waiting_since or now
         return Flight(lane, exchange, entries)
 

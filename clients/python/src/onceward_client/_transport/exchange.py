@@ -17,6 +17,8 @@ CHECK_PATH = "/v1/limits/check"
 JSON = "application/json"
 #: The type of a completion whose first line is JSON, and whose rest is the body of the response.
 RAW = "application/octet-stream"
+#: With these statuses, a balancer or a node turns a call away without applying it.
+SHED = (408, 429)
 
 
 class Answer:
@@ -61,8 +63,6 @@ class Exchange:
     #: Is called when the answer has begun, and more of it is to come.
     on_begun: Callable[[], None] | None = None
 
-    #: It is true while a call carries it that goes on even if its caller is cancelled.
-    is_in_flight = False
     status = 0
     headers: dict[str, str]
     is_in_lines = False
