@@ -198,7 +198,7 @@ def test_the_fake_keeps_a_long_text(fake):
     assert [fake.once("ann", "k", work) for work in (lambda: "x" * 20_000, pytest.fail)] == ["x" * 20_000] * 2
 
 
-def test_a_key_whose_caller_is_cancelled_is_freed_only_after_its_batch_has_arrived(cluster):
+def test_a_key_whose_caller_is_cancelled_is_not_taken_by_its_late_batch(cluster):
     class Late(httpx.AsyncBaseTransport):
         async def handle_async_request(self, request):
             await asyncio.sleep(0)

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import time
 import uuid
 
 import httpx
@@ -138,6 +139,20 @@ def test_a_body_that_can_be_read_only_once_is_sent_again(api):
 def test_a_response_that_no_retry_changes_is_final(api, call, final):
     api.answers = [(500, {"retry-after": -5}, b""), final, CREATED]
     assert call("POST", api.url).status_code == final[0]
+
+
+@both
+@pytest.mark.parametrize("form", ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"])
+def test_a_date_in_retry_after_counts(api, call, form):
+    past, future = ((503, {"retry-after": time.strftime(form, time.gmtime(time.time() + ahead))}, b"") for ahead in (-600, 600))
+    api.answers = [past, (503, {"retry-after": "Mon, 01 Jan 99999999999 00:00:00 GMT"}, b""), future, CREATED]
+    with pytest.raises(Unavailable):
+        call("POST", api.url)
+    assert len(api.requests) == 3
+
+
+def test_a_decision_is_true_if_it_allows(onceward, account):
+    assert [bool(onceward.check("1/year", account)) for _ in range(2)] == [True, False]
 
 
 def test_without_a_final_response_the_call_is_unavailable(api):

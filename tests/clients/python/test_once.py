@@ -4,6 +4,7 @@ import asyncio
 import json
 import multiprocessing
 import pickle
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ import httpx
 import pydantic
 import pytest
 
-from onceward_client import AsyncOnceward, CompletionPending, Onceward, Outcome, ResultNotKept, Unavailable
+from onceward_client import AsyncOnceward, CompletionPending, Indeterminate, Onceward, Outcome, ResultNotKept, Unavailable
 
 AT = datetime(2026, 1, 2, 3, 4, 5, 6, timezone.utc)
 
@@ -131,6 +132,71 @@ def test_a_key_whose_begin_got_no_answer_is_freed(onceward, nodes, account):
     with Onceward(nodes[:1], transport=Lossy("begin", arrives=True), deadline=30) as lossy, pytest.raises(Unavailable):
         lossy.once(account, "k", never)
     assert state(onceward, account) == "free"
+
+
+def test_a_key_whose_lease_ended_before_its_begin_was_retried_needs_no_person(onceward, nodes, account):
+    class Late(httpx.HTTPTransport):
+        is_first = True
+
+        def handle_request(self, request):
+            answer = super().handle_request(request)
+            if not self.is_first:
+                return answer
+            self.is_first = False
+            answer.read()
+            wait_for("indeterminate", onceward, account)
+            return httpx.Response(504)
+
+    with Onceward(nodes[:1], transport=Late(), deadline=60) as late, pytest.raises(Unavailable):
+        late.once(account, "k", never, lease=0.1)
+    assert onceward.once(account, "k", lambda: "paid") == "paid"
+
+
+def test_a_lost_begin_frees_no_key_of_another_attempt(onceward, nodes, account):
+    with pytest.raises(ZeroDivisionError):
+        onceward.once(account, "k", lambda: 1 / 0, lease=0.1)
+    wait_for("indeterminate", onceward, account)
+    with Onceward(nodes[:1], transport=Lossy("begin", arrives=True), deadline=30) as lossy, pytest.raises(Unavailable):
+        lossy.once(account, "k", never)
+    with pytest.raises(Indeterminate):
+        onceward.once(account, "k", never)
+
+
+@pytest.mark.parametrize("kind", ["threads", "tasks"])
+def test_with_takeover_the_retry_of_work_that_raised_runs_at_once(onceward, nodes, account, kind):
+    options = {"lease": 3_600, "on_lease_expiry": "takeover"}
+
+    async def fail():
+        async with AsyncOnceward(nodes, deadline=30) as client:
+            await client.once(account, "k", lambda: 1 / 0, **options)
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(fail()) if kind == "tasks" else onceward.once(account, "k", lambda: 1 / 0, **options)
+    assert onceward.once(account, "k", lambda: "paid", on_lease_expiry="takeover") == "paid"
+
+
+def test_no_renewal_undoes_the_end_of_a_lease(nodes, account):
+    class Slow(httpx.HTTPTransport):
+        def handle_request(self, request):
+            lease_ms = json.loads(request.content).get("lease_ms") if request.url.path.endswith("extend") else None
+            if lease_ms == 300:
+                renewing.set()
+                time.sleep(1)
+            if lease_ms:
+                arrived.append(lease_ms)
+            return super().handle_request(request)
+
+    renewing, arrived = threading.Event(), []
+    with Onceward(nodes[:1], transport=Slow(), deadline=30) as client, pytest.raises(ZeroDivisionError):
+        client.once(account, "k", lambda: renewing.wait() / 0, lease=0.3, on_lease_expiry="takeover")
+    assert (set(arrived[:-1]), arrived[-1]) == ({300}, 100)
+
+
+def test_with_hold_work_that_raised_keeps_its_lease(onceward, account):
+    with pytest.raises(ZeroDivisionError):
+        onceward.once(account, "k", lambda: 1 / 0, lease=3_600)
+    time.sleep(0.3)
+    assert state(onceward, account) == "in_progress"
 
 
 def test_a_result_that_no_node_confirmed_is_stored_later(onceward, nodes, account):

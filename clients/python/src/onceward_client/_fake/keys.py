@@ -25,9 +25,12 @@ class Keys:
         self._publish = publish
         self._records: dict[tuple[str, str], _Record] = {}
         self._tokens: Counter[tuple[str, str]] = Counter()
+        self._retired: set[tuple[tuple[str, str], object]] = set()
 
     def begin(self, body: Json) -> Reply:
         name = _name(body["account"], body["key"])
+        if (name, body.get("attempt_id", "")) in self._retired:
+            return problem(409, "fenced", "this attempt has abandoned the key")
         known = self._records.get(name)
         is_running = known is not None and monotonic() < known.ends_at
         if known and (is_running or not known.completion):
@@ -59,6 +62,8 @@ class Keys:
             known.ends_at, known.is_indeterminate = monotonic() + body.get("lease_ms", 30_000) / 1000, False
             return 200, {}
         if call == "abandon":
+            if body.get("retire"):
+                self._retired.add((name, known.begin.get("attempt_id")))
             del self._records[name]
             return 200, {"state": "abandoned"}
         if known.completion is None:
@@ -71,6 +76,7 @@ class Keys:
         known = self._records.get(name)
         if known and known.completion and monotonic() < known.ends_at:
             return problem(409, "already_completed", "the key has a response")
+        self._retired.add((name, attempt_id))
         if known and known.begin.get("attempt_id") == attempt_id:
             del self._records[name]
         return 200, {"state": "abandoned"}
