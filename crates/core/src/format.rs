@@ -231,8 +231,9 @@ impl Format {
     pub const SIX: Format = Format(6);
     pub const SEVEN: Format = Format(7);
     pub const EIGHT: Format = Format(8);
+    pub const NINE: Format = Format(9);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::EIGHT;
+    pub const NEWEST: Format = Format::NINE;
 
     /// Returns the format of a shard.
     pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

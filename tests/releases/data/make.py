@@ -44,6 +44,7 @@ class Cluster:
         self.has_format_5 = self.has_format_4 and b"wake" in subprocess.check_output([program, "inbox", "--help"])
         self.has_format_6 = self.has_format_5 and b"--no-restart" in subprocess.check_output([program, "dev", "--help"])
         self.has_format_7 = b"self_healing" in settings
+        self.has_format_8 = self.has_format_7 and b"bans" in subprocess.check_output([program, "limit", "--help"])
 
     def command(self, name, node):
         http, peer, gate = self.ports[node]
@@ -426,6 +427,23 @@ def format_7(cluster):
     return [*reads, stats, check("banning", "bob", 1), *[("GET", f"/v1/{path}") for path in paths]]
 
 
+def format_8(cluster):
+    """Stores a retired attempt, a second signature, and a gate's key header and refusal. `format_7` has left bans."""
+    if not cluster.has_format_8:
+        return []
+    token = cluster.do(*begin("retired", attempt_id="first"))["token"]
+    cluster.do("POST", "/v1/idempotency/abandon", {"account": "shop", "key": "retired", "token": token, "retire": True})
+    cluster.do(*begin("lapsed", lease_ms=100))
+    oauth = {"tokenUrl": "http://127.0.0.1:9/token", "clientId": "shop", "clientSecret": "s3cret", "resource": "urn:events"}
+    reads = application(cluster, "signed", secondSignature={"provider": "github", "secret": "their-secret"})
+    reads += application(cluster, "authorized", oauth=oauth)
+    route = {"path": "/**", "idempotency": {"on_lease_expiry": "takeover"}}
+    gate = {"upstream": "http://127.0.0.1:9", "hosts": ["contract.test"], "account": "{header.x-user}", "routes": [route]}
+    cluster.do("PUT", "/v1/gates/contract", gate | {"key_header": "X-Key", "refusal": {"wait": "{refusal.retry_after}"}})
+    paths = ["gates/contract", "idempotency/shop/lapsed", "bans?policy=banning"]
+    return [*reads, begin("retired", attempt_id="first"), *[("GET", f"/v1/{path}") for path in paths]]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -479,7 +497,8 @@ def make(program, name, ending, directory):
         cluster.run("init")
         cluster.start()
         reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
-        reads += format_5(cluster) + format_6(cluster) + format_7(cluster) + payment(cluster, "order-1")
+        reads += format_5(cluster) + format_6(cluster) + format_7(cluster) + format_8(cluster)
+        reads += payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)

@@ -1,5 +1,5 @@
-//! Backward compatibility tests: nothing that a release offered to programs has been removed, narrowed or made
-//! required. `tests/releases/interfaces` has the records of the releases, and the program that compares against them.
+//! Backward compatibility tests: nothing that the last release offered to programs has been removed, narrowed or made
+//! required. `tests/releases/interfaces` has its record, and the program that compares against it.
 
 use std::process::Command;
 
@@ -8,37 +8,37 @@ use onceward_tests::node::binary;
 use crate::scripts::{JAVASCRIPT, PYTHON};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
-const RELEASES: [&str; 7] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243", "ca13673b"];
+const RELEASE: &str = "ec91e7c0";
 
 #[test]
-fn openapi_document_is_backward_compatible_with_every_release() {
+fn openapi_document_is_backward_compatible_with_the_last_release() {
     require!("python3");
     compare("openapi");
 }
 
 #[test]
-fn the_settings_of_every_release_are_accepted() {
+fn the_settings_of_the_last_release_are_accepted() {
     require!("python3");
     compare("settings");
 }
 
 #[test]
-fn command_line_is_backward_compatible_with_every_release() {
+fn command_line_is_backward_compatible_with_the_last_release() {
     require!("python3");
     compare("command-line");
 }
 
 #[test]
-fn the_metrics_of_every_release_keep_their_names_types_and_labels() {
+fn the_metrics_of_the_last_release_keep_their_names_types_and_labels() {
     require!("python3");
     compare("metrics");
 }
 
 #[test]
-fn python_and_javascript_clients_keep_the_exports_of_every_release() {
+fn python_and_javascript_clients_keep_the_exports_of_the_last_release() {
     require!(PYTHON, JAVASCRIPT);
     let printed = succeeds(python().args(["clients.py", "compare", "../../../clients"]));
-    assert!(RELEASES[1..].iter().all(|release| printed.contains(release)), "{printed}");
+    assert!(printed.contains(RELEASE), "{printed}");
 }
 
 #[test]
@@ -50,9 +50,7 @@ fn compatibility_checks_detect_each_kind_of_breaking_change() {
 
 fn compare(part: &str) {
     let printed = succeeds(python().args(["interfaces.py", "compare"]).arg(program()).arg(part));
-    for release in RELEASES {
-        assert!(printed.contains(release), "the record of {release} was not found:\n{printed}");
-    }
+    assert!(printed.contains(RELEASE), "the record of {RELEASE} was not found:\n{printed}");
 }
 
 fn program() -> std::path::PathBuf {

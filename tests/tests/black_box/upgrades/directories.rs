@@ -155,7 +155,7 @@ impl ReleaseFixture {
         app
     }
 
-    /// The release had no index of bans, so the upgrade builds it.
+    /// Format 7 has no index of bans, so the upgrade builds it.
     async fn assert_bans_are_listed(&self) {
         let api = self.cluster.api(1);
         until("both bans are listed", WAIT_MAX, async || {
@@ -326,6 +326,16 @@ async fn format_7_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_8_opens_after_a_clean_stop() {
+    assert_data_directory_opens("format-8-stopped", 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_8_opens_after_a_kill_under_load() {
+    assert_data_directory_opens("format-8-killed", 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
     require!("faketime");
     restored("format-3-backup").await;
@@ -353,6 +363,12 @@ async fn a_backup_of_format_6_is_restored() {
 async fn a_backup_of_format_7_is_restored() {
     require!("faketime");
     restored("format-7-backup").await.assert_inbox().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_8_is_restored() {
+    require!("faketime");
+    restored("format-8-backup").await.assert_inbox().await;
 }
 
 async fn restored(name: &str) -> ReleaseFixture {

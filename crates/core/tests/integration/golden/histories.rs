@@ -242,7 +242,7 @@ fn random_limit_histories_give_the_same_results_as_in_each_formats_release() {
     let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
-    for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN] {
+    for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN, Format::EIGHT] {
         let lines: Vec<_> = (0..200).map(|seed| line((format, seed))).collect();
         assert_golden(&format!("format-{format}/histories.hex"), &lines);
     }
