@@ -164,12 +164,27 @@ def held(database, moment):
         yield
 
 
+def user_who_took_the_keys_of_refund_7():
+    """Returns the account of a caller who has sent them as its `Idempotency-Key`."""
+    user = name()
+
+    def order(_, start_response):
+        start_response("201 Created", [])
+        return []
+
+    client = httpx.Client(transport=httpx.WSGITransport(wsgi.Idempotency(order, onceward, account=lambda _: user)))
+    for key in "refund-7", f"refund:{user}:7":
+        assert client.post("http://app/orders", headers={"idempotency-key": key}).status_code == 201
+    return user
+
+
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_celery_task_whose_worker_is_killed(postgres, queue, started, moment):
     database, url = postgres("django"), f"redis://127.0.0.1:{queue}"
     code = f"import celery\napp = celery.Celery('till', broker='{url}', backend='{url}')\n" + recipe("A Celery task")
     options = database.options("django", RECIPE=code, C_FORCE_ROOT="1")
-    send = f"from till_django import refund; print([refund.delay('{name()}', 7, 42).get(200) for _ in range(2)])"
+    user = user_who_took_the_keys_of_refund_7()
+    send = f"from till_django import refund; print([refund.delay('{user}', 7, 42).get(200) for _ in range(2)])"
     with held(database, moment):
         worker = started(Process([sys.executable, "-m", "celery", "-A", "till_django:app", "worker", "-c1"], **options))
         sender = started(Process([sys.executable, "-c", send], stdout=subprocess.PIPE, text=True, **options))
@@ -193,9 +208,9 @@ IN_NODE = f"""
 
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_bullmq_job_whose_worker_is_killed(postgres, queue, started, moment):
-    database = postgres("express")
+    database, user = postgres("express"), user_who_took_the_keys_of_refund_7()
     code = f"""{IN_NODE} const connection = {{ host: "127.0.0.1", port: {queue} }}; {recipe("A BullMQ job")}
-        await refunds.add("refund", {{ account: "{name()}", order: 7, amount: 42 }}, {{ jobId: "only" }});"""
+        await refunds.add("refund", {{ account: "{user}", order: 7, amount: 42 }}, {{ jobId: "only" }});"""
     with held(database, moment):
         worker = started(Process(["node", "--input-type=module", "--eval", code], **database.options("express")))
         until(database.has_waiter)
