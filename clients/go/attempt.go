@@ -1,7 +1,6 @@
 package onceward
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,20 +17,15 @@ type Attempt struct {
 	held         *heldKey
 	loan         *loan
 	stopRenewing func()
-	// body is that of the request, for an inner layer.
-	body []byte
 
 	mu sync.Mutex
 	orders
 	hasEnded bool
-	// isAbandoned is true once an inner layer has freed the key. If that layer gets it, its attempt is the successor.
-	isAbandoned bool
-	successor   *Attempt
 }
 
 // orders are what the handler has told its attempt.
 type orders struct {
-	events             []Event
+	events             []pendingEvent
 	isReleased, isKept bool
 	// isUnclear is true if the status is the middleware's own, because the handler has written none.
 	isUnclear bool
@@ -62,20 +56,25 @@ func (a *Attempt) Token() int64 {
 }
 
 // Publish stores a webhook together with the response, unless its status is 5xx or frees the key. It goes to the
-// application whose uid is the account, which is created if need be. The payload must give an object in JSON.
+// application whose uid is the account, which is created if need be.
+//
+// If a node would refuse the event, Publish leaves it out and returns an error. The payload must give an object in JSON.
+// A request may publish 16 events, with 1 MiB of payloads in all.
 func (a *Attempt) Publish(eventType string, payload any) error {
 	encoded, err := marshal(payload)
-	if err != nil {
-		return fmt.Errorf("onceward: the payload of %q: %w", eventType, err)
-	} else if !bytes.HasPrefix(encoded, []byte("{")) {
-		return fmt.Errorf("onceward: the payload of %q must give an object in JSON; pass encoded JSON as json.RawMessage", eventType)
-	}
-	if !a.order(func(o *orders) {
-		o.events = append(o.events, Event{Type: eventType, Payload: json.RawMessage(encoded)})
+	if event := (pendingEvent{eventType, encoded}); err == nil && !a.order(func(o *orders) {
+		if err = event.checkAfter(o.events); err == nil {
+			o.events = append(o.events, event)
+		}
 	}) {
-		return errors.New("onceward: the response of this attempt is already stored; publish events before you respond")
+		err = errors.New("the response of its attempt is already stored; publish events before you respond")
 	}
-	return nil
+	if err == nil {
+		return nil
+	}
+	// The compiler lets a handler ignore the error.
+	a.layer.client.log().ErrorContext(a.held.ctx, "onceward: an event is not published", "account", a.Account(), "key", a.Key(), "error", err)
+	return fmt.Errorf("onceward: the event %.300q is not published: %w", eventType, err)
 }
 
 // Release frees the key whatever the status is, so that a retry runs the handler again. A receipt is rolled back.
@@ -83,7 +82,8 @@ func (a *Attempt) Release() {
 	a.order(func(o *orders) { o.isReleased = true })
 }
 
-// Keep commits the receipt although the status is 4xx, as after a wrong PIN that must be counted.
+// Keep stores a response of 4xx and commits its receipt, as after a wrong PIN that must be counted. It overrides the
+// option Frees.
 func (a *Attempt) Keep() {
 	a.order(func(o *orders) { o.isKept = true })
 }
@@ -101,45 +101,24 @@ func (a *Attempt) Fail(err error) {
 func (a *Attempt) order(change func(*orders)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.successor != nil {
-		return a.successor.order(change)
-	} else if !a.hasEnded {
+	if !a.hasEnded {
 		change(&a.orders)
 	}
 	return !a.hasEnded
-}
-
-// abandon frees the key for an inner layer. From now on, finish lets every response pass.
-func (a *Attempt) abandon() {
-	a.mu.Lock()
-	a.isAbandoned = true
-	a.mu.Unlock()
-	if a.loan != nil && !a.loan.isUnused() {
-		a.held.warn("onceward: an inner layer of Idempotency has rolled back the outer transaction. Give both layers the same Database")
-	}
-	a.stopRenewing()
-	a.held.abandon()
-}
-
-// passTo hands over what middleware between two layers has ordered, and may still order.
-func (a *Attempt) passTo(successor *Attempt) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.successor, successor.orders = successor, a.orders
 }
 
 // hasOpenReceipt returns whether the handler's writes are still to be committed.
 func (a *Attempt) hasOpenReceipt() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.held.tx != nil && !a.hasEnded && !a.isAbandoned
+	return a.held.tx != nil && !a.hasEnded
 }
 
 // finish ends the attempt. If it returns nil, the client gets the handler's response, and no retry can get another
 // one. Otherwise the client gets the problem.
 func (a *Attempt) finish(response storedResponse) *problem {
 	a.mu.Lock()
-	orders, isOver := a.orders, a.hasEnded || a.isAbandoned
+	orders, isOver := a.orders, a.hasEnded
 	a.hasEnded = true
 	a.mu.Unlock()
 	if isOver {
@@ -166,10 +145,7 @@ func (a *Attempt) finish(response storedResponse) *problem {
 
 // frees returns whether a retry must run the handler again.
 func (a *Attempt) frees(orders orders, status int) bool {
-	isListed := slices.Contains(a.layer.Frees, status)
-	if isListed && orders.isKept && !orders.isReleased && a.layer.logged.keepIgnored.isDue(logEvery) {
-		a.held.warn("onceward: Keep has no effect on this status; take it out of the option Frees", "status", status)
-	}
+	isListed := slices.Contains(a.layer.Frees, status) && !orders.isKept
 	// These redirects tell the client to send the same request, with the same key, to another URL.
 	if orders.isReleased || isListed || status == http.StatusTemporaryRedirect || status == http.StatusPermanentRedirect {
 		return true
@@ -181,8 +157,9 @@ func (a *Attempt) frees(orders orders, status int) bool {
 	return a.held.tx != nil && (status >= 500 || (status >= 400 && !orders.isKept))
 }
 
-func (a *Attempt) encode(events []Event) (encoded []json.RawMessage) {
-	for _, event := range events {
+func (a *Attempt) encode(events []pendingEvent) (encoded []json.RawMessage) {
+	for _, pending := range events {
+		event := Event{Type: pending.eventType, Payload: pending.payload}
 		// A sweep may publish the events of a receipt again. The ids are random, because a key may be reused after its expiry.
 		if a.held.tx != nil {
 			event.ID = newID()

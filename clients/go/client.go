@@ -56,8 +56,10 @@ type Client struct {
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
 	loggedUnwritten recently
-	// sweepChecks has a *recently for each *sql.DB that receipts have used.
-	sweepChecks sync.Map
+
+	sweeperMu sync.Mutex
+	// sweeper is nil before the first receipt, and after a shutdown.
+	sweeper *sweeper
 }
 
 // New checks the configuration, and makes no call.
@@ -88,11 +90,11 @@ func New(config Config) (*Client, error) {
 	}, nil
 }
 
-// Shutdown waits for the completions and settlements that are still being retried, and closes the idle connections.
-// Call it after your server's Shutdown. The client stays usable.
+// Shutdown ends the background sweeps, waits for the completions and settlements that are still being retried, and closes
+// the idle connections. Call it after your server's Shutdown. The client stays usable.
 func (c *Client) Shutdown(ctx context.Context) error {
 	defer c.transport.CloseIdle()
-	return c.background.wait(ctx)
+	return cmp.Or(c.stopSweeping(ctx), c.background.wait(ctx))
 }
 
 // PutPolicy creates or replaces a policy, like map[string]any{"rate": "10/min", "burst": 2}.

@@ -5,32 +5,21 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
-	"errors"
 	"io"
 	"mime"
 	"net/http"
 	"strings"
 )
 
-var errBodyGone = errors.New("the body of the request is gone: put Idempotency before the middleware that reads it")
-
-// readBody returns the bytes that stand for the body, and lets the handler read it again. r must be a copy.
-func readBody(r *http.Request, bytesMax int64) ([]byte, error) {
-	if r.ContentLength > bytesMax {
-		return nil, &http.MaxBytesError{Limit: bytesMax}
-	} else if r.Body == nil {
-		return nil, nil
-	}
-	body, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, bytesMax))
-	switch {
-	case len(body) == 0 && len(r.PostForm) > 0 && r.MultipartForm == nil:
-		// Earlier middleware has parsed the form, as for a CSRF token.
-		return []byte(r.PostForm.Encode()), nil
-	case errors.Is(err, http.ErrBodyReadAfterClose), err == nil && (r.MultipartForm != nil || r.ContentLength > 0) && len(body) == 0:
-		return nil, errBodyGone
-	}
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	return body, err
+// parsedCopy returns the request for the option Fingerprint. Its form has the values of the body, and reading its body
+// leaves the handler's alone.
+func parsedCopy(r *http.Request, body []byte) *http.Request {
+	parsed := r.Clone(r.Context())
+	parsed.Body = io.NopCloser(bytes.NewReader(body))
+	// This parses other forms too. With room for the whole body, it writes no files.
+	_ = parsed.ParseMultipartForm(int64(len(body)))
+	parsed.Body = io.NopCloser(bytes.NewReader(body))
+	return parsed
 }
 
 // fingerprintOf hashes what makes a request the same as its retry. own replaces the query and the body, unless it is nil.

@@ -5,8 +5,10 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"onceward/internal/transport"
@@ -35,6 +37,8 @@ type heldKey struct {
 	token int64
 	// tx is the open transaction of the receipt, if the claim has a database.
 	tx *sql.Tx
+	// extending is locked while an extension of the lease is on its way, so that none overtakes another.
+	extending sync.Mutex
 }
 
 // An outcome is what an attempt completes its key with.
@@ -56,7 +60,7 @@ func (h *heldKey) renew(limit time.Duration) (stop func()) {
 			h.warn("onceward: the work of an idempotency key has run for ten minutes; RenewFor can bound that")
 			hasWarned = true
 		}
-		err := h.extend(ctx)
+		err := h.extend(ctx, h.lease)
 		if refusalIn(err).Status == http.StatusConflict || ctx.Err() != nil {
 			return false
 		} else if err != nil {
@@ -66,8 +70,12 @@ func (h *heldKey) renew(limit time.Duration) (stop func()) {
 	})
 }
 
-func (h *heldKey) extend(ctx context.Context) error {
-	return h.client.expect(ctx, h.call("extend", map[string]any{"lease_ms": h.lease.Milliseconds()}), h.client.deadline, nil)
+func (h *heldKey) extend(ctx context.Context, lease time.Duration) error {
+	h.extending.Lock()
+	defer h.extending.Unlock()
+	call := h.call("extend", map[string]any{"lease_ms": lease.Milliseconds()})
+	defer call.AwaitLastTry()
+	return h.client.expect(ctx, call, h.client.deadline, nil)
 }
 
 // abandon rolls the receipt back, and frees the key. A key that isn't freed follows OnLeaseExpiry, which is safe.
@@ -75,13 +83,16 @@ func (h *heldKey) abandon() {
 	h.rollBack()
 	_, _ = persist(h, func(deadline time.Duration) (any, error) {
 		// A begin that is still on its way can't take the key again, once the attempt's id is retired.
-		err := h.client.expect(h.ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
-		// An older cluster refuses that.
-		if refusal := refusalIn(err); refusal.Status == http.StatusBadRequest || refusal.Code == "conflict" {
-			err = h.client.expect(h.ctx, h.call("abandon", map[string]any{}), deadline, nil)
-		}
-		return nil, err
+		return nil, h.client.expect(h.ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
 	})
+}
+
+// abandoning returns the step that frees the key of an attempt without a token, if that has it, and retires its id.
+func (h *heldKey) abandoning(attemptID string) func(deadline time.Duration) (any, error) {
+	return func(deadline time.Duration) (any, error) {
+		body := map[string]any{"account": h.account, "key": h.key, "attempt_id": attemptID}
+		return nil, h.client.expect(h.ctx, post(transport.Lease, "/v1/idempotency/abandon", h.account, body), deadline, nil)
+	}
 }
 
 // finish commits the receipt if there is one, and completes the key. isKept is false if the cluster has refused the
@@ -90,34 +101,41 @@ func (h *heldKey) finish(result outcome) (isKept bool, err error) {
 	if h.tx != nil {
 		return h.commitReceipt(result)
 	}
-	stored, err := h.complete(result)
-	return !stored.response.isNotKept(), err
+	completed, err := h.complete(result)
+	return completed.isResponseKept, err
 }
 
-// complete returns what is stored. It leaves out what the node refuses, the response or the events, so that the key is
-// completed in any case.
-func (h *heldKey) complete(result outcome) (outcome, error) {
-	return persist(h, func(deadline time.Duration) (outcome, error) {
+// A completion says what the cluster has left out of an outcome.
+type completion struct {
+	isResponseKept bool
+	refusedEvents  []json.RawMessage
+}
+
+// complete leaves out the response or the events that a node's error names, so that the key is completed with the rest.
+// Any other refusal is an error.
+func (h *heldKey) complete(result outcome) (completion, error) {
+	var refused []json.RawMessage
+	return persist(h, func(deadline time.Duration) (completion, error) {
 		for {
-			send := func() error { return h.sendCompletion(result, deadline) }
-			var err error
-			if len(result.events) > 0 {
-				err = h.client.withApplication(h.ctx, h.account, send)
-			} else {
-				err = send()
-			}
+			err := h.sendCompletion(result, deadline)
 			refusal, isKept := refusalIn(err), !result.response.isNotKept()
+			var others []json.RawMessage
+			for index, event := range result.events {
+				if refusal.blames(fmt.Sprintf("messages[%d]", index)) {
+					refused = append(refused, event)
+				} else {
+					others = append(others, event)
+				}
+			}
 			switch {
-			case refusal.Status == 0 || isFenced(err):
-				return result, err
-			case len(result.events) > 0 && !(isKept && refusal.blames("response")):
-				h.client.log().ErrorContext(h.ctx, "onceward: the events of an idempotency key are not published", "account", h.account, "key", h.key, "error", err)
-				result.events = nil
-			case isKept && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusRequestEntityTooLarge):
+			case len(others) < len(result.events):
+				h.client.log().ErrorContext(h.ctx, "onceward: an event of an idempotency key is not published", "account", h.account, "key", h.key, "error", err)
+				result.events = others
+			case isKept && refusal.blames("response"):
 				h.warn("onceward: the response of an idempotency key is not kept", "error", err)
 				result.response = notKept(result.response.Status)
 			default:
-				return result, err
+				return completion{isKept, refused}, err
 			}
 		}
 	})
@@ -127,22 +145,30 @@ func (h *heldKey) complete(result outcome) (outcome, error) {
 func persist[T any](h *heldKey, step func(deadline time.Duration) (T, error)) (T, error) {
 	value, err := step(h.client.deadline)
 	if errors.Is(err, ErrUnavailable) {
-		h.client.background.start(func() {
-			if _, err := step(backgroundMax); errors.Is(err, ErrUnavailable) {
-				h.client.log().ErrorContext(h.ctx, keyMayStayOpen, "account", h.account, "key", h.key, "error", err)
-			}
-		})
+		retryInBackground(h, step)
 	}
 	return value, err
 }
 
+func retryInBackground[T any](h *heldKey, step func(deadline time.Duration) (T, error)) {
+	h.client.background.start(func() {
+		if _, err := step(backgroundMax); err != nil && !isFenced(err) {
+			h.client.log().ErrorContext(h.ctx, keyMayStayOpen, "account", h.account, "key", h.key, "error", err)
+		}
+	})
+}
+
 func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 	client, response := h.client, result.response
-	completion := func(response storedResponse) *transport.Call {
-		return h.call("complete", map[string]any{"response": response, "messages": append([]json.RawMessage{}, result.events...)})
+	messages := make([]json.RawMessage, len(result.events))
+	for index, event := range result.events {
+		messages[index] = withApplication(event, h.account)
+	}
+	callWith := func(response storedResponse) *transport.Call {
+		return h.call("complete", map[string]any{"response": response, "messages": messages})
 	}
 	if len(response.Body) > batchedBytesMax && response.BodyEncoding == "" && !client.rawRefused.within(retryRawAfter) {
-		call := completion(storedResponse{Status: response.Status, Headers: response.Headers})
+		call := callWith(storedResponse{Status: response.Status, Headers: response.Headers})
 		call.Body, call.ContentType = slices.Concat(call.Body, []byte("\n"), []byte(response.Body)), "application/octet-stream"
 		reply, err := client.transport.Do(h.ctx, call, deadline)
 		if err != nil || reply.Status < 300 {
@@ -152,7 +178,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 		}
 		client.rawRefused.note()
 	}
-	call := completion(response)
+	call := callWith(response)
 	// The deliveries of its events belong to the trace of the call, and a batch has only one.
 	if len(call.Body) <= batchedBytesMax && !(client.mayTrace && len(result.events) > 0) {
 		call.Kind = transport.Complete

@@ -5,16 +5,21 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"sync/atomic"
 )
 
 // Idempotency returns middleware that runs a handler once for each idempotency key, and replays its response to
 // retries. It leaves GET, HEAD, OPTIONS and TRACE alone. It panics if an option is wrong.
 //
+// If a route has two layers, both must find the same account, and their options may differ only in When and Required.
+// Otherwise its requests with a key get 500. The outer layer's When can leave the route out.
+//
 // The context of a request with a key is not cancelled when its client hangs up. It keeps its values and its deadline.
 func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http.Handler {
-	k := &keyLayer{client: c, given: options}
+	k := &keyLayer{client: c}
 	k.IdempotencyOptions, k.terms = options.checked()
+	if k.Database != nil {
+		c.keepSwept(k.Database)
+	}
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { k.serve(w, r, next) })
 	}
@@ -23,24 +28,23 @@ func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http
 // A keyLayer is one use of the middleware. A request may pass two: one for the whole app, and one for its route.
 type keyLayer struct {
 	IdempotencyOptions
-	// given are the options without their defaults.
-	given  IdempotencyOptions
 	terms  keyTerms
 	client *Client
 
-	hasWarnedOfNesting atomic.Bool
-	logged             struct{ notBegun, txUnused, keepIgnored, flushDeferred recently }
+	logged struct{ notBegun, txUnused, layersDiffer, flushDeferred recently }
 }
 
 func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handler) {
-	outer := AttemptOf(r.Context())
-	if !k.selects(r) || (outer != nil && !k.replaces(outer, r)) {
+	if outer := AttemptOf(r.Context()); outer != nil {
+		k.serveInside(outer, w, r, next)
+		return
+	} else if !k.selects(r) {
 		next.ServeHTTP(w, r)
 		return
 	}
 	// The handler gets another body and another Accept-Encoding than earlier middleware has seen.
 	r = r.WithContext(r.Context())
-	attempt, instead := k.begin(r, outer)
+	attempt, instead := k.begin(r)
 	if attempt == nil {
 		waive(r.Context())
 		instead.send(w)
@@ -63,43 +67,43 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 }
 
 func (k *keyLayer) selects(r *http.Request) bool {
+	return (k.Required || r.Header.Values(k.KeyHeader) != nil) && k.covers(r)
+}
+
+// covers returns whether a request may have a key.
+func (k *keyLayer) covers(r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
 		return false
 	}
-	return (k.Required || r.Header.Values(k.KeyHeader) != nil) && (k.When == nil || k.When(r))
+	return k.When == nil || k.When(r)
 }
 
-// replaces abandons the attempt of an outer layer, if that lacks this layer's database. Otherwise the request keeps it.
-func (k *keyLayer) replaces(outer *Attempt, r *http.Request) bool {
-	warn := func(message string, attributes ...any) {
-		if !k.hasWarnedOfNesting.Swap(true) {
-			k.client.log().WarnContext(r.Context(), "onceward: a route has two layers of Idempotency, "+message+
-				". Give the outer layer a When that leaves the route out", append(attributes, "method", r.Method, "path", r.URL.Path)...)
+// serveInside lets a request keep the attempt of an outer layer, if this layer would have begun the same one. Otherwise it
+// frees the key, so that the outer layer never has a response to replay for this route.
+func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Request, next http.Handler) {
+	var differences []string
+	if k.covers(r) {
+		if differences = k.differencesFrom(outer.layer.IdempotencyOptions); k.Account(r) != outer.Account() {
+			differences = append(differences, "Account")
 		}
 	}
-	if k.Database != nil && k.Database != outer.layer.Database {
-		warn("so the inner one abandons the outer attempt, and begins its own with its Database. The outer layer still stores " +
-			"errors from between the layers, which can hide a committed receipt from retries, and applies its own KeyHeader and Fingerprint")
-		outer.abandon()
-		return true
+	if len(differences) == 0 {
+		next.ServeHTTP(w, r)
+		return
 	}
-	if !k.hasWarnedOfNesting.Load() {
-		ignored := k.given.ignoredBehind(outer.layer.IdempotencyOptions)
-		if k.Account(r) != outer.Account() {
-			ignored = append(ignored, "Account")
-		}
-		if len(ignored) > 0 {
-			warn("and options of the inner one are ignored", "options", ignored)
-		}
+	if k.logged.layersDiffer.isDue(logEvery) {
+		k.client.log().ErrorContext(r.Context(), "onceward: a route has two layers of Idempotency that differ. Give the outer layer "+
+			"a When that leaves the route out", "differences", differences, "method", r.Method, "path", r.URL.Path)
 	}
-	return false
+	outer.Release()
+	waive(r.Context())
+	problemOf(http.StatusInternalServerError, "handler_failed", "not applied: the route has two idempotency layers that differ").reply().send(w)
 }
 
-// begin returns either an attempt, or the reply that the request gets instead of its handler's. outer is the abandoned
-// attempt of an outer layer, or nil.
-func (k *keyLayer) begin(r *http.Request, outer *Attempt) (*Attempt, reply) {
-	claim, body, wrong := k.claim(r, outer)
+// begin returns either an attempt, or the reply that the request gets instead of its handler's.
+func (k *keyLayer) begin(r *http.Request) (*Attempt, reply) {
+	claim, wrong := k.claim(r)
 	if wrong != nil {
 		return nil, wrong.reply()
 	}
@@ -113,19 +117,12 @@ func (k *keyLayer) begin(r *http.Request, outer *Attempt) (*Attempt, reply) {
 		const detail = "the first request with this %s was answered, and its answer could not be kept"
 		return nil, problemOf(http.StatusConflict, "answer_not_kept", detail, k.KeyHeader).reply()
 	}
-	attempt := &Attempt{layer: k, held: held, body: body, stopRenewing: held.renew(renewMax)}
-	if outer != nil {
-		outer.passTo(attempt)
-	}
-	return attempt, reply{}
+	return &Attempt{layer: k, held: held, stopRenewing: held.renew(renewMax)}, reply{}
 }
 
-func (k *keyLayer) claim(r *http.Request, outer *Attempt) (_ claim, body []byte, _ *problem) {
-	refuse := func(wrong problem) (claim, []byte, *problem) { return claim{}, nil, &wrong }
+func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
+	refuse := func(wrong problem) (claim, *problem) { return claim{}, &wrong }
 	keys := r.Header.Values(k.KeyHeader)
-	if outer != nil {
-		keys = []string{outer.Key()}
-	}
 	if len(keys) == 0 {
 		return refuse(invalid("%s is missing: send one that is new for each operation, and the same again with each retry", k.KeyHeader))
 	} else if len(keys) > 1 {
@@ -138,12 +135,7 @@ func (k *keyLayer) claim(r *http.Request, outer *Attempt) (_ claim, body []byte,
 		return refuse(problemOf(http.StatusUnauthorized, "unauthorized", "the request doesn't say who calls"))
 	}
 
-	var err error
-	if outer == nil {
-		body, err = readBody(r, k.MaxBodyBytes)
-	} else if body = outer.body; int64(len(body)) > k.MaxBodyBytes {
-		err = &http.MaxBytesError{Limit: k.MaxBodyBytes}
-	}
+	body, err := readBody(r, k.MaxBodyBytes)
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return refuse(problemOf(http.StatusRequestEntityTooLarge, "too_large", "with %s, the body may have %d bytes", k.KeyHeader, tooLarge.Limit))
 	} else if errors.Is(err, errBodyGone) {
@@ -154,14 +146,9 @@ func (k *keyLayer) claim(r *http.Request, outer *Attempt) (_ claim, body []byte,
 
 	var own []byte
 	if k.Fingerprint != nil {
-		own = k.Fingerprint(r, body)
+		own = k.Fingerprint(parsedCopy(r, body), body)
 	}
-	fingerprint := fingerprintOf(r, k.Scope, body, own)
-	if outer != nil && outer.Account() == account {
-		// A retry meets the outer layer first, which would refuse another fingerprint.
-		fingerprint = outer.held.fingerprint
-	}
-	return claim{k.terms, k.Scope, account, keys[0], fingerprint, k.Wait}, body, nil
+	return claim{k.terms, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, nil
 }
 
 func (k *keyLayer) notBegun(ctx context.Context, err error) problem {

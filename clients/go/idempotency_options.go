@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"time"
+	"unsafe"
 )
 
 // IdempotencyOptions are the options of [Client.Idempotency]. Only Account is required.
@@ -21,9 +22,9 @@ type IdempotencyOptions struct {
 	// KeyHeader is the header that has the key. The default is "Idempotency-Key".
 	KeyHeader string
 	// Fingerprint returns what a retry must repeat, instead of the query and the body. The method and the path always
-	// count. With nil, the query and the body do too.
+	// count. With nil, the query and the body do too. r is a copy of the request, whose form is parsed.
 	Fingerprint func(r *http.Request, body []byte) []byte
-	// Scope names this API, so that APIs with shared accounts don't replay each other's responses.
+	// Scope names this API. If APIs share accounts, a key that one has used gets 422 at the others instead of a replay.
 	Scope string
 	// Wait is how long a retry waits for the first request before it gets 409. The default is 5 s. If it is negative, a
 	// retry doesn't wait.
@@ -40,7 +41,7 @@ type IdempotencyOptions struct {
 	MaxBodyBytes int64
 
 	// Database is a PostgreSQL database with [ReceiptsMigration]. The handler then writes with [Tx], and its writes are
-	// committed with a receipt if its status is below 400. It implies Required.
+	// committed with a receipt if its status is below 400. It implies Required. The client sweeps it in the background.
 	Database *sql.DB
 	// Isolation is the level of that transaction. The default is the database's.
 	Isolation sql.IsolationLevel
@@ -67,21 +68,22 @@ func (o IdempotencyOptions) checked() (IdempotencyOptions, keyTerms) {
 	return o, terms
 }
 
-// ignoredBehind names the options that are set here, and have no effect on the attempt of an outer layer.
-func (o IdempotencyOptions) ignoredBehind(outer IdempotencyOptions) (names []string) {
-	for name, isIgnored := range map[string]bool{
-		"KeyHeader":     o.KeyHeader != "" && http.CanonicalHeaderKey(o.KeyHeader) != http.CanonicalHeaderKey(outer.KeyHeader),
-		"Fingerprint":   o.Fingerprint != nil,
-		"Scope":         differs(o.Scope, outer.Scope),
-		"Wait":          differs(o.Wait, outer.Wait),
-		"Lease":         differs(o.Lease, outer.Lease),
-		"OnLeaseExpiry": differs(o.OnLeaseExpiry, outer.OnLeaseExpiry),
-		"TTL":           differs(o.TTL, outer.TTL),
-		"Frees":         o.Frees != nil && !slices.Equal(o.Frees, outer.Frees),
-		"MaxBodyBytes":  differs(o.MaxBodyBytes, outer.MaxBodyBytes),
-		"Isolation":     differs(o.Isolation, outer.Isolation),
+// differencesFrom names the options that would give an outer layer another attempt. Both have their defaults.
+func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions) (names []string) {
+	for name, differs := range map[string]bool{
+		"KeyHeader":     http.CanonicalHeaderKey(o.KeyHeader) != http.CanonicalHeaderKey(outer.KeyHeader),
+		"Fingerprint":   identityOf(o.Fingerprint) != identityOf(outer.Fingerprint),
+		"Scope":         o.Scope != outer.Scope,
+		"Wait":          o.Wait != outer.Wait,
+		"Lease":         o.Lease != outer.Lease,
+		"OnLeaseExpiry": o.OnLeaseExpiry != outer.OnLeaseExpiry,
+		"TTL":           o.TTL != outer.TTL,
+		"Frees":         !containsAll(o.Frees, outer.Frees) || !containsAll(outer.Frees, o.Frees),
+		"MaxBodyBytes":  o.MaxBodyBytes != outer.MaxBodyBytes,
+		"Database":      o.Database != outer.Database,
+		"Isolation":     o.Isolation != outer.Isolation,
 	} {
-		if isIgnored {
+		if differs {
 			names = append(names, name)
 		}
 	}
@@ -89,7 +91,12 @@ func (o IdempotencyOptions) ignoredBehind(outer IdempotencyOptions) (names []str
 	return names
 }
 
-func differs[T comparable](given, inEffect T) bool {
-	var unset T
-	return given != unset && given != inEffect
+// identityOf returns the address of a function's closure. Package reflect gives only that of its code, which closures with
+// different variables share.
+func identityOf(function func(*http.Request, []byte) []byte) unsafe.Pointer {
+	return *(*unsafe.Pointer)(unsafe.Pointer(&function))
+}
+
+func containsAll(statuses, others []int) bool {
+	return !slices.ContainsFunc(others, func(status int) bool { return !slices.Contains(statuses, status) })
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"strings"
@@ -168,13 +169,54 @@ func TestAHandlerMayReleaseItsKeyOrFail(t *testing.T) {
 	same(t, []any{int64(2)}, runs.Load())
 }
 
-func TestAnInnerLayerSaysOnceWhichOfItsOptionsAreIgnored(t *testing.T) {
-	client, log := loggingClient()
-	user := newUser()
-	inner := client.Idempotency(onceward.IdempotencyOptions{Account: user, TTL: time.Hour, Lease: 30 * time.Second})
-	url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: user})(inner(counting())))
-	same(t, []any{"200 1", "200 2"}, told(post(url, "")), told(post(url, "", "Idempotency-Key", "other")))
-	same(t, []any{1, 1}, log.count("two layers"), log.count("options=[TTL]"))
+func TestAnInnerLayerThatDiffersFreesTheKeyAndFails(t *testing.T) {
+	constant := func(own string) func(*http.Request, []byte) []byte {
+		return func(*http.Request, []byte) []byte { return []byte(own) }
+	}
+	type options = onceward.IdempotencyOptions
+	for _, each := range []struct {
+		difference string
+		change     func(*options)
+	}{
+		{"", func(o *options) { o.Required, o.Lease, o.Frees = true, 30*time.Second, []int{429, 401} }},
+		{"", func(o *options) { o.Account, o.When = newUser(), func(*http.Request) bool { return false } }},
+		{"Account", func(o *options) { o.Account = newUser() }},
+		{"Fingerprint", func(o *options) { o.Fingerprint = constant("inner") }},
+		{"KeyHeader", func(o *options) { o.KeyHeader = "X-Key" }},
+		{"TTL", func(o *options) { o.TTL = 0 }},
+		{"Frees Scope", func(o *options) { o.Frees, o.Scope = []int{}, "shop" }},
+	} {
+		client, log := loggingClient()
+		outer := options{Account: newUser(), TTL: time.Hour, Fingerprint: constant("outer")}
+		inner := outer
+		each.change(&inner)
+		url := serve(t, client.Idempotency(outer)(client.Idempotency(inner)(counting())))
+		if first, retry := told(post(url, "")), told(post(url, "")); each.difference == "" {
+			same(t, []any{"200 1", "200 1", 0}, first, retry, log.count("onceward"))
+		} else {
+			same(t, []any{"500 handler_failed", "500 handler_failed", ""}, first, retry, stateOf(outer.Account(nil), "k"))
+			same(t, []any{true, true}, log.count("["+each.difference+"]") > 0, log.count("a When that") > 0)
+		}
+	}
+}
+
+func TestKeepOverridesFrees(t *testing.T) {
+	runs := counting()
+	url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+		onceward.AttemptOf(r.Context()).Keep()
+		w.WriteHeader(http.StatusUnauthorized)
+		runs.ServeHTTP(w, r)
+	})
+	same(t, []any{"401 1", "401 1"}, told(post(url, "")), told(post(url, "")))
+}
+
+func TestAReplayHasTheSameHeaderBytes(t *testing.T) {
+	headers := http.Header{"X-Latin": {"caf\xe9"}, "X-Text": {"café €"}, "X-Both": {"caf\xe9", "café"}}
+	url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) { maps.Copy(w.Header(), headers) })
+	first, retry := open(post(url, "")).Header, open(post(url, "")).Header
+	for name, values := range headers {
+		same(t, []any{values, values, "true"}, first[name], retry[name], retry.Get("Idempotent-Replayed"))
+	}
 }
 
 // withDeadline gives the rest a context whose deadline passes while the handler waits for it.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -22,6 +23,8 @@ const (
 )
 
 const (
+	// leaseMin is the shortest lease that a node grants.
+	leaseMin = 100 * time.Millisecond
 	// waitStep is how long one begin waits on its node for another attempt.
 	waitStep = time.Second
 	// pollMin is the shortest time between two of them, for a node that doesn't wait.
@@ -45,7 +48,7 @@ type keyTerms struct {
 func (t keyTerms) withDefaults() (keyTerms, error) {
 	t.lease, t.ttl = cmp.Or(t.lease, 30*time.Second), cmp.Or(t.ttl, day)
 	switch {
-	case t.lease < 100*time.Millisecond || t.lease > time.Hour:
+	case t.lease < leaseMin || t.lease > time.Hour:
 		return t, errors.New("the Lease must be from 100 * time.Millisecond to time.Hour")
 	case t.ttl < time.Second || t.ttl > 365*day:
 		return t, errors.New("the TTL must be from time.Second to 365 days")
@@ -76,55 +79,58 @@ func (c *Client) acquire(ctx context.Context, claim claim) (*heldKey, *storedRes
 	if err := cmp.Or(checkText("account", claim.account), checkText("key", claim.key), checkText("fingerprint", claim.fingerprint)); err != nil {
 		return nil, nil, err
 	}
-	attemptID, began := newID(), time.Now()
-	held, replay, err := c.begin(ctx, claim, attemptID, 0)
-	for refusalIn(err).Code == "in_progress" && time.Since(began) < claim.wait {
-		step := min(claim.wait-time.Since(began), waitStep)
-		select {
-		case waiters <- struct{}{}:
-			transport.Sleep(ctx, pollMin)
-			held, replay, err = c.begin(ctx, claim, attemptID, step)
-			<-waiters
-		default:
-			transport.Sleep(ctx, min(step, pollCrowded))
-			held, replay, err = c.begin(ctx, claim, attemptID, 0)
-		}
-	}
+	began := time.Now()
+	held, replay, err := c.beginOrWait(ctx, claim)
 	if held == nil || claim.database == nil {
 		return held, replay, err
 	}
+	c.keepSwept(claim.database)
 	if replay, err = held.openReceipt(ctx, began); replay != nil || err != nil {
 		return nil, replay, err
 	}
 	return held, nil, nil
 }
 
-// begin asks for the key once. If it gives up without knowing whether it has got the key, it frees it in the background.
-func (c *Client) begin(ctx context.Context, claim claim, attemptID string, wait time.Duration) (*heldKey, *storedResponse, error) {
-	call := claim.beginCall(attemptID, wait)
-	held, replay, err := c.sendBegin(ctx, claim, call, c.deadline)
-	if errors.Is(err, ErrUnavailable) && call.MayHaveApplied {
-		c.background.start(func() {
-			// A try that arrived after the key was freed would take it again.
-			call.AwaitLastTry()
-			// The same attempt id gets the same token again.
-			held, _, err := c.sendBegin(context.WithoutCancel(ctx), claim, claim.beginCall(attemptID, 0), backgroundMax)
-			if held != nil {
-				held.abandon()
-			} else if errors.Is(err, ErrUnavailable) {
-				c.log().ErrorContext(ctx, keyMayStayOpen, "account", claim.account, "key", claim.key, "error", err)
-			}
-		})
+// beginOrWait asks for the key until no other attempt holds it, or the claim's wait is over. If it fails after a try that
+// may have got the key, it frees the key.
+func (c *Client) beginOrWait(ctx context.Context, claim claim) (held *heldKey, replay *storedResponse, err error) {
+	attemptID, began, mayHold := newID(), time.Now(), false
+	begin := func(wait time.Duration) {
+		call := claim.beginCall(attemptID, wait)
+		held, replay, err = c.sendBegin(ctx, claim, call)
+		mayHold = mayHold || call.MayHaveApplied
 	}
-	return held, replay, err
+	for begin(0); refusalIn(err).Code == "in_progress" && time.Since(began) < claim.wait; {
+		step := min(claim.wait-time.Since(began), waitStep)
+		select {
+		case waiters <- struct{}{}:
+			transport.Sleep(ctx, pollMin)
+			begin(step)
+			<-waiters
+		default:
+			transport.Sleep(ctx, min(step, pollCrowded))
+			begin(0)
+		}
+	}
+	if err == nil || !mayHold {
+		return held, replay, err
+	}
+	lost := &heldKey{client: c, ctx: context.WithoutCancel(ctx), claim: claim}
+	if refusalIn(err).Code == "indeterminate" {
+		// The lease that has ended may be this attempt's own. Only the caller's retry can tell.
+		_, _ = persist(lost, lost.abandoning(attemptID))
+		return nil, nil, fmt.Errorf("%w: the lease of the key may have ended before its work began", ErrUnavailable)
+	}
+	retryInBackground(lost, lost.abandoning(attemptID))
+	return nil, nil, err
 }
 
-func (c *Client) sendBegin(ctx context.Context, claim claim, call *transport.Call, deadline time.Duration) (*heldKey, *storedResponse, error) {
+func (c *Client) sendBegin(ctx context.Context, claim claim, call *transport.Call) (*heldKey, *storedResponse, error) {
 	var body struct {
 		Token    int64           `json:"token"`
 		Response *storedResponse `json:"response"`
 	}
-	if err := c.expect(ctx, call, deadline, &body); err != nil || body.Response != nil {
+	if err := c.expect(ctx, call, c.deadline, &body); err != nil || body.Response != nil {
 		return nil, body.Response, err
 	} else if body.Token == 0 {
 		return nil, nil, &Error{Status: http.StatusBadGateway, Detail: "the response to begin has neither a token nor a stored response"}

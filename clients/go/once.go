@@ -30,10 +30,10 @@ type OnceOptions struct {
 	RenewFor time.Duration
 	// TTL is how long the result is kept. The default is a day.
 	TTL time.Duration
-	// OnLeaseExpiry is [Hold] by default.
+	// OnLeaseExpiry is [Hold] by default. With [Takeover], work that has failed can run again at once.
 	OnLeaseExpiry OnLeaseExpiry
 	// Database is a PostgreSQL database with [ReceiptsMigration]. The work then writes with [Tx], and its writes are
-	// committed with a receipt if it returns no error.
+	// committed with a receipt if it returns no error. The client sweeps it in the background.
 	Database *sql.DB
 	// Isolation is the level of that transaction. The default is the database's.
 	Isolation sql.IsolationLevel
@@ -76,8 +76,9 @@ func OnceWith[T any](ctx context.Context, client *Client, account, key string, o
 		return Outcome[T]{value, true}, err
 	}
 
-	defer held.renew(options.RenewFor)()
-	value, err := runWork(ctx, held, work)
+	stopRenewing := held.renew(options.RenewFor)
+	defer stopRenewing()
+	value, err := runWork(ctx, held, stopRenewing, work)
 	if err == nil {
 		value, err = storeResult(held, value)
 	}
@@ -98,8 +99,9 @@ func (e notDone) Unwrap() error {
 	return e.error
 }
 
-// runWork frees the key after a failure that has left nothing behind.
-func runWork[T any](ctx context.Context, held *heldKey, work func(context.Context) (T, error)) (value T, err error) {
+// runWork frees the key after a failure that has left nothing behind. After any other, it ends a lease that may be taken
+// over.
+func runWork[T any](ctx context.Context, held *heldKey, stopRenewing func(), work func(context.Context) (T, error)) (value T, err error) {
 	ctx, cancel := detach(ctx)
 	defer cancel()
 	ctx, loan := lend(ctx, held.tx)
@@ -108,8 +110,15 @@ func runWork[T any](ctx context.Context, held *heldKey, work func(context.Contex
 		if loan.isUnused() {
 			held.warn(txUnused)
 		}
-		if (held.tx != nil && (!hasReturned || err != nil)) || errors.As(err, &notDone{}) {
+		if hasReturned && err == nil {
+			return
+		}
+		stopRenewing()
+		if held.tx != nil || errors.As(err, &notDone{}) {
 			held.abandon()
+		} else if held.onLeaseExpiry == Takeover {
+			// If this fails, the retry waits for the whole lease.
+			_ = held.extend(held.ctx, leaseMin)
 		}
 	}()
 	value, err = work(ctx)

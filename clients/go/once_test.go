@@ -1,13 +1,17 @@
 package onceward_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,6 +80,64 @@ func TestFailedWorkHoldsItsKeyUnlessItIsNotDone(t *testing.T) {
 	same(t, []any{declined, nil}, once("t", takeover, giving("", declined)), once("t", takeover, giving("paid", nil)))
 	same(t, []any{"fingerprint_mismatch"}, codeOf(once("t", onceward.OnceOptions{Fingerprint: "other"}, never)))
 	same(t, []any{"invalid_request"}, codeOf(once("\xff", plain, never)))
+}
+
+func TestWorkThatFailsEndsALeaseThatMayBeTakenOver(t *testing.T) {
+	client, account := newClient(), newName()
+	options := onceward.OnceOptions{Lease: time.Hour, OnLeaseExpiry: onceward.Takeover}
+	limited, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	for key, work := range map[string]func(context.Context) (string, error){
+		"error": giving("", errors.New("declined")),
+		"panic": func(context.Context) (string, error) { panic("broken") },
+	} {
+		panicOf(func() { _, _ = onceward.OnceWith(ctx, client, account, key, options, work) })
+		retry, err := onceward.OnceWith(limited, client, account, key, options, giving("paid", nil))
+		same(t, []any{"paid", nil}, retry.Value, err)
+	}
+}
+
+func TestNoRenewalOvertakesTheEndOfALease(t *testing.T) {
+	renewing, leases := make(chan struct{}), make(chan string, 100)
+	started := sync.OnceFunc(func() { close(renewing) })
+	client := clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if strings.HasSuffix(r.URL.Path, "extend") {
+			body := must(io.ReadAll(r.Body))
+			r.Body = io.NopCloser(bytes.NewReader(body))
+			lease := regexp.MustCompile(`"lease_ms":\d+`).Find(body)
+			if started(); bytes.HasSuffix(lease, []byte("900")) {
+				time.Sleep(200 * time.Millisecond)
+			}
+			leases <- string(lease)
+		}
+		next.ServeHTTP(w, r)
+	}))
+	options := onceward.OnceOptions{Lease: 900 * time.Millisecond, OnLeaseExpiry: onceward.Takeover}
+	_, _ = onceward.OnceWith(ctx, client, newName(), "k", options, func(context.Context) (string, error) {
+		<-renewing
+		return "", errors.New("declined")
+	})
+	last := <-leases
+	same(t, []any{`"lease_ms":900`}, last)
+	for len(leases) > 0 {
+		last = <-leases
+	}
+	same(t, []any{`"lease_ms":100`}, last)
+}
+
+func TestAKeyWhoseWorkNeverBeganNeedsNoPerson(t *testing.T) {
+	account, isFirst := newName(), atomic.Bool{}
+	client := clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if isFirst.Swap(true) {
+			next.ServeHTTP(w, r)
+			return
+		}
+		next.ServeHTTP(httptest.NewRecorder(), r)
+		until(t, func() bool { return stateOf(account, "k") == "indeterminate" })
+		w.WriteHeader(http.StatusGatewayTimeout)
+	}))
+	_, err := onceward.OnceWith(ctx, client, account, "k", onceward.OnceOptions{Lease: 100 * time.Millisecond}, never)
+	same(t, []any{true, ""}, errors.Is(err, onceward.ErrUnavailable), stateOf(account, "k"))
 }
 
 func TestWorkWhoseResultIsNotKeptIsStillDone(t *testing.T) {

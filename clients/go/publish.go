@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"net/url"
 
 	"onceward/internal/transport"
@@ -54,15 +53,14 @@ func (c *Client) publish(ctx context.Context, app string, message json.RawMessag
 	return stored.ID, err
 }
 
-// withApplication runs a step that publishes. If that is the account's first message, it creates the application, and
-// runs the step again.
-func (c *Client) withApplication(ctx context.Context, account string, step func() error) error {
-	if err := step(); refusalIn(err).Status != http.StatusNotFound {
-		return err
+// withApplication makes a message create the account's application, if that doesn't exist.
+func withApplication(message json.RawMessage, account string) json.RawMessage {
+	var members map[string]json.RawMessage
+	if json.Unmarshal(message, &members) != nil || members == nil {
+		// The node says what is wrong with it.
+		return message
 	}
-	create := post(transport.Other, "/api/v1/app?get_if_exists=true", "", map[string]string{"name": account, "uid": account})
-	if err := c.expect(ctx, create, c.deadline, nil); err != nil {
-		return err
-	}
-	return step()
+	members["application"], _ = marshal(map[string]string{"name": account, "uid": account})
+	message, _ = marshal(members)
+	return message
 }

@@ -58,7 +58,7 @@ func (h *heldKey) openReceipt(ctx context.Context, began time.Time) (*storedResp
 	// The monotonic clock stops while the machine is suspended, and the other one can be set back.
 	if age := max(time.Since(began), time.Since(began.Round(0))); isTaken && age >= h.lease {
 		// Another attempt may have done the work meanwhile, and its receipt may have been swept.
-		if err = h.extend(ctx); refusalIn(err).Status != 0 {
+		if err = h.extend(ctx, h.lease); refusalIn(err).Status != 0 {
 			err = errInProgress
 		}
 	}
@@ -142,17 +142,21 @@ func (h *heldKey) commitReceipt(result outcome) (isKept bool, err error) {
 func (h *heldKey) tellCluster(response storedResponse, unsent sql.NullString) (isKept bool) {
 	// If the events can't be read, the sweep says so.
 	events, _ := decodeEvents(unsent)
-	stored, err := h.complete(outcome{response, events})
+	completed, err := h.complete(outcome{response, events})
+	if refusalIn(err).Status != 0 && !isFenced(err) {
+		h.client.log().ErrorContext(h.ctx, "onceward: the cluster has refused the completion of a receipt", "account", h.account, "key", h.key, "error", err)
+		// Otherwise a retry would wait for the lease before it finds the receipt.
+		h.abandon()
+	}
 	if err != nil {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, h.client.deadline)
-	defer cancel()
-	if len(stored.events) > 0 {
-		_, _ = execApart(ctx, h.database, markSent, append(h.rowNames(), unsent, nil)...)
+	if len(completed.refusedEvents) < len(events) {
+		ctx, cancel := context.WithTimeout(h.ctx, h.client.deadline)
+		defer cancel()
+		_, _ = execApart(ctx, h.database, markSent, append(h.rowNames(), unsent, encodeEvents(completed.refusedEvents))...)
 	}
-	h.client.warnUnlessSwept(ctx, h.database)
-	return !stored.response.isNotKept()
+	return completed.isResponseKept
 }
 
 func (h *heldKey) rollBack() {

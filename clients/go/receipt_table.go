@@ -35,6 +35,5 @@ DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at
 
 	listUnsent = `SELECT scope, account, key, unsent FROM onceward_receipts
 WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`
-	findSweep     = `SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ` + sqlNow
 	deleteExpired = `DELETE ` + sqlExpired + ` AND (scope, account, key) IN (SELECT scope, account, key ` + sqlExpired + ` LIMIT 1000)`
 )

@@ -12,7 +12,7 @@ func TestTheStatementsAreThoseOfTheManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
-	for _, statement := range []string{createTable, takeReceipt, readReceipt, openGuard, storeReceipt, markSent, listUnsent, findSweep, deleteExpired} {
+	for _, statement := range []string{createTable, takeReceipt, readReceipt, openGuard, storeReceipt, markSent, listUnsent, deleteExpired} {
 		if !strings.Contains(words(string(page)), "```sql "+words(statement)+" ```") {
 			t.Errorf("the manual lacks: %s", statement)
 		}

@@ -4,11 +4,17 @@ import (
 	"bufio"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/http"
 	"slices"
 )
+
+// With a receipt, a whole response waits in memory for the commit. One of more than uncommittedBytesMax fails.
+const uncommittedBytesMax = 64 << 20
+
+var errHijackWithReceipt = fmt.Errorf("onceward: with a Database, a response waits for its commit, so Hijack is refused: %w", http.ErrNotSupported)
 
 // errReplaced is what a handler's writes get once its client has another response.
 var errReplaced = errors.New("onceward: the response was replaced, because its attempt has failed")
@@ -16,8 +22,8 @@ var errReplaced = errors.New("onceward: the response was replaced, because its a
 // A recorder collects the response of an attempt, and sends it once it is stored.
 //
 // It begins to stream if the handler flushes or hijacks, or if the body is too large to keep. The attempt then ends just
-// before the stream does. But a client must never see a status before its receipt is committed. So with a receipt, a
-// flush waits for the end, and in the other cases the attempt ends first.
+// before the stream does. But a client must never see a status before its receipt is committed, and the receipt must
+// cover all that the handler does. So with a receipt, the whole response waits until the handler has returned.
 type recorder struct {
 	// The embedded writer is where the response goes.
 	http.ResponseWriter
@@ -83,7 +89,11 @@ func (r *recorder) Write(data []byte) (int, error) {
 		return r.ResponseWriter.Write(data)
 	}
 	r.WriteHeader(http.StatusOK)
-	if !r.isUnkept && len(r.body)+len(data) > storedBytesMax {
+	if size := len(r.body) + len(data); !r.isUnkept && size > storedBytesMax && !r.attempt.hasOpenReceipt() {
+		r.giveUpKeeping()
+	} else if !r.isUnkept && size > uncommittedBytesMax {
+		r.attempt.Fail(fmt.Errorf("with a Database, a response may have %d bytes", uncommittedBytesMax))
+		r.finish()
 		r.giveUpKeeping()
 	}
 	if r.isReplaced || r.mustAbort {
@@ -127,6 +137,8 @@ func (r *recorder) Flush() {
 func (r *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if !canHijack(r.ResponseWriter) {
 		return nil, nil, http.ErrNotSupported
+	} else if r.attempt.hasOpenReceipt() {
+		return nil, nil, errHijackWithReceipt
 	}
 	if r.giveUpKeeping(); r.isReplaced {
 		return nil, nil, errReplaced
@@ -154,9 +166,7 @@ func canHijack(w http.ResponseWriter) bool {
 }
 
 func (r *recorder) giveUpKeeping() {
-	if r.isUnkept = true; r.attempt.hasOpenReceipt() {
-		r.finish()
-	}
+	r.isUnkept = true
 	r.release()
 	r.body = nil
 }
@@ -199,7 +209,7 @@ func (r *recorder) release() {
 }
 
 func (r *recorder) stored() storedResponse {
-	if r.isUnkept {
+	if r.isUnkept || len(r.body) > storedBytesMax {
 		return notKept(max(r.status, http.StatusOK))
 	}
 	added := r.head.Clone()

@@ -14,6 +14,9 @@ const (
 	storedBytesMax = 256 << 10
 	// A stored response has notKeptHeader if only the fact that there was one is kept. Gates use the same name.
 	notKeptHeader = "onceward-answer-not-kept"
+	// JSON has only text. The values of a header that is not UTF-8 are stored as Latin-1, and latin1Header lists such
+	// names with commas.
+	latin1Header = "onceward-latin1"
 )
 
 // These headers are for one client, one connection or one moment.
@@ -47,6 +50,29 @@ func (v *headerValues) UnmarshalJSON(data []byte) error {
 	return json.Unmarshal(data, (*[]string)(v))
 }
 
+func (v headerValues) converted(convert func(string) string) (values headerValues) {
+	for _, value := range v {
+		values = append(values, convert(value))
+	}
+	return values
+}
+
+func fromLatin1(raw string) string {
+	var text []rune
+	for _, char := range []byte(raw) {
+		text = append(text, rune(char))
+	}
+	return string(text)
+}
+
+func toLatin1(text string) string {
+	var raw []byte
+	for _, char := range text {
+		raw = append(raw, byte(char))
+	}
+	return string(raw)
+}
+
 // notKept stands for a response that can't be stored.
 func notKept(status int) storedResponse {
 	if status < 100 || status > 599 {
@@ -67,15 +93,18 @@ func isStoredHeader(lowerName string) bool {
 func toStored(response reply) storedResponse {
 	stored := storedResponse{Status: response.status, Headers: map[string]headerValues{}, Body: string(response.body)}
 	for name, values := range response.header {
-		if name = strings.ToLower(name); !isStoredHeader(name) {
-			continue
+		if name = strings.ToLower(name); isStoredHeader(name) && len(values) > 0 {
+			stored.Headers[name] = append(stored.Headers[name], values...)
 		}
-		for _, value := range values {
-			if !utf8.ValidString(value) {
-				return notKept(response.status)
-			}
-			stored.Headers[name] = append(stored.Headers[name], value)
+	}
+	var inLatin1 []string
+	for name, values := range stored.Headers {
+		if !utf8.ValidString(strings.Join(values, ",")) {
+			stored.Headers[name], inLatin1 = values.converted(fromLatin1), append(inLatin1, name)
 		}
+	}
+	if len(inLatin1) > 0 {
+		stored.Headers[latin1Header] = headerValues{strings.Join(inLatin1, ",")}
 	}
 	if !utf8.Valid(response.body) {
 		stored.Body, stored.BodyEncoding = base64.StdEncoding.EncodeToString(response.body), "base64"
@@ -97,10 +126,13 @@ func (s *storedResponse) replay(origin string) (replay reply, ok bool) {
 	if s.isNotKept() || err != nil || s.Status < 200 {
 		return reply{}, false
 	}
-	header := http.Header{}
+	header, inLatin1 := http.Header{}, strings.Split(strings.Join(s.Headers[latin1Header], ","), ",")
 	// A person may have settled the key with any headers.
 	for name, values := range s.Headers {
 		if isStoredHeader(strings.ToLower(name)) {
+			if slices.Contains(inLatin1, name) {
+				values = values.converted(toLatin1)
+			}
 			header[http.CanonicalHeaderKey(name)] = slices.Clone(values)
 		}
 	}

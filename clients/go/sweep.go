@@ -4,14 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"errors"
 	"net/http"
 	"strings"
-	"time"
 )
-
-// Apps warn if nobody has swept for sweepWithin.
-const sweepWithin = 10 * time.Minute
 
 // Swept says what a sweep has done.
 type Swept struct {
@@ -22,8 +17,9 @@ type Swept struct {
 	Deleted int `json:"deleted"`
 }
 
-// Sweep publishes the events that crashed attempts have left in their receipts, and deletes expired receipts. Call it
-// every minute. Sweeps may run concurrently, also in other languages.
+// Sweep publishes the events that crashed attempts have left in their receipts, and deletes expired receipts. The
+// client does that every minute for each Database of its receipts. Call it yourself only if your process doesn't run
+// between requests. Sweeps may run concurrently, also in other languages.
 func (c *Client) Sweep(ctx context.Context, database *sql.DB) (swept Swept, err error) {
 	for last := (unsentRow{}); ; {
 		rows, err := unsentAfter(ctx, database, last)
@@ -38,7 +34,6 @@ func (c *Client) Sweep(ctx context.Context, database *sql.DB) (swept Swept, err 
 			}
 		}
 	}
-	_, err = execApart(ctx, database, storeReceipt, "", "", "", "", int64(sweepWithin.Seconds()), "", nil)
 	for count := int64(1); count > 0 && err == nil; swept.Deleted += int(count) {
 		count, err = execApart(ctx, database, deleteExpired)
 	}
@@ -80,10 +75,7 @@ func (c *Client) sweepRow(ctx context.Context, database *sql.DB, row unsentRow, 
 	}
 	var left []json.RawMessage
 	for _, event := range events {
-		err := c.withApplication(ctx, row.account, func() error {
-			_, err := c.publish(ctx, row.account, event)
-			return err
-		})
+		_, err := c.publish(ctx, row.account, withApplication(event, row.account))
 		// Only this event has its id. A client in another language may have written its numbers differently.
 		if refusal := refusalIn(err); err == nil || (refusal.Status == http.StatusConflict && strings.Contains(refusal.Detail, "eventId")) {
 			swept.Published++
@@ -96,16 +88,6 @@ func (c *Client) sweepRow(ctx context.Context, database *sql.DB, row unsentRow, 
 	}
 	_, err = execApart(ctx, database, markSent, row.scope, row.account, row.key, row.unsent, encodeEvents(left))
 	return err
-}
-
-func (c *Client) warnUnlessSwept(ctx context.Context, database *sql.DB) {
-	if checked, _ := c.sweepChecks.LoadOrStore(database, &recently{}); !checked.(*recently).isDue(sweepWithin) {
-		return
-	}
-	err := apart(ctx, database, func(tx *sql.Tx) error { return tx.QueryRowContext(ctx, findSweep).Scan(new(int)) })
-	if errors.Is(err, sql.ErrNoRows) {
-		c.log().WarnContext(ctx, "onceward: nobody has swept the receipts for ten minutes, so the events of a crashed request are not sent")
-	}
 }
 
 // apart runs statements in a transaction of their own, which makes no serializable transaction of the app fail.

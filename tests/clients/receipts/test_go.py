@@ -1,7 +1,10 @@
 """What only the client for Go has to show. test_requests.py and test_faults.py also run its application."""
 
+import json
+import re
+
 import pytest
-from kit import App, at_commit, http, messages, name, until
+from kit import App, at_commit, messages, name, record, until
 from test_requests import WAIT, assert_paid_once, assert_unpaid, forget, threads
 
 
@@ -18,27 +21,43 @@ def test_go_and_javascript_sweep_and_replay_each_others_rows(crashing, other, po
     assert [answer.result() for answer in answers] == [None, None]
     swept, retried = refs
     assert_paid_once(second, retried)
-    assert until(lambda: database.payments(swept)) and messages(swept) == []
-    assert (second.sweep()["published"], messages(swept)) == (1, database.payments(swept))
+    assert until(lambda: database.payments(swept))
+    assert (second.sweep()["refused"], messages(swept)) == (0, database.payments(swept))
     assert database.rows("SELECT key FROM onceward_receipts WHERE unsent IS NOT NULL") == []
     assert_paid_once(second, swept)
 
 
-def test_behind_middleware_for_the_whole_app_the_inner_layer_has_a_receipt(postgres, started, tmp_path):
-    app = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"), OUTER="Idempotency-Key"))
-    for then, status in [("raise", 500), ("refuse", 404), ("die", None)]:
-        answer = app.pay(ref := name(), then=then)
-        assert (answer and answer.status_code, (tmp_path / "log").read_text().count("two layers")) == (status, 1)
-        if answer is None:
-            app.restart()
-        assert_unpaid(app, ref)
-        assert_paid_once(app, ref)
+def test_an_app_sweeps_without_a_request(postgres, started):
+    database, ref = postgres("golang"), name()
+    unsent = json.dumps([{"eventType": "paid", "eventId": "1", "payload": {"ref": ref}}])
+    database.rows(f"INSERT INTO onceward_receipts VALUES ('', '{ref}', 'k', '-', '{{}}', '{unsent}', 0)")
+    started(App("golang", database))
+    assert until(lambda: messages(ref)) == [{"ref": ref}]
+    until(lambda: not database.rows("SELECT 1 FROM onceward_receipts"))
 
 
-def test_the_inner_layer_takes_the_key_from_the_header_of_the_outer_one(postgres, started):
-    app, ref = started(App("golang", postgres("golang"), OUTER="X-Key")), name()
-    assert http.post(f"{app.url}/pay?ref={ref}", headers={"x-user": ref, "x-key": ref}).status_code == 201
-    assert app.database.rows("SELECT key FROM onceward_receipts") == [(ref,)]
+def test_behind_middleware_for_the_whole_app_a_layer_with_a_receipt_fails(postgres, started, tmp_path):
+    app, ref = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"), OUTER="Idempotency-Key")), name()
+    assert (app.retry(ref).status_code, record(ref, ref).get("code")) == (500, "not_found")
+    assert_unpaid(app, ref)
+    assert re.search("When.*Database", (tmp_path / "log").read_text())
+
+
+def test_no_statement_runs_after_the_end_of_its_transaction(postgres, started, tmp_path):
+    app, ref = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"))), name()
+    for path in ("pay", "task") * 5:
+        assert app.retry(ref, path=path, then="straggle").status_code == 500
+    until(lambda: (tmp_path / "log").read_text().count("the straggler has ended") == 10)
+    assert_unpaid(app, ref)
+
+
+def test_no_receipt_commits_before_its_handler_has_returned(postgres, started):
+    app, ref = started(App("golang", postgres("golang"))), name()
+    for then in ("stream and fail", "hijack"):
+        answer = app.pay(ref, then=then)
+        assert (answer and answer.status_code, app.database.payments(ref)) == (500, [])
+    assert_paid_once(app, ref, then="stream")
+    assert app.retry(ref).json()["code"] == "answer_not_kept"
 
 
 def test_no_receipt_commits_after_its_deadline(postgres, started):

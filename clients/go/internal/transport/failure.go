@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -21,7 +22,7 @@ const (
 	unreachable cause = iota
 	// broken: a connection ended without a response. Another one may work.
 	broken
-	// serverError: a node or a proxy has responded with 5xx.
+	// serverError: a node or a proxy has responded with 5xx, or has shed the call.
 	serverError
 	timedOut
 	// own: this process lacks something or is set up wrongly, which says nothing about the node.
@@ -43,12 +44,22 @@ func failureOfTimeout(timeout time.Duration) *failure {
 }
 
 func failureOfStatus(response *Response) *failure {
-	seconds, _ := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 31)
 	reason := fmt.Sprint("status ", response.Status, " from a proxy")
 	if response.IsFromNode {
 		reason = fmt.Sprintf("status %d: %.300s", response.Status, response.Body)
 	}
-	return &failure{serverError, reason, time.Duration(seconds) * time.Second, response.Status != http.StatusServiceUnavailable}
+	mayHaveApplied := response.Status >= 500 && response.Status != http.StatusServiceUnavailable
+	return &failure{serverError, reason, parseRetryAfter(response.Header.Get("Retry-After")), mayHaveApplied}
+}
+
+// parseRetryAfter reads seconds or a date.
+func parseRetryAfter(value string) time.Duration {
+	const waitMax = math.MaxInt32 * time.Second
+	if date, err := http.ParseTime(value); err == nil {
+		return min(max(time.Until(date), 0), waitMax)
+	}
+	seconds, _ := strconv.ParseUint(value, 10, 31)
+	return time.Duration(seconds) * time.Second
 }
 
 // failureOfError blames the node only for what is known to come from the other side.

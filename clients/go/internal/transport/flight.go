@@ -36,7 +36,7 @@ func (f *flight) run() {
 		return err
 	})
 
-	isRefused := isBatch && whole != nil && whole.Status < 500
+	isRefused := isBatch && whole != nil && call.isFinal(whole.Status)
 	q.update(func() {
 		f.release()
 		q.inFlight--

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -52,6 +53,15 @@ func (c *Call) AwaitLastTry() {
 	}
 }
 
+// isFinal returns whether a status ends the call. A balancer sheds load with 408 or 429, so calls on keys, leases and
+// messages retry these. To a check, 429 is a decision.
+func (c *Call) isFinal(status int) bool {
+	if status == http.StatusRequestTimeout || status == http.StatusTooManyRequests {
+		return c.Kind != Lease && !strings.HasPrefix(c.Path, "/v1/idempotency") && !strings.HasSuffix(c.Path, "/msg")
+	}
+	return status < 500
+}
+
 // A Response is that of a single call, or one line of the response to a batch.
 type Response struct {
 	Status int
@@ -93,7 +103,7 @@ func (t *Transport) CloseIdle() {
 	}
 }
 
-// Do tries one node after the other, until a response has a status below 500 or the deadline passes.
+// Do tries one node after the other, until a response is final or the deadline passes.
 func (t *Transport) Do(ctx context.Context, call *Call, deadline time.Duration) (*Response, error) {
 	limited, cancel := context.WithTimeout(ctx, deadline+call.Wait)
 	defer cancel()
@@ -101,7 +111,7 @@ func (t *Transport) Do(ctx context.Context, call *Call, deadline time.Duration) 
 	first, backoff, reason := t.firstNode(call), backoffFirst, "no response before the deadline"
 	for tries := 0; ; tries++ {
 		response, failed := t.try(limited, call, (first+tries)%len(t.nodes), min(deadline, TryMax))
-		if failed == nil && response.Status < 500 {
+		if failed == nil && call.isFinal(response.Status) {
 			return response, nil
 		} else if failed == nil {
 			failed = failureOfStatus(response)
@@ -153,7 +163,7 @@ func (t *Transport) try(ctx context.Context, call *Call, index int, timeout time
 	if failed == nil || failed.mayHaveApplied {
 		call.Tries++
 	}
-	if failed == nil && response.Status < 500 {
+	if failed == nil && call.isFinal(response.Status) {
 		t.leaders.learn(call.Topic, index, response.Header)
 	}
 	return response, failed

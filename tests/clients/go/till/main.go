@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"database/sql"
@@ -78,6 +79,18 @@ func insert(r *http.Request) (made payment, err error) {
 		err = errors.New("the work fails")
 	case "break off":
 		panic(http.ErrAbortHandler)
+	case "straggle":
+		// Another goroutine goes on with the transaction while the work fails.
+		go func() {
+			for failures := 0; failures < 100; {
+				if _, err := tx.Exec("INSERT INTO payments (ref) VALUES ($1)", made.Ref); err != nil {
+					failures++
+				}
+			}
+			log.Print("the straggler has ended")
+		}()
+		_, _ = tx.Exec("SELECT pg_sleep(0.05)")
+		err = errors.New("the work fails")
 	case "commit":
 		// The guard makes this fail, and a careless handler goes on.
 		_ = tx.Commit()
@@ -103,6 +116,22 @@ func pay(w http.ResponseWriter, r *http.Request) {
 		status = http.StatusNotFound
 	case "keep":
 		attempt.Keep()
+	case "stream", "stream and fail":
+		w.WriteHeader(status)
+		must(w.Write(bytes.Repeat([]byte(" "), 300_000)))
+		if r.Header.Get("x-then") == "stream and fail" {
+			attempt.Fail(errors.New("the work fails"))
+		} else {
+			must(0, json.NewEncoder(w).Encode(made))
+		}
+		return
+	case "hijack":
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err == nil {
+			err = conn.Close()
+		}
+		attempt.Fail(err)
+		return
 	case "linger":
 		<-r.Context().Done()
 	}
