@@ -23,7 +23,7 @@ use super::{WAIT_MAX, axum_app, bank::Bank, eventually, go, node, python, succee
 /// the middleware.
 const GUNICORN: &str =
     "gunicorn --preload --workers 4 --backlog 8192 --timeout 300 --no-control-socket --bind 127.0.0.1:PORT";
-const UVICORN: &str = "uvicorn --no-access-log --lifespan off --port PORT";
+pub const UVICORN: &str = "uvicorn --no-access-log --lifespan off --port PORT";
 const NEXT: &str = "../node_modules/next/dist/bin/next";
 /// The name of each application, and the arguments of its Python module.
 const PYTHON: [(&str, &str, &str); 5] = [
@@ -65,35 +65,48 @@ pub async fn start_all(cluster: &Cluster, javascript: &Path) -> Vec<App> {
 }
 
 impl App {
-    pub async fn start(name: &'static str, cluster: &Cluster, nodes: Vec<String>, javascript: &Path) -> App {
-        let (bank, port) = (Bank::start().await, free_port());
+    /// Returns an application with a bank and a port, but without a server.
+    pub async fn new(name: &'static str) -> App {
         // A server may close an idle connection just when a request is sent.
         let http = Client::builder().no_proxy().pool_max_idle_per_host(0).redirect(Policy::none());
         let http = http.timeout(WAIT_MAX).build().unwrap();
+        App { name, bank: Bank::start().await, port: free_port(), http, server: None, _axum: None }
+    }
+
+    pub async fn start(name: &'static str, cluster: &Cluster, nodes: Vec<String>, javascript: &Path) -> App {
+        let mut app = App::new(name).await;
         if name == "axum" {
-            let axum = axum_app::start(port, nodes, bank.url.clone());
-            return App { name, bank, port, http, server: None, _axum: Some(axum) };
+            app._axum = Some(axum_app::start(app.port, nodes, app.bank.url.clone()));
+            return app;
         }
-        let mut app = App { name, bank, port, http, server: None, _axum: None };
-        let port = port.to_string();
-        let variables = [("NAME", name), ("PORT", &port), ("BANK", &app.bank.url), ("NEXT_TELEMETRY_DISABLED", "1")];
-        let mut command = match PYTHON.iter().find(|(known, ..)| *known == name) {
+        let port = app.port.to_string();
+        let command = match PYTHON.iter().find(|(known, ..)| *known == name) {
             Some((_, server, module)) => python(cluster, server.replace("PORT", &port).split(' ').chain([*module])),
             None if name == "next" => {
-                succeeds(node(cluster, javascript, [NEXT, "build", "apps/next"]).envs(variables)).await;
+                succeeds(node(cluster, javascript, [NEXT, "build", "apps/next"]).envs(app.variables())).await;
                 node(cluster, javascript, [NEXT, "start", "apps/next", "--hostname", "127.0.0.1"])
             }
             None if name == "go" => Command::new(go::build("shop", cluster.dir()).await),
             None => node(cluster, javascript, [format!("apps/{name}.mjs")]),
         };
-        let log = cluster.dir().join(format!("{name}.log"));
+        app.run(command, cluster, &nodes).await
+    }
+
+    /// Starts the server process, and waits until it listens.
+    pub async fn run(mut self, mut command: Command, cluster: &Cluster, nodes: &[String]) -> App {
+        let log = cluster.dir().join(format!("{}.log", self.name));
         let file = File::create(&log).unwrap();
-        command.env("ONCEWARD_NODES", nodes.join(" ")).envs([go::HALT_ON_RACE]);
-        command.envs(variables).stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).process_group(0);
-        app.server = Some((command.spawn().unwrap(), log));
-        let api = ApiClient::new(format!("http://127.0.0.1:{port}"));
-        eventually(&format!("{name} listens"), async || api.try_get("/ping").await.ok()).await;
-        app
+        command.env("ONCEWARD_NODES", nodes.join(" ")).envs([go::HALT_ON_RACE]).envs(self.variables());
+        command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).process_group(0);
+        self.server = Some((command.spawn().unwrap(), log));
+        let api = ApiClient::new(format!("http://127.0.0.1:{}", self.port));
+        eventually(&format!("{} listens", self.name), async || api.try_get("/ping").await.ok()).await;
+        self
+    }
+
+    fn variables(&self) -> [(&'static str, String); 4] {
+        let (name, port, bank) = (self.name.to_owned(), self.port.to_string(), self.bank.url.clone());
+        [("NAME", name), ("PORT", port), ("BANK", bank), ("NEXT_TELEMETRY_DISABLED", "1".to_owned())]
     }
 
     pub fn request(&self, method: Method, target: &str) -> RequestBuilder {

@@ -16,6 +16,7 @@ mod receipts;
 mod rust;
 mod rust_leases;
 mod scenarios;
+mod shedding;
 
 use std::{
     env,
