@@ -3,7 +3,10 @@
 //! A key must not stay held for work that never began, and finished work must be recorded. So these steps continue in
 //! the background if the caller is cancelled, its deadline passes or its runtime shuts down.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use tokio::{
@@ -13,15 +16,18 @@ use tokio::{
 use tracing::{error, warn};
 
 use crate::{
-    Answer, Begin, Ended, Error, Onceward,
-    calls::{ApiCall, OutcomeTracker},
-    transport::BEGIN,
+    Answer, Begin, Ended, Error, OnLeaseExpiry, Onceward, calls::ApiCall, keys::with_application, transport::BEGIN,
 };
 
 /// How long a step is retried in the background. By then, any shard that can elect a leader has done so.
 pub(crate) const BACKGROUND_RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a handler's lease is renewed. After that, the key of a hung handler is subject to `on_lease_expiry`.
 pub(crate) const RENEW_MAX: Duration = Duration::from_secs(600);
+/// The shortest lease that a node grants.
+const LEASE_MIN: Duration = Duration::from_millis(100);
+/// The largest response body that a cluster stores.
+pub(crate) const BODY_BYTES_MAX: usize = 256 << 10;
+const ABANDON: &str = "/v1/idempotency/abandon";
 /// How long a single `begin` call long-polls on its node for another attempt to finish.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 /// The shortest time between two `begin` calls, in case a node doesn't long-poll.
@@ -60,33 +66,40 @@ pub(crate) enum CompletionOutcome {
 struct PendingBegin<'a> {
     onceward: &'a Onceward,
     begin: &'a Begin<'a>,
-    tracker: OutcomeTracker,
+    may_hold_key: AtomicBool,
+}
+
+impl PendingBegin<'_> {
+    /// Frees the key if the attempt has it, and retires its id, so that a `begin` that is still in flight takes nothing.
+    /// The receiver learns when that has ended.
+    fn spawn_abandon(&self) -> oneshot::Receiver<()> {
+        let (onceward, (done, ended)) = (self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX), oneshot::channel());
+        let Begin { account, key, attempt_id, .. } = self.begin;
+        let body = json!({ "account": account, "key": key, "attempt_id": attempt_id });
+        let (account, key) = ((*account).to_owned(), (*key).to_owned());
+        self.onceward.spawn_release(async move {
+            let _done = done;
+            let answer = onceward.call(&ApiCall::post(&account, ABANDON, &body)).await;
+            if let Err(error) = answer.and_then(|answer| answer.parse_ended()) {
+                error!(account, key, %error, "an idempotency key may stay open");
+            }
+        });
+        ended
+    }
 }
 
 impl Drop for PendingBegin<'_> {
     fn drop(&mut self) {
-        if !*self.tracker.is_unclear.get_mut() {
-            return;
+        if *self.may_hold_key.get_mut() {
+            self.spawn_abandon();
         }
-        let onceward = self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX);
-        let (account, key, body) = (self.begin.account.to_owned(), self.begin.key.to_owned(), self.begin.body());
-        let in_flight = self.tracker.in_flight.clone();
-        self.onceward.spawn_release(async move {
-            // Wait for the tries in flight. One that arrived after the key was freed would acquire it again.
-            in_flight.closed().await;
-            // Repeat the `begin` to learn the token. The same attempt id gets the same token again.
-            let begun = onceward.call(&ApiCall::post(&account, BEGIN, &body)).await;
-            if let Ok(token) = begun.and_then(|answer| answer.token()) {
-                HeldKey { onceward, account, key, token }.abandon().await;
-            }
-        });
     }
 }
 
 impl Onceward {
     /// Begins a key, and waits up to `wait` for another attempt to finish. Each call to the nodes has its own deadline.
     pub(crate) async fn acquire(&self, begin: &Begin<'_>, wait: Duration) -> Result<Answer, Error> {
-        let pending = PendingBegin { onceward: self, begin, tracker: OutcomeTracker::default() };
+        let pending = PendingBegin { onceward: self, begin, may_hold_key: AtomicBool::new(false) };
         let (started, mut body, mut step) = (Instant::now(), begin.body(), Duration::ZERO);
         loop {
             let waiter = (!step.is_zero()).then(|| WAITERS.try_acquire());
@@ -95,13 +108,23 @@ impl Onceward {
             }
             body["wait_ms"] = json!(step.as_millis() as u64);
             let mut call = ApiCall::post(begin.account, BEGIN, &body);
-            (call.wait, call.tracker) = (step, Some(&pending.tracker));
+            (call.wait, call.is_outcome_unknown) = (step, Some(&pending.may_hold_key));
             let answer = self.call(&call).await?;
             step = wait.saturating_sub(started.elapsed()).min(WAIT_STEP);
-            if answer.status != 409 || answer.error_body().code != "in_progress" || step.is_zero() {
-                return Ok(answer);
+            match (answer.status, answer.error_body().code.as_str()) {
+                (409, "in_progress") if !step.is_zero() => tokio::time::sleep(POLL_MIN).await,
+                (200 | 201, _) => {
+                    pending.may_hold_key.store(false, Relaxed);
+                    return Ok(answer);
+                }
+                // The lease that has ended may be this attempt's own. Only the caller's retry can tell.
+                (409, "indeterminate") if pending.may_hold_key.swap(false, Relaxed) => {
+                    self.transport.timeout_after(self.deadline, pending.spawn_abandon()).await;
+                    let reason = "the lease of the key may have ended before its work began";
+                    return Err(Error::Unavailable(reason.to_owned()));
+                }
+                _ => return Ok(answer),
             }
-            tokio::time::sleep(POLL_MIN).await;
         }
     }
 
@@ -111,23 +134,45 @@ impl Onceward {
 }
 
 /// A guard for the task that renews a lease. Dropping it stops the renewal.
-pub(crate) struct RenewalGuard(JoinHandle<()>);
+pub(crate) struct RenewalGuard {
+    /// The task, and the channel whose end stops it between two renewals.
+    running: Option<(JoinHandle<()>, oneshot::Sender<()>)>,
+    /// The key whose lease ends when the guard is dropped.
+    ending: Option<HeldKey>,
+}
+
+impl RenewalGuard {
+    /// Keeps the lease from ending early, because its key is about to be completed or freed.
+    pub(crate) fn keep_lease(&mut self) {
+        self.ending = None;
+    }
+}
 
 impl Drop for RenewalGuard {
     fn drop(&mut self) {
-        self.0.abort();
+        let Some((task, stop)) = self.running.take() else { return };
+        let Some(held) = self.ending.take() else { return task.abort() };
+        drop(stop);
+        held.onceward.clone().spawn_tracked(async move {
+            // A renewal that arrived later would undo this call. If the call fails, a retry waits for the whole lease.
+            let _ = task.await;
+            let _ = held.onceward.extend(&held.account, &held.key, held.token, LEASE_MIN).await;
+        });
     }
 }
 
 impl HeldKey {
     /// Renews the lease at every third of its length, so that one renewal may fail. It stops after `time`. Without a
     /// `time`, it logs a warning after [`RENEW_MAX`] and continues.
-    pub(crate) fn spawn_lease_renewal(&self, lease: Duration, time: Option<Duration>) -> RenewalGuard {
-        let (held, started) = (self.clone(), Instant::now());
-        RenewalGuard(self.onceward.transport.spawn(async move {
+    ///
+    /// If the work fails, panics or is dropped, the guard ends a lease that may be taken over, so that a retry runs at
+    /// once.
+    pub(crate) fn spawn_lease_renewal(&self, begin: &Begin<'_>, time: Option<Duration>) -> RenewalGuard {
+        let (held, lease, started, (stop, mut stopped)) =
+            (self.clone(), begin.lease, Instant::now(), oneshot::channel());
+        let task = self.onceward.transport.spawn(async move {
             let mut end = time.unwrap_or(RENEW_MAX);
-            loop {
-                tokio::time::sleep(lease / 3).await;
+            while tokio::time::timeout(lease / 3, &mut stopped).await.is_err() {
                 if started.elapsed() >= end {
                     if time.is_some() {
                         return warn!(
@@ -144,7 +189,9 @@ impl HeldKey {
                     Err(error) => warn!(%error, "the lease of an idempotency key was not renewed"),
                 }
             }
-        }))
+        });
+        let ending = (begin.on_lease_expiry == OnLeaseExpiry::Takeover).then(|| self.clone());
+        RenewalGuard { running: Some((task, stop)), ending }
     }
 
     /// Stores the response and publishes the messages.
@@ -163,9 +210,7 @@ impl HeldKey {
     async fn try_abandon(self) -> Result<Ended, Error> {
         let HeldKey { onceward, account, key, token } = &self;
         let body = json!({ "account": account, "key": key, "token": token, "retire": true });
-        let answer = onceward.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?;
-        let is_older_cluster = answer.status == 400 || answer.error_body().code == "conflict";
-        if is_older_cluster { onceward.abandon(account, key, *token).await } else { answer.parse_ended() }
+        onceward.call(&ApiCall::post(account, ABANDON, &body)).await?.parse_ended()
     }
 
     /// Runs `step` in its own task. If the nodes don't respond in time, the caller gets the error, and the task keeps
@@ -189,12 +234,13 @@ impl HeldKey {
         result_receiver.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
     }
 
-    /// Completes the key. If the node rejects the response or the messages, it retries without that part, so that the
-    /// key is completed in any case.
+    /// Completes the key. If a node's error names the response or some messages, it retries without those. Any other
+    /// refusal is an error.
     async fn try_complete(self, response: Value, messages: Vec<Value>) -> Result<CompletionOutcome, Error> {
         let HeldKey { onceward, account, key, token } = self;
-        let (mut completed, mut has_messages) = (CompletionOutcome::Stored, !messages.is_empty());
+        let mut completed = CompletionOutcome::Stored;
         let status = response["status"].as_u64().and_then(|status| u16::try_from(status).ok());
+        let messages: Value = messages.into_iter().map(|message| with_application(message, &account)).collect();
         let mut body =
             json!({ "account": account, "key": key, "token": token, "response": response, "messages": messages });
         loop {
@@ -204,11 +250,13 @@ impl HeldKey {
                 Ok(Ended::Fenced) => return Ok(CompletionOutcome::Fenced),
                 Err(error) => error,
             };
-            let blames_response = answer.error_body().errors.iter().any(|error| error.field.starts_with("response"));
-            if has_messages && !(blames_response && completed == CompletionOutcome::Stored) {
-                error!(account, key, %error, "the events of an idempotency key are not published");
-                (body["messages"], has_messages) = (json!([]), false);
-            } else if completed == CompletionOutcome::Stored && matches!(answer.status, 400 | 413) {
+            let errors = answer.error_body().errors;
+            let blames = |part: &str| errors.iter().any(|error| error.field.split('.').next() == Some(part));
+            let messages = body["messages"].as_array_mut().expect("it was built as a list");
+            if let Some(index) = (0..messages.len()).find(|index| blames(&format!("messages[{index}]"))) {
+                error!(account, key, %error, "an event of an idempotency key is not published");
+                messages.remove(index);
+            } else if completed == CompletionOutcome::Stored && blames("response") {
                 warn!(account, key, %error, "the response of an idempotency key is not kept");
                 let status = status.filter(|status| *status < 600).unwrap_or(500);
                 (body["response"], completed) = (unstorable_result_placeholder(status), CompletionOutcome::NotKept);

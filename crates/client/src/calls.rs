@@ -10,7 +10,6 @@ use std::{
 
 use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::Value;
-use tokio::sync::watch;
 
 use crate::{
     Answer, Error, Onceward,
@@ -43,20 +42,13 @@ pub(crate) struct ApiCall<'a> {
     content_type: &'static str,
     /// How long the node should wait for another attempt to finish. Each try's timeout is extended by that much.
     pub wait: Duration,
-    pub tracker: Option<&'a OutcomeTracker>,
+    /// Is true while a try is in flight, and stays so if one may have taken effect without a final response. It outlives
+    /// the call, for cleaning up after a caller that is cancelled.
+    pub is_outcome_unknown: Option<&'a AtomicBool>,
     /// Whether to fail at once, instead of waiting again, at a node that has already been silent for the check's whole
     /// timeout.
     pub skips_silent: bool,
     tries: AtomicUsize,
-}
-
-/// Tracks whether a call's tries may have taken effect, for cleaning up after its caller is cancelled.
-#[derive(Default)]
-pub(crate) struct OutcomeTracker {
-    /// Whether a try may have taken effect without a final response.
-    pub is_unclear: AtomicBool,
-    /// Has a receiver for each try that is queued or in flight.
-    pub in_flight: watch::Sender<()>,
 }
 
 impl<'a> ApiCall<'a> {
@@ -69,7 +61,7 @@ impl<'a> ApiCall<'a> {
             body,
             content_type: "application/json",
             wait: Duration::ZERO,
-            tracker: None,
+            is_outcome_unknown: None,
             skips_silent: false,
             tries,
         }
@@ -113,7 +105,7 @@ impl<'a> ApiCall<'a> {
     }
 
     fn set_outcome_unknown(&self, is_unclear: bool) -> bool {
-        self.tracker.is_some_and(|tracker| tracker.is_unclear.swap(is_unclear, Relaxed))
+        self.is_outcome_unknown.is_some_and(|flag| flag.swap(is_unclear, Relaxed))
     }
 }
 
@@ -135,12 +127,12 @@ impl Onceward {
                 if call.batch_kind().is_some() { self.deadline } else { tries.time_left().saturating_sub(call.wait) };
             let tried = self.try_next_node(&mut last_node, call, left.min(TRY_TIMEOUT));
             let failed = match self.transport.timeout_after(tries.time_left(), tried).await {
-                Some(Ok(Ok(answer))) if answer.status < 500 => {
-                    call.set_outcome_unknown(false);
+                Some(Ok(Ok(answer))) if !answer.is_retryable(call.path) => {
+                    call.set_outcome_unknown(was_unclear);
                     return Ok(answer);
                 }
                 Some(Ok(Ok(answer))) => {
-                    call.set_outcome_unknown(was_unclear || answer.status != 503);
+                    call.set_outcome_unknown(was_unclear || answer.may_have_applied());
                     RetryableError::from(&answer)
                 }
                 Some(Ok(Err(failure))) => {
@@ -170,14 +162,12 @@ impl Onceward {
         call.tries.fetch_add(1, Relaxed);
         let tried = match (call.batch_kind(), &call.body) {
             (Some(kind), Some(body)) => {
-                let _in_flight = call.tracker.map(|tracker| tracker.in_flight.subscribe());
                 let request = BatchableRequest {
                     kind,
                     body: body.clone(),
                     route,
                     call_options: terms,
                     skips_silent: call.skips_silent,
-                    _in_flight,
                 };
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
@@ -194,7 +184,9 @@ impl Onceward {
         }
         let (node, outcome) = tried.ok_or(Overloaded)?;
         *last_node = Some(node);
-        if let Ok(answer @ Answer { status: ..500, .. }) = &outcome {
+        if let Ok(answer) = &outcome
+            && !answer.is_retryable(call.path)
+        {
             self.leaders().update_from_headers(call.routing_key, node, &answer.headers);
         }
         Ok(outcome)

@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -38,7 +37,7 @@ pub struct Begin<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnLeaseExpiry {
-    /// The next attempt takes the key over. Choose this if the work is safe to run again, for example because it checks
+    /// The next attempt with this setting takes the key over. Choose this if the work is safe to run again, for example because it checks
     /// the fencing token.
     Takeover,
     /// The key becomes indeterminate, and no attempt gets it until a person has settled it.
@@ -123,6 +122,7 @@ impl Onceward {
     }
 
     /// Stores the response and publishes the message to the account's endpoints. Either both happen or neither does.
+    /// The account's application is created if need be.
     pub async fn complete(
         &self,
         account: &str,
@@ -131,26 +131,14 @@ impl Onceward {
         response: &StoredResponse,
         message: Option<Value>,
     ) -> Result<Ended, Error> {
-        let messages = Vec::from_iter(message);
+        let messages = Vec::from_iter(message.map(|message| with_application(message, account)));
         let body =
             json!({ "account": account, "key": key, "token": token, "response": response, "messages": messages });
         self.send_completion(account, &body).await?.parse_ended()
     }
 
-    /// Sends a completion. If it has the account's first message, this creates the account's application and sends it
-    /// again.
+    /// Sends a completion. A long response body is sent raw, unless an older node or a proxy rejects that.
     pub(crate) async fn send_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
-        let answer = self.post_completion(account, body).await?;
-        if answer.status != 404 {
-            return Ok(answer);
-        }
-        let app = json!({ "name": account, "uid": account });
-        let created = self.request(Method::POST, "/api/v1/app?get_if_exists=true", Some(&app)).await?;
-        if matches!(created.status, 200 | 201) { self.post_completion(account, body).await } else { Ok(created) }
-    }
-
-    /// Posts a completion. A long response body is sent raw, unless an older node or a proxy rejects that.
-    async fn post_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
         let response = &body["response"];
         if let Some(text) = response["body"].as_str()
             && text.len() > BATCHED_BYTES_MAX
@@ -173,6 +161,14 @@ impl Onceward {
         let body = json!({ "account": account, "key": key, "token": token });
         self.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?.parse_ended()
     }
+}
+
+/// Makes a message create the account's application if that doesn't exist, unless it describes one itself.
+pub(crate) fn with_application(mut message: Value, account: &str) -> Value {
+    if message.is_object() && message["application"].is_null() {
+        message["application"] = json!({ "name": account, "uid": account });
+    }
+    message
 }
 
 /// Copies an object without one of its members.

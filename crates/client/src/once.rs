@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward, StoredResponse,
-    attempts::{CompletionOutcome, HeldKey, NOT_KEPT_HEADER, unstorable_result_placeholder},
+    attempts::{BODY_BYTES_MAX, CompletionOutcome, HeldKey, NOT_KEPT_HEADER, unstorable_result_placeholder},
     new_id,
 };
 
@@ -45,7 +45,8 @@ pub struct Outcome<T> {
 /// The error of [`Onceward::once`].
 #[derive(Debug, thiserror::Error)]
 pub enum OnceError<E> {
-    /// The work failed. Unless `not_done` has freed the key, `on_lease_expiry` applies when its lease expires.
+    /// The work failed. Unless `not_done` has freed the key, it becomes indeterminate when its lease expires. With
+    /// [`OnLeaseExpiry::Takeover`], the work can run again at once.
     #[error("the work failed: {0}")]
     Work(E),
     #[error("an earlier attempt ended without an outcome, and a person must decide")]
@@ -161,23 +162,27 @@ impl Onceward {
             (422, "fingerprint_mismatch") => return Err(OnceError::OtherRequest),
             _ => return Err(answer.to_error().into()),
         };
-        let _renewal = held.spawn_lease_renewal(lease, renew_for);
+        let mut renewal = held.spawn_lease_renewal(&begin, renew_for);
         let written = serde_json::to_string(&work().await.map_err(|error| {
             *failed = Some(held.clone());
             OnceError::Work(error)
         })?);
+        renewal.keep_lease();
         let (response, value) = match written.and_then(|body| Ok((serde_json::from_str(&body)?, body))) {
-            Ok((value, body)) => (json!(StoredResponse::new(200, "application/json", body)), Ok(value)),
-            Err(error) => (unstorable_result_placeholder(200), Err(error)),
-        };
-        match (held.complete(response, Vec::new()).await?, value) {
-            (CompletionOutcome::Fenced, _) => Err(OnceError::Fenced),
-            (CompletionOutcome::NotKept, _) => Err(result_not_stored_error().into()),
-            (CompletionOutcome::Stored, Ok(value)) => Ok(Outcome { value, replayed: false }),
-            (CompletionOutcome::Stored, Err(error)) => {
-                let detail = format!("the work is done, but its result can't be stored as JSON: {error}");
-                Err(Error::Refused { status: 0, code: "not_json".to_owned(), detail }.into())
+            Ok((_, body)) if body.len() > BODY_BYTES_MAX => {
+                (unstorable_result_placeholder(200), Err(result_not_stored_error()))
             }
+            Ok((value, body)) => (json!(StoredResponse::new(200, "application/json", body)), Ok(value)),
+            Err(error) => {
+                let detail = format!("the work is done, but its result can't be stored as JSON: {error}");
+                let error = Error::Refused { status: 0, code: "not_json".to_owned(), detail };
+                (unstorable_result_placeholder(200), Err(error))
+            }
+        };
+        match held.complete(response, Vec::new()).await? {
+            CompletionOutcome::Fenced => Err(OnceError::Fenced),
+            CompletionOutcome::NotKept => Err(result_not_stored_error().into()),
+            CompletionOutcome::Stored => Ok(Outcome { value: value?, replayed: false }),
         }
     }
 }

@@ -25,8 +25,9 @@ pub struct BinaryAnswer {
 
 /// Calls any API that takes an `Idempotency-Key`, and retries with the same key and bytes until a response is final.
 ///
-/// It retries after a lost connection, and after 409, 425, 429 and 5xx unless they are replays. If the request has its
-/// own key or timeout, those are used, and the timeout applies to each try. A streaming body is read into memory first.
+/// It retries after a lost connection, and after 409, 425, 429 and 5xx unless they are replays, and honours
+/// `Retry-After`. If the request has its own key or timeout, those are used, and the timeout applies to each try. A
+/// streaming body is read into memory first.
 ///
 /// The response body is decoded as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
 pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {

@@ -125,8 +125,10 @@ impl Onceward {
             200 => return Ok(false),
             _ => return Err(answer.to_error().into()),
         };
-        let _renewal = held.spawn_lease_renewal(webhook.lease, Some(webhook.renew_for));
-        if let Err(error) = handler(event).await {
+        let mut renewal = held.spawn_lease_renewal(&begin, Some(webhook.renew_for));
+        let handled = handler(event).await;
+        renewal.keep_lease();
+        if let Err(error) = handled {
             held.abandon().await;
             return Err(WebhookError::Handler(error));
         }

@@ -3,25 +3,27 @@
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, resume_unwind},
-    sync::{Arc, Mutex, MutexGuard, Once},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use axum::{
-    body::{Body, Bytes},
+    body::{Body, Bytes, HttpBody},
     extract::{OriginalUri, Request},
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use futures::FutureExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::{error, warn};
 
 use super::{
     InnerService, RequestFn,
     admission::{Admission, request_admissions, waive_estimates},
-    call_inner, is_valid_status_code,
+    call_inner,
+    events::PendingEvents,
+    is_valid_status_code,
     problem::Problem,
     stored_response,
 };
@@ -35,6 +37,9 @@ use crate::{
 ///
 /// With a key, the handler runs in a task of its own, which [`Onceward::shutdown`] waits for. It has the request's span
 /// and extensions, but no task-locals of outer layers.
+///
+/// If a route has two layers, both must find the same account, and their options may differ only in `when` and
+/// `required`. Otherwise its requests with a key get 500. The outer layer's `when` can leave the route out.
 ///
 /// Invalid options cause a panic.
 #[derive(Clone)]
@@ -53,9 +58,6 @@ pub struct Idempotency {
     on_lease_expiry: OnLeaseExpiry,
     frees: Vec<u16>,
     max_body_bytes: usize,
-    /// The names of the explicitly set options that an outer layer would override, for a warning.
-    given: Vec<&'static str>,
-    warning: Arc<Once>,
 }
 
 type FingerprintFn = Arc<dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
@@ -70,13 +72,15 @@ pub struct Attempt {
 
 #[derive(Default)]
 struct AttemptState {
-    messages: Vec<Value>,
+    events: PendingEvents,
+    has_invalid_event: bool,
     is_released: bool,
     has_ended: bool,
 }
 
+/// The error of [`Attempt::publish`].
 #[derive(Debug, thiserror::Error)]
-#[error("the response of this attempt is already stored; publish events before the handler answers")]
+#[error("the event is not published: it is invalid, as the log explains, or the handler has already responded")]
 pub struct AttemptEnded;
 
 impl Attempt {
@@ -94,13 +98,20 @@ impl Attempt {
     }
 
     /// Publishes an event to the account's endpoints, in the same step that stores a response below 500.
+    ///
+    /// The payload must be an object. A request may publish 16 events, with 1 MiB of payloads in all. If a node would
+    /// refuse the event, this logs why and returns an error. The request can't succeed then: a status below 400 is
+    /// replaced by 500.
     pub fn publish(&self, event_type: &str, payload: &Value) -> Result<(), AttemptEnded> {
         let mut state = self.state();
         if state.has_ended {
             return Err(AttemptEnded);
         }
-        state.messages.push(json!({ "eventType": event_type, "payload": payload }));
-        Ok(())
+        state.events.add(event_type, payload).map_err(|reason| {
+            error!(account = self.account(), key = self.key(), event_type, reason, "an event is invalid");
+            state.has_invalid_event = true;
+            AttemptEnded
+        })
     }
 
     /// Declares that the handler had no effect. Its response is not stored, and a retry runs it again.
@@ -131,8 +142,6 @@ impl Idempotency {
             on_lease_expiry: OnLeaseExpiry::Hold,
             frees: vec![401, 429],
             max_body_bytes: 1 << 20,
-            given: Vec::new(),
-            warning: Arc::new(Once::new()),
         }
     }
 
@@ -141,10 +150,10 @@ impl Idempotency {
         Idempotency { when: Arc::new(when), ..self }
     }
 
-    /// Sets the name of this API. It is part of the fingerprint, so that APIs that share accounts never replay each
-    /// other's responses.
+    /// Sets the name of this API. If APIs share accounts, a key that one has used gets 422 at the others instead of a
+    /// replay.
     pub fn scope(self, scope: impl Into<String>) -> Idempotency {
-        Idempotency { scope: scope.into(), ..self.mark_option_set("scope") }
+        Idempotency { scope: scope.into(), ..self }
     }
 
     /// Sets whether a request without a key gets 400. By default, it passes.
@@ -160,37 +169,37 @@ impl Idempotency {
         let is_plain =
             !key_header.is_empty() && key_header.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         assert!(is_plain, "key_header must be a name of letters, digits and hyphens, like X-Idempotency-Key");
-        Idempotency { key_header, ..self.mark_option_set("key_header") }
+        Idempotency { key_header, ..self }
     }
 
     /// Sets a function that returns the bytes that must match in a retry, instead of the query and the body. The method
     /// and the path must always match. If it returns `None`, the query and the body are compared as usual.
     pub fn fingerprint(self, of: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
-        Idempotency { fingerprint: Some(Arc::new(of)), ..self.mark_option_set("fingerprint") }
+        Idempotency { fingerprint: Some(Arc::new(of)), ..self }
     }
 
     /// Sets how long the key stays held after this process dies. Default: 30 s.
     #[track_caller]
     pub fn lease(self, lease: Duration) -> Idempotency {
         assert!((100..=3_600_000).contains(&lease.as_millis()), "lease must be 100 ms to 1 hour");
-        Idempotency { lease, ..self.mark_option_set("lease") }
+        Idempotency { lease, ..self }
     }
 
     /// Sets how long a response is kept. Default: a day.
     #[track_caller]
     pub fn ttl(self, ttl: Duration) -> Idempotency {
         assert!((1_000..=365 * 86_400_000).contains(&ttl.as_millis()), "ttl must be 1 s to 365 days");
-        Idempotency { ttl, ..self.mark_option_set("ttl") }
+        Idempotency { ttl, ..self }
     }
 
     /// Sets how long a retry waits for the first request before it gets 409. Default: 5 s.
     pub fn wait(self, wait: Duration) -> Idempotency {
-        Idempotency { wait, ..self.mark_option_set("wait") }
+        Idempotency { wait, ..self }
     }
 
     /// Sets what happens to a key whose lease expires without an outcome. Default: [`OnLeaseExpiry::Hold`].
     pub fn on_lease_expiry(self, on_lease_expiry: OnLeaseExpiry) -> Idempotency {
-        Idempotency { on_lease_expiry, ..self.mark_option_set("on_lease_expiry") }
+        Idempotency { on_lease_expiry, ..self }
     }
 
     /// Sets the statuses which mean that the handler had no effect, and which therefore free the key. Default: 401 and
@@ -199,32 +208,24 @@ impl Idempotency {
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();
         assert!(frees.iter().all(is_valid_status_code), "frees must be a list of statuses, like [401, 429]");
-        Idempotency { frees, ..self.mark_option_set("frees") }
+        Idempotency { frees, ..self }
     }
 
     /// Sets the largest body of a request with a key. A larger one gets 413. Default: 1 MiB.
     pub fn max_body_bytes(self, max_body_bytes: usize) -> Idempotency {
-        Idempotency { max_body_bytes, ..self.mark_option_set("max_body_bytes") }
+        Idempotency { max_body_bytes, ..self }
     }
 
-    fn mark_option_set(mut self, option: &'static str) -> Idempotency {
-        self.given.push(option);
-        Idempotency { warning: Arc::new(Once::new()), ..self }
-    }
-
-    /// Warns once about options that have no effect, because an outer layer has already begun the key with its own.
-    fn warn_of_ignored_options(&self, outer: &Attempt, head: &Parts) {
-        if self.warning.is_completed() {
-            return;
-        }
+    /// Lets a request keep the attempt of an outer layer, if this layer would have begun the same one. Otherwise it frees
+    /// the key, so that the outer layer never has a response to replay for this route.
+    fn join_outer_attempt(&self, outer: &Attempt, head: &Parts) -> Result<(), Problem> {
         let other = &outer.layer;
-        let differences = [
+        let identity = |layer: &Idempotency| layer.fingerprint.as_ref().map(|of| Arc::as_ptr(of).cast::<()>());
+        let options = [
+            ("account", (self.account)(head).as_deref() != Some(outer.account())),
             ("scope", self.scope != other.scope),
             ("key_header", !self.key_header.eq_ignore_ascii_case(&other.key_header)),
-            (
-                "fingerprint",
-                !self.fingerprint.iter().zip(&other.fingerprint).any(|(own, other)| Arc::ptr_eq(own, other)),
-            ),
+            ("fingerprint", identity(self) != identity(other)),
             ("lease", self.lease != other.lease),
             ("ttl", self.ttl != other.ttl),
             ("wait", self.wait != other.wait),
@@ -232,19 +233,18 @@ impl Idempotency {
             ("frees", BTreeSet::from_iter(&self.frees) != BTreeSet::from_iter(&other.frees)),
             ("max_body_bytes", self.max_body_bytes != other.max_body_bytes),
         ];
-        let account = ((self.account)(head).as_deref() != Some(outer.account())).then_some("account");
-        let others = differences.into_iter().filter(|(name, differs)| *differs && self.given.contains(name));
-        let options = account.into_iter().chain(others.map(|(name, _)| name)).collect::<Vec<_>>().join(", ");
-        if !options.is_empty() {
-            self.warning.call_once(|| {
-                warn!(
-                    path = head.uri.path(),
-                    options,
-                    "an idempotency layer is inside another one, so these of its options are ignored: to apply them, give \
-                     the outer layer a `when` that leaves this route out"
-                );
-            });
+        let differences: Vec<_> = options.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect();
+        if differences.is_empty() {
+            return Ok(());
         }
+        error!(
+            path = head.uri.path(),
+            differences = differences.join(", "),
+            "a route has two idempotency layers that differ: give the outer layer a `when` that leaves the route out"
+        );
+        outer.release();
+        let detail = "not applied: the route has two idempotency layers that differ".to_owned();
+        Err(Problem { detail, ..Problem::handler_failed() })
     }
 
     pub(super) async fn handle_request(self: Arc<Self>, request: Request, next: InnerService) -> Response {
@@ -259,7 +259,7 @@ impl Idempotency {
             Ok(None) => return call_inner(next, Request::from_parts(head, body)).await,
             Err(problem) => return refuse(problem),
         };
-        let body = match self.read_body(body).await {
+        let body = match self.read_body(&head, body).await {
             Ok(body) => body,
             Err(problem) => return refuse(problem),
         };
@@ -275,8 +275,7 @@ impl Idempotency {
             return Ok(None);
         }
         if let Some(outer) = head.extensions.get::<Attempt>() {
-            self.warn_of_ignored_options(outer, head);
-            return Ok(None);
+            return self.join_outer_attempt(outer, head).map(|()| None);
         }
         let name = &self.key_header;
         let key = match head.headers.get_all(name).iter().collect::<Vec<_>>()[..] {
@@ -297,9 +296,27 @@ impl Idempotency {
         Ok(Some((account.ok_or_else(nobody)?, key.to_owned())))
     }
 
-    async fn read_body(&self, body: Body) -> Result<Bytes, Problem> {
-        match Limited::new(body, self.max_body_bytes).collect().await {
-            Ok(body) => Ok(body.to_bytes()),
+    /// Reads the whole body. If an outer layer has kept some of it, what is left can be the same for different requests,
+    /// so that is an error.
+    async fn read_body(&self, head: &Parts, body: Body) -> Result<Bytes, Problem> {
+        let headers = &head.headers;
+        let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
+        // Nobody knows the size of a chunked body before it is read.
+        let is_emptied = headers.contains_key(header::TRANSFER_ENCODING) && body.size_hint().exact() == Some(0);
+        // A layer that decompresses a body may leave its length as it is.
+        let is_cut = |body: &[u8]| {
+            Some(body.len()) < length && (body.is_empty() || !headers.contains_key(header::CONTENT_ENCODING))
+        };
+        match Limited::new(body, self.max_body_bytes).collect().await.map(|body| body.to_bytes()) {
+            Ok(body) if is_emptied || is_cut(&body) => {
+                error!(
+                    path = head.uri.path(),
+                    "the body of the request is gone, or a part of it: put the idempotency layer outside the one that \
+                     reads it, or let that pass on the body with its Content-Length"
+                );
+                Err(Problem::unavailable("the Idempotency-Key can't be checked now"))
+            }
+            Ok(body) => Ok(body),
             Err(error) if error.is::<LengthLimitError>() => {
                 let detail = format!("with an Idempotency-Key, the body may have {} bytes", self.max_body_bytes);
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
@@ -349,16 +366,19 @@ impl Idempotency {
             ));
         }
         let held = self.onceward.to_held_key(&begin, answer.token().map_err(|_| begin_refusal_to_problem(&answer))?);
-        let renewal = held.spawn_lease_renewal(lease, Some(RENEW_MAX));
+        let mut renewal = held.spawn_lease_renewal(&begin, Some(RENEW_MAX));
         let attempt = Attempt { held, layer: self.clone(), state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let handled =
             async { stored_response::capture(call_inner(next, Request::from_parts(head, body.into())).await).await };
-        let mut panic = None;
-        let (stored, response) = match AssertUnwindSafe(handled).catch_unwind().await {
-            Ok(Ok(captured)) => captured,
+        let outcome = AssertUnwindSafe(handled).catch_unwind().await;
+        renewal.keep_lease();
+        let ended = AttemptState { has_ended: true, ..AttemptState::default() };
+        let (state, mut panic) = (std::mem::replace(&mut *attempt.state(), ended), None);
+        let (stored, response) = match outcome {
+            Ok(Ok(captured)) if !state.has_invalid_event || captured.1.status().as_u16() >= 400 => captured,
             outcome => {
                 panic = outcome.err();
                 let failed = || Problem::handler_failed().into_response();
@@ -367,7 +387,7 @@ impl Idempotency {
                     .unwrap_or_else(|_| (unstorable_result_placeholder(500), failed()))
             }
         };
-        let finished = self.complete_or_free_key(attempt, response.status(), stored).await;
+        let finished = self.complete_or_free_key(attempt.held, state, response.status(), stored).await;
         drop(renewal);
         if let Some(panic) = panic {
             resume_unwind(panic);
@@ -377,20 +397,25 @@ impl Idempotency {
 
     /// Completes or frees the key. The client gets the handler's response only afterwards, so that no retry can get a
     /// different one.
-    async fn complete_or_free_key(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
-        let ended = AttemptState { has_ended: true, ..AttemptState::default() };
-        let AttemptState { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
+    async fn complete_or_free_key(
+        &self,
+        held: HeldKey,
+        state: AttemptState,
+        status: StatusCode,
+        stored: Value,
+    ) -> Result<(), Problem> {
+        let mut messages = state.events.messages;
         // After these redirects, a client sends the same request with the same key to another target.
         let is_redirect = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
-        let frees = is_released || is_redirect || self.frees.contains(&status.as_u16());
+        let frees = state.is_released || is_redirect || self.frees.contains(&status.as_u16());
         if (frees || status.is_server_error()) && !std::mem::take(&mut messages).is_empty() {
             warn!(%status, "the events of a request that did not succeed are not published");
         }
         if frees {
-            attempt.held.abandon().await;
+            held.abandon().await;
             return Ok(());
         }
-        match attempt.held.complete(stored, messages).await {
+        match held.complete(stored, messages).await {
             Ok(CompletionOutcome::Stored | CompletionOutcome::NotKept) => Ok(()),
             // Another attempt took over, or a person settled the key. Their response is the valid one.
             Ok(CompletionOutcome::Fenced) => Err(Problem::in_progress()),

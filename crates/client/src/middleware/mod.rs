@@ -4,6 +4,7 @@ mod address;
 mod admission;
 mod checker;
 mod denial_cache;
+mod events;
 mod idempotency;
 mod policies;
 mod problem;

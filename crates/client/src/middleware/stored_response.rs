@@ -12,10 +12,8 @@ use hyper::body::Frame;
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
-use crate::attempts::{NOT_KEPT_HEADER, unstorable_result_placeholder};
+use crate::attempts::{BODY_BYTES_MAX, NOT_KEPT_HEADER, unstorable_result_placeholder};
 
-/// The largest response body that a cluster stores.
-const BODY_BYTES_MAX: usize = 256 << 10;
 /// The most headers that a cluster stores, and their largest total size.
 const HEADERS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 8 << 10;
@@ -34,6 +32,9 @@ const UNSTORED_HEADERS: [&str; 10] = [
 ];
 const UNSTORED_HEADER_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
 const CORS_PREFIX: &str = "access-control-";
+/// JSON has only text. The values of a header that is not UTF-8 are stored as Latin-1, and this header lists such names
+/// with commas.
+const LATIN1_HEADER: &str = "onceward-latin1";
 
 /// Buffers the body, up to the size that can be stored. Returns the value to store, and the response for the client.
 pub(super) async fn capture(response: Response) -> Result<(Value, Response), axum::Error> {
@@ -53,10 +54,10 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
             ));
         }
     }
-    let stored = match (headers_to_store(&head.headers), str::from_utf8(&first)) {
-        (None, _) => unstorable_result_placeholder(status),
-        (Some(headers), Ok(text)) => json!({ "status": status, "headers": headers, "body": text }),
-        (Some(headers), Err(_)) => {
+    let headers = headers_to_store(&head.headers);
+    let stored = match str::from_utf8(&first) {
+        Ok(text) => json!({ "status": status, "headers": headers, "body": text }),
+        Err(_) => {
             json!({ "status": status, "headers": headers, "body": STANDARD.encode(&first), "body_encoding": "base64" })
         }
     };
@@ -76,8 +77,7 @@ fn prepend_to_stream(
     Body::new(StreamBody::new(stream::iter([Ok(Frame::data(first.into()))]).chain(rest)))
 }
 
-/// Returns the headers to store, or `None` if a value is not UTF-8.
-fn headers_to_store(headers: &HeaderMap) -> Option<Map<String, Value>> {
+fn headers_to_store(headers: &HeaderMap) -> Map<String, Value> {
     let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     // Drop the CORS headers if they might exceed the limits. A replay without them is better than no replay.
     let keeps_cors = headers.len() <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX;
@@ -86,11 +86,24 @@ fn headers_to_store(headers: &HeaderMap) -> Option<Map<String, Value>> {
             UNSTORED_HEADERS.contains(&name) || UNSTORED_HEADER_PREFIXES.iter().any(|start| name.starts_with(start));
         !is_unkept && (keeps_cors || !name.starts_with(CORS_PREFIX))
     };
-    let kept = headers.keys().filter(|name| is_kept(name.as_str())).map(|name| {
-        let values = headers.get_all(name).iter().map(|value| str::from_utf8(value.as_bytes()).ok());
-        Some((name.as_str().to_owned(), values.collect::<Option<Value>>()?))
-    });
-    kept.collect()
+    let (mut kept, mut in_latin1) = (Map::new(), Vec::new());
+    for name in headers.keys().map(HeaderName::as_str).filter(|name| is_kept(name)) {
+        let values = || headers.get_all(name).iter().map(HeaderValue::as_bytes);
+        let texts = values().map(|value| str::from_utf8(value).ok()).collect::<Option<Value>>().unwrap_or_else(|| {
+            in_latin1.push(name);
+            values().map(|value| value.iter().copied().map(char::from).collect::<String>()).collect()
+        });
+        kept.insert(name.to_owned(), texts);
+    }
+    if !in_latin1.is_empty() {
+        kept.insert(LATIN1_HEADER.to_owned(), in_latin1.join(",").into());
+    }
+    kept
+}
+
+/// Returns the values of a stored header, which is a string or a list of strings.
+fn stored_values(values: &Value) -> impl Iterator<Item = &str> {
+    values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice).iter().filter_map(Value::as_str)
 }
 
 /// Builds the replayed response for a retry that has the headers `retry`. The stored CORS headers are included only if
@@ -107,13 +120,17 @@ pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     let status = stored["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
     *response.status_mut() = status.unwrap_or_default();
     let headers = response.headers_mut();
+    let in_latin1: Vec<_> = stored_values(&stored["headers"][LATIN1_HEADER]).flat_map(|list| list.split(',')).collect();
     for (name, values) in stored["headers"].as_object().into_iter().flatten() {
+        let is_latin1 = in_latin1.contains(&name.as_str());
+        let bytes =
+            |text: &str| if is_latin1 { text.chars().map(|char| char as u8).collect() } else { Vec::from(text) };
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
-        let values = values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice);
-        for value in values.iter().filter_map(|value| HeaderValue::from_bytes(value.as_str()?.as_bytes()).ok()) {
+        for value in stored_values(values).filter_map(|text| HeaderValue::try_from(bytes(text)).ok()) {
             headers.append(name.clone(), value);
         }
     }
+    headers.remove(LATIN1_HEADER);
     let allowed = headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
     if !allowed.is_some_and(|allowed| allowed == "*" || Some(allowed) == retry.get(header::ORIGIN)) {
         let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(CORS_PREFIX)).cloned().collect();
@@ -137,7 +154,7 @@ mod tests {
             let other = |n| (format!("x-{n}").parse().unwrap(), "a".repeat(length).parse().unwrap());
             let mut headers: HeaderMap = (0..others).map(other).collect();
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-            assert_eq!(headers_to_store(&headers).unwrap().len(), kept);
+            assert_eq!(headers_to_store(&headers).len(), kept);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The fake cluster's idempotency keys. Their leases and results expire by the real clock.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     time::{Duration, Instant},
 };
 
@@ -13,6 +13,8 @@ use super::{FakeResponse, array_or_empty, problem_response, str_or_empty};
 pub(super) struct FakeKeys {
     records: HashMap<(String, String), KeyRecord>,
     tokens: HashMap<(String, String), u64>,
+    /// The ids of the attempts that may not begin their key again.
+    retired: HashMap<(String, String), HashSet<String>>,
 }
 
 struct KeyRecord {
@@ -26,7 +28,8 @@ impl FakeKeys {
     pub(super) fn begin(&mut self, body: &Value) -> FakeResponse {
         let (name, now) = (record_key(str_or_empty(&body["account"]), str_or_empty(&body["key"])), Instant::now());
         let token = self.tokens.entry(name.clone()).or_default();
-        match self.records.get(&name).filter(|known| known.completion.is_none() || now < known.ends_at) {
+        let is_retired = self.retired.get(&name).is_some_and(|ids| ids.contains(str_or_empty(&body["attempt_id"])));
+        match self.records.get_mut(&name).filter(|known| known.completion.is_none() || now < known.ends_at) {
             Some(known) if known.begin["fingerprint"] != body["fingerprint"] => {
                 return problem_response(422, "fingerprint_mismatch", "the key was used for another request");
             }
@@ -38,9 +41,11 @@ impl FakeKeys {
                     return problem_response(409, "in_progress", "another attempt holds the key");
                 }
             }
-            Some(known) if known.begin["on_lease_expiry"] == "hold" => {
+            Some(known) if known.begin["on_lease_expiry"] != "takeover" || body["on_lease_expiry"] != "takeover" => {
+                known.begin["on_lease_expiry"] = "hold".into();
                 return problem_response(409, "indeterminate", "an earlier attempt ended without an outcome");
             }
+            _ if is_retired => return problem_response(409, "fenced", "this attempt has abandoned the key"),
             _ => {
                 *token += 1;
                 let ends_at = expiry_instant(&body["lease_ms"], 30_000);
@@ -70,11 +75,28 @@ impl FakeKeys {
                 (200, json!({}))
             }
             _ => {
+                if let Some(id) = known.begin["attempt_id"].as_str().filter(|_| body["retire"] == true) {
+                    self.retired.entry(name.clone()).or_default().insert(id.to_owned());
+                }
                 self.records.remove(&name);
                 (200, json!({ "state": "abandoned" }))
             }
         };
         (reply, &[])
+    }
+
+    /// Handles an `abandon` that names an attempt instead of a token.
+    pub(super) fn abandon_attempt(&mut self, body: &Value) -> FakeResponse {
+        let name = record_key(str_or_empty(&body["account"]), str_or_empty(&body["key"]));
+        match self.records.get(&name) {
+            Some(known) if known.completion.is_some() && Instant::now() < known.ends_at => {
+                return problem_response(409, "already_completed", "the key has a response");
+            }
+            Some(known) if known.begin["attempt_id"] == body["attempt_id"] => drop(self.records.remove(&name)),
+            _ => {}
+        }
+        self.retired.entry(name).or_default().insert(str_or_empty(&body["attempt_id"]).to_owned());
+        (200, json!({ "state": "abandoned" }))
     }
 
     pub(super) fn delete(&mut self, account: &str, key: &str) -> FakeResponse {

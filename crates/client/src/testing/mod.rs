@@ -138,11 +138,10 @@ impl FakeState {
             }
             ("PUT", ["v1", "policies", policy]) => limits.put_policy(policies, policy, body),
             ("POST", ["v1", "idempotency", "begin"]) => keys.begin(body),
+            ("POST", ["v1", "idempotency", "abandon"]) if body["token"].is_null() => keys.abandon_attempt(body),
             ("POST", ["v1", "idempotency", call @ ("extend" | "abandon" | "complete")]) => {
                 let (reply, messages) = keys.handle_attempt_call(call, body);
                 for message in messages {
-                    // The client libraries create the application when a completion has messages, so do that here too.
-                    self.apps.insert(str_or_empty(&body["account"]).to_owned());
                     self.publish(str_or_empty(&body["account"]), message);
                 }
                 reply
@@ -158,13 +157,18 @@ impl FakeState {
     }
 
     fn publish(&mut self, app: &str, message: &Value) -> FakeResponse {
+        let mut message = message.clone();
+        if message.as_object_mut().and_then(|members| members.remove("application")).is_some_and(|it| it["uid"] == app)
+        {
+            self.apps.insert(app.to_owned());
+        }
         let id = &message["eventId"];
         let found = self.messages.iter().position(|(of, state)| of == app && !id.is_null() && state["eventId"] == *id);
         let index = found.unwrap_or_else(|| {
             self.messages.push((app.to_owned(), message.clone()));
             self.messages.len() - 1
         });
-        if self.messages[index].1 != *message {
+        if self.messages[index].1 != message {
             return problem_response(409, "conflict", "another message has this eventId");
         }
         (202, json!({ "id": format!("msg_{}", index + 1) }))

@@ -94,8 +94,10 @@ pub(super) fn find_broken_rule(state: &FakeState, method: &str, path: &[&str], b
                 (bytes <= 256 << 10, "a response has at most 256 KiB"),
             ]))
         }
-        ("POST", ["api", "v1", "app", app, "msg"]) => broken_message_rule(body)
-            .or(first_broken_rule([(state.apps.contains(*app), "the application must be created first")])),
+        ("POST", ["api", "v1", "app", app, "msg"]) => broken_message_rule(body).or(first_broken_rule([(
+            state.apps.contains(*app) || body["application"]["uid"] == *app,
+            "the application must be created first",
+        )])),
         _ => None,
     }
 }

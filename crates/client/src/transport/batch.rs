@@ -89,8 +89,8 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Queu
     let outcome = transport.nodes[node].run_with_health_tracking(call_options.timeout, exchange).await;
     let batch = open.into_iter().flatten();
     match outcome {
-        Ok(Answer { status: status @ ..500, .. }) if !is_single && status != 200 => {
-            return Some(RejectedBatch { node, status, batch: batch.collect() });
+        Ok(answer) if !is_single && answer.status != 200 && !answer.is_retryable(path) => {
+            return Some(RejectedBatch { node, status: answer.status, batch: batch.collect() });
         }
         _ => batch.for_each(|waiting| drop(waiting.caller.send((node, outcome.clone())))),
     }

@@ -5,7 +5,7 @@ use std::{
     io::{self, ErrorKind},
     iter::successors,
     net::{Ipv4Addr, UdpSocket},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use reqwest::header::RETRY_AFTER;
@@ -49,7 +49,7 @@ impl TransportFailure {
     pub(super) fn from_proxy_response(answer: &Answer) -> TransportFailure {
         let failed =
             RetryableError { reason: format!("status {} from a proxy", answer.status), ..RetryableError::from(answer) };
-        TransportFailure { cause: FailureCause::Proxy, failed, may_have_arrived: answer.status != 503 }
+        TransportFailure { cause: FailureCause::Proxy, failed, may_have_arrived: answer.may_have_applied() }
     }
 
     pub(super) fn with_node_name(mut self, node: &str) -> TransportFailure {
@@ -115,9 +115,36 @@ pub(crate) struct RetryableError {
 
 impl From<&Answer> for RetryableError {
     fn from(answer: &Answer) -> RetryableError {
-        let seconds = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        let retry_after = Duration::from_secs(seconds.unwrap_or(0).into());
-        RetryableError { retry_after, reason: format!("status {}", answer.status) }
+        let retry_after = answer.headers.get(RETRY_AFTER).and_then(|value| parse_retry_after(value.to_str().ok()?));
+        RetryableError { retry_after: retry_after.unwrap_or_default(), reason: format!("status {}", answer.status) }
+    }
+}
+
+/// Parses seconds or a date. Returns `None` for a date in the past.
+fn parse_retry_after(text: &str) -> Option<Duration> {
+    match text.parse::<u32>() {
+        Ok(seconds) => Some(Duration::from_secs(seconds.into())),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok(),
+    }
+}
+
+impl Answer {
+    /// Returns whether the call should be retried. A balancer sheds load with 408 or 429, so calls on keys, leases and
+    /// messages retry these. To a check, 429 is a decision.
+    pub(crate) fn is_retryable(&self, path: &str) -> bool {
+        match self.status {
+            408 | 429 => {
+                path.starts_with("/v1/idempotency")
+                    || path.ends_with("/msg")
+                    || matches!(path, "/v1/limits/extend" | "/v1/limits/settle")
+            }
+            status => status >= 500,
+        }
+    }
+
+    /// Returns whether a try with this retryable response may have taken effect.
+    pub(crate) fn may_have_applied(&self) -> bool {
+        self.status >= 500 && self.status != 503
     }
 }
 

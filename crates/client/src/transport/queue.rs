@@ -8,7 +8,7 @@ use std::{
 };
 
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::{Id, JoinSet},
     time::{Instant, sleep_until},
 };
@@ -36,9 +36,6 @@ pub(crate) struct BatchableRequest {
     pub call_options: CallOptions,
     /// Whether to fail at once at a node that has already been silent for the whole timeout.
     pub skips_silent: bool,
-    /// A guard that is dropped when the node has responded to this request, or its call has failed. The call continues
-    /// even if the caller is cancelled.
-    pub _in_flight: Option<watch::Receiver<()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod batches;
+mod keys;
 mod layers;
 mod log;
 mod mock;
@@ -22,6 +23,14 @@ const WAIT_MAX: Duration = Duration::from_secs(100);
 
 fn client(urls: &[&str]) -> Onceward {
     Onceward::new(urls.iter().copied()).unwrap().with_deadline(WAIT_MAX)
+}
+
+/// Serves a router until the test's runtime ends, and returns its URL.
+async fn serve(router: Router) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    url
 }
 
 fn header(head: &Parts, name: &str) -> Option<String> {

@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    panic::{AssertUnwindSafe, resume_unwind},
     pin::pin,
     sync::{
         Arc, Mutex,
@@ -11,7 +12,7 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Json, Router,
     body::Body,
     extract::Request,
     http::{StatusCode, Uri},
@@ -21,11 +22,15 @@ use futures::{FutureExt, future::BoxFuture};
 use onceward_client::{
     OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once_binary, testing::FakeCluster,
 };
-use serde_json::json;
-use tokio::{net::TcpListener, sync::Barrier, time::timeout};
+use serde_json::{Value, json};
+use tokio::{
+    net::TcpListener,
+    sync::{Barrier, Notify},
+    time::timeout,
+};
 use tower::ServiceExt;
 
-use crate::{WAIT_MAX, client};
+use crate::{WAIT_MAX, client, eventually, serve};
 
 #[tokio::test]
 async fn shutdown_waits_for_work_whose_caller_has_disconnected() {
@@ -75,10 +80,10 @@ async fn a_retry_takes_over_from_work_that_hangs() {
     let (onceward, gate) = (client(&[&cluster.url]), Barrier::new(2));
     (options.lease, options.renew_for) = (Duration::from_secs(1), Some(Duration::from_millis(500)));
     options.on_lease_expiry = OnLeaseExpiry::Takeover;
-    let retry = gate.wait().then(|_| onceward.once("ann", "k", async || Ok::<_, ()>(2)));
+    let retry = gate.wait().then(|_| onceward.once_outcome("ann", "k", &options, async || Ok::<_, ()>(2)));
     tokio::select! {
         _ = onceward.once_outcome("ann", "k", &options, || gate.wait().then(|_| pending::<Result<u8, ()>>())) => panic!("it ends"),
-        retried = timeout(WAIT_MAX, retry) => assert_eq!(retried.unwrap().unwrap(), 2),
+        retried = timeout(WAIT_MAX, retry) => assert_eq!(retried.unwrap().unwrap().value, 2),
     }
 }
 
@@ -124,21 +129,67 @@ async fn long_response_is_sent_raw_and_falls_back_to_json_for_an_older_node() {
 }
 
 #[tokio::test]
-async fn key_of_a_cancelled_call_is_freed_only_after_its_begin_has_arrived() {
+async fn key_of_a_cancelled_call_is_abandoned_by_its_attempt_id_while_its_begin_is_in_flight() {
     let (gate, calls) = (Arc::new(Barrier::new(2)), Arc::new(Mutex::new(Vec::new())));
-    let (inside, seen, is_first) = (gate.clone(), calls.clone(), Arc::new(AtomicBool::new(true)));
-    let node = async move |uri: Uri| {
-        if is_first.swap(false, Relaxed) {
+    let (inside, seen) = (gate.clone(), calls.clone());
+    let node = async move |uri: Uri, Json(body): Json<Value>| {
+        seen.lock().unwrap().push((uri.path().to_owned(), body["attempt_id"].as_str().unwrap().to_owned()));
+        if uri.path().ends_with("begin") {
             inside.wait().await;
+            pending::<()>().await;
+        }
+    };
+    let onceward = client(&[&serve(Router::new().fallback(node)).await]);
+    tokio::select! { _ = onceward.once("ann", "k", pending::<Result<(), ()>>) => panic!("it ends"), _ = gate.wait() => {} }
+    eventually("a second call arrives", async || calls.lock().unwrap().len() > 1).await;
+    let calls = calls.lock().unwrap();
+    assert_eq!(calls[1..], [("/v1/idempotency/abandon".to_owned(), calls[0].1.clone())]);
+}
+
+#[tokio::test]
+async fn work_that_fails_or_panics_ends_a_lease_that_may_be_taken_over() {
+    let (cluster, mut options) = (FakeCluster::start().await.unwrap(), OnceOptions::default());
+    let onceward = client(&[&cluster.url]);
+    (options.lease, options.on_lease_expiry) = (Duration::from_secs(3_600), OnLeaseExpiry::Takeover);
+    for key in ["error", "panic"] {
+        let work = async || if key == "error" { Err::<(), _>(()) } else { resume_unwind(Box::new("broken")) };
+        let failed = AssertUnwindSafe(onceward.once_outcome("ann", key, &options, work)).catch_unwind().await;
+        assert_eq!(failed.is_err(), key == "panic");
+        let retry = onceward.once_outcome("ann", key, &options, async || Ok::<_, ()>(2));
+        assert_eq!(timeout(WAIT_MAX, retry).await.unwrap().unwrap().value, 2);
+    }
+}
+
+#[tokio::test]
+async fn no_renewal_overtakes_the_end_of_a_lease() {
+    let (renewing, leases) = (Arc::new(Notify::new()), Arc::new(Mutex::new(Vec::new())));
+    let (arrived, seen) = (renewing.clone(), leases.clone());
+    let extend = async move |Json(body): Json<Value>| {
+        if body["lease_ms"] != 100 {
+            arrived.notify_one();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        seen.lock().unwrap().extend(uri.path().strip_prefix("/v1/idempotency/").map(str::to_owned));
-        (StatusCode::CREATED, r#"{"token": 1}"#)
+        seen.lock().unwrap().push(body["lease_ms"].as_u64().unwrap());
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let onceward = client(&[&format!("http://{}", listener.local_addr().unwrap())]);
-    tokio::spawn(axum::serve(listener, Router::new().fallback(node)).into_future());
-    tokio::select! { _ = onceward.once("ann", "k", pending::<Result<(), ()>>) => panic!("it ends"), _ = gate.wait() => {} }
-    timeout(WAIT_MAX, onceward.shutdown()).await.unwrap();
-    assert_eq!(*calls.lock().unwrap(), ["begin", "begin", "abandon"]);
+    let node = Router::new().route("/v1/idempotency/extend", post(extend));
+    let onceward = client(&[&serve(node.fallback(async || (StatusCode::CREATED, r#"{"token": 1}"#))).await]);
+    let mut options = OnceOptions::default();
+    (options.lease, options.on_lease_expiry) = (Duration::from_millis(900), OnLeaseExpiry::Takeover);
+    onceward.once_outcome("ann", "k", &options, || renewing.notified().map(Err::<(), _>)).await.unwrap_err();
+    onceward.shutdown().await;
+    assert!(leases.lock().unwrap().ends_with(&[900, 100]), "{leases:?}");
+}
+
+#[tokio::test]
+async fn send_once_honours_a_date_in_retry_after() {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    for (date, is_retried) in [("Sun, 06 Nov 1994 08:49:37 GMT", true), ("Fri, 31 Dec 9999 23:59:59 GMT", false)] {
+        let is_first = Arc::new(AtomicBool::new(true));
+        let api = async move || {
+            let status = if is_first.swap(false, Relaxed) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+            (status, [("retry-after", date)])
+        };
+        let request = http.post(serve(Router::new().fallback(api)).await).build().unwrap();
+        assert_eq!(send_once_binary(&http, request, WAIT_MAX).await.is_ok(), is_retried);
+    }
 }

@@ -1,0 +1,144 @@
+//! Tests that the idempotency layer gives the right response or refuses, whatever its neighbours and the nodes do.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use axum::{
+    Extension, Json, Router,
+    body::{Body, to_bytes},
+    extract::Request,
+    http::{HeaderValue, StatusCode},
+    middleware::{Next, from_fn},
+    response::{AppendHeaders, Response},
+    routing::post,
+};
+use onceward_client::{
+    OnLeaseExpiry,
+    middleware::{Attempt, Idempotency},
+    new_id,
+    testing::FakeCluster,
+};
+use serde_json::{Value, json};
+use tower::ServiceExt;
+
+use crate::{client, log::CapturedLog, serve};
+
+fn layer(url: &str, account: &'static str) -> Idempotency {
+    Idempotency::new(&client(&[url]), move |_| Some(account.to_owned()))
+}
+
+async fn pay(app: &Router, key: &str) -> Response {
+    app.clone().oneshot(Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap()).await.unwrap()
+}
+
+#[tokio::test]
+async fn inner_layer_that_differs_frees_the_key_and_fails() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let minute = Duration::from_secs(60);
+    let (outer, bob) = (layer(&cluster.url, "ann").ttl(minute), layer(&cluster.url, "bob").ttl(minute));
+    for (inner, differences) in [
+        (bob.clone(), Some("account")),
+        (layer(&cluster.url, "ann"), Some("ttl")),
+        (outer.clone().scope("a").key_header("x-key"), Some("scope, key_header")),
+        (outer.clone().fingerprint(|_, _| None), Some("fingerprint")),
+        (outer.clone().lease(minute).wait(minute), Some("lease, wait")),
+        (outer.clone().on_lease_expiry(OnLeaseExpiry::Takeover), Some("on_lease_expiry")),
+        (outer.clone().frees([]).max_body_bytes(9), Some("frees, max_body_bytes")),
+        (layer(&cluster.url, "ann").ttl(minute).frees([429, 401]).required(true), None),
+        (bob.when(|_| false), None),
+    ] {
+        let (app, key) =
+            (Router::new().route("/", post(async || ()).route_layer(inner)).layer(outer.clone()), new_id());
+        let (log, _guard) = CapturedLog::for_this_thread();
+        let (first, retry) = (pay(&app, &key).await, pay(&app, &key).await);
+        let (status, lines) = (if differences.is_some() { 500 } else { 200 }, log.lines_with("`when`"));
+        assert_eq!([first.status(), retry.status()], [status; 2], "{differences:?}");
+        assert_eq!([retry.headers().contains_key("idempotent-replayed"), lines.is_empty()], [differences.is_none(); 2]);
+        assert!(differences.is_none_or(|names| lines[0].ends_with(&format!("differences={names:?}"))), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
+    let (cluster, http) = (FakeCluster::start().await.unwrap(), reqwest::Client::builder().no_proxy().build().unwrap());
+    for (is_chunked, body, bytes_left, status) in [
+        (false, "amount=5", 0, 503),
+        (false, "amount=5", 1, 503),
+        (false, "amount=5", 8, 200),
+        (true, "amount=5", 0, 503),
+        (true, "amount=5", 8, 200),
+        (false, "", 0, 200),
+    ] {
+        let read = move |request: Request, next: Next| async move {
+            let (head, body) = request.into_parts();
+            let bytes = to_bytes(body, 100).await.unwrap();
+            next.run(Request::from_parts(head, bytes.slice(bytes.len() - bytes_left..).into())).await
+        };
+        let app = Router::new().fallback(async || ()).layer(layer(&cluster.url, "ann")).layer(from_fn(read));
+        let mut request = http.post(serve(app).await).header("idempotency-key", new_id()).body(body);
+        if is_chunked {
+            request = request.header("transfer-encoding", "chunked");
+        }
+        assert_eq!(request.send().await.unwrap().status(), status, "{is_chunked}, {body}, {bytes_left}");
+    }
+}
+
+#[tokio::test]
+async fn replay_has_the_same_header_bytes() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let headers: [(_, &[u8]); 3] = [("x-both", b"caf\xe9"), ("x-both", "café".as_bytes()), ("x-text", "€".as_bytes())];
+    let headers = AppendHeaders(headers.map(|(name, value)| (name, HeaderValue::from_bytes(value).unwrap())));
+    let app = Router::new().fallback(async move || headers).layer(layer(&cluster.url, "ann"));
+    let (first, mut retry) = (pay(&app, "k").await, pay(&app, "k").await);
+    assert!(["idempotent-replayed", "cache-control"].iter().all(|name| retry.headers_mut().remove(*name).is_some()));
+    assert_eq!(first.headers(), retry.headers());
+}
+
+#[tokio::test]
+async fn request_with_an_invalid_event_never_succeeds() {
+    let cluster = FakeCluster::start().await.unwrap();
+    for (own, status) in [(StatusCode::CREATED, 500), (StatusCode::BAD_REQUEST, 400)] {
+        let careless = async move |Extension(attempt): Extension<Attempt>| {
+            let _ = attempt.publish("paid", &json!([]));
+            own
+        };
+        let (app, key) = (Router::new().fallback(careless).layer(layer(&cluster.url, "ann")), new_id());
+        assert_eq!([pay(&app, &key).await.status(), pay(&app, &key).await.status()], [status; 2]);
+    }
+    assert_eq!(cluster.messages(), []);
+}
+
+#[tokio::test]
+async fn completion_loses_only_the_event_that_a_node_names() {
+    let blaming = |field: &str| json!({ "errors": [{ "field": field }] });
+    for (refusal, body, status, published) in [
+        (408, json!({}), 200, "abc"),
+        (429, json!({}), 200, "abc"),
+        (400, blaming("messages[1].payload"), 200, "ac"),
+        (409, blaming("messages[0]"), 200, "bc"),
+        (413, blaming("response.headers"), 200, "abc"),
+        (400, blaming("messages"), 504, ""),
+        (403, json!({ "code": "forbidden" }), 504, ""),
+        (413, json!({}), 504, ""),
+    ] {
+        let (first, types) = (Arc::new(Mutex::new(Some((refusal, body)))), Arc::new(Mutex::new(String::new())));
+        let seen = types.clone();
+        let complete = async move |Json(completion): Json<Value>| {
+            let (status, body) = first.lock().unwrap().take().unwrap_or((200, json!({})));
+            for message in completion["messages"].as_array().unwrap().iter().filter(|_| status == 200) {
+                assert_eq!(message["application"], json!({ "name": "ann", "uid": "ann" }));
+                seen.lock().unwrap().push_str(message["eventType"].as_str().unwrap());
+            }
+            (StatusCode::from_u16(status).unwrap(), Json(body))
+        };
+        let node = Router::new().route("/v1/idempotency/complete", post(complete));
+        let node = serve(node.fallback(async || (StatusCode::CREATED, r#"{"token": 1}"#))).await;
+        let handler = async |Extension(attempt): Extension<Attempt>| {
+            ["a", "b", "c"].iter().for_each(|event_type| attempt.publish(event_type, &json!({})).unwrap());
+        };
+        let response = pay(&Router::new().fallback(handler).layer(layer(&node, "ann")), "k").await;
+        assert_eq!((response.status().as_u16(), types.lock().unwrap().as_str()), (status, published), "{refusal}");
+    }
+}
