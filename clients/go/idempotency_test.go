@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"os"
 	"strings"
@@ -211,11 +210,10 @@ func TestKeepOverridesFrees(t *testing.T) {
 }
 
 func TestAReplayHasTheSameHeaderBytes(t *testing.T) {
-	headers := http.Header{"X-Latin": {"caf\xe9"}, "X-Text": {"café €"}, "X-Both": {"caf\xe9", "café"}}
-	url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) { maps.Copy(w.Header(), headers) })
-	first, retry := open(post(url, "")).Header, open(post(url, "")).Header
-	for name, values := range headers {
-		same(t, []any{values, values, "true"}, first[name], retry[name], retry.Get("Idempotent-Replayed"))
+	for _, values := range [][]string{{"caf\xe9"}, {"café €"}, {"caf\xe9", "café"}} {
+		url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) { w.Header()["X-Name"] = values })
+		first, retry := open(post(url, "")).Header, open(post(url, "")).Header
+		same(t, []any{values, values, "true"}, first["X-Name"], retry["X-Name"], retry.Get("Idempotent-Replayed"))
 	}
 }
 

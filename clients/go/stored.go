@@ -14,8 +14,7 @@ const (
 	storedBytesMax = 256 << 10
 	// A stored response has notKeptHeader if only the fact that there was one is kept. Gates use the same name.
 	notKeptHeader = "onceward-answer-not-kept"
-	// JSON has only text. The values of a header that is not UTF-8 are stored as Latin-1, and latin1Header lists such
-	// names with commas.
+	// JSON has only text. If a header is not UTF-8, the values of all are stored as Latin-1, and latin1Header says so.
 	latin1Header = "onceward-latin1"
 )
 
@@ -92,19 +91,18 @@ func isStoredHeader(lowerName string) bool {
 
 func toStored(response reply) storedResponse {
 	stored := storedResponse{Status: response.status, Headers: map[string]headerValues{}, Body: string(response.body)}
+	isText := true
 	for name, values := range response.header {
 		if name = strings.ToLower(name); isStoredHeader(name) && len(values) > 0 {
+			isText = isText && utf8.ValidString(strings.Join(values, ","))
 			stored.Headers[name] = append(stored.Headers[name], values...)
 		}
 	}
-	var inLatin1 []string
-	for name, values := range stored.Headers {
-		if !utf8.ValidString(strings.Join(values, ",")) {
-			stored.Headers[name], inLatin1 = values.converted(fromLatin1), append(inLatin1, name)
+	if !isText {
+		for name, values := range stored.Headers {
+			stored.Headers[name] = values.converted(fromLatin1)
 		}
-	}
-	if len(inLatin1) > 0 {
-		stored.Headers[latin1Header] = headerValues{strings.Join(inLatin1, ",")}
+		stored.Headers[latin1Header] = headerValues{"true"}
 	}
 	if !utf8.Valid(response.body) {
 		stored.Body, stored.BodyEncoding = base64.StdEncoding.EncodeToString(response.body), "base64"
@@ -126,11 +124,11 @@ func (s *storedResponse) replay(origin string) (replay reply, ok bool) {
 	if s.isNotKept() || err != nil || s.Status < 200 {
 		return reply{}, false
 	}
-	header, inLatin1 := http.Header{}, strings.Split(strings.Join(s.Headers[latin1Header], ","), ",")
+	header := http.Header{}
 	// A person may have settled the key with any headers.
 	for name, values := range s.Headers {
 		if isStoredHeader(strings.ToLower(name)) {
-			if slices.Contains(inLatin1, name) {
+			if s.Headers[latin1Header] != nil {
 				values = values.converted(toLatin1)
 			}
 			header[http.CanonicalHeaderKey(name)] = slices.Clone(values)

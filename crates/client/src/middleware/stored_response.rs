@@ -32,8 +32,7 @@ const UNSTORED_HEADERS: [&str; 10] = [
 ];
 const UNSTORED_HEADER_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
 const CORS_PREFIX: &str = "access-control-";
-/// JSON has only text. The values of a header that is not UTF-8 are stored as Latin-1, and this header lists such names
-/// with commas.
+/// JSON has only text. If a header is not UTF-8, the values of all are stored as Latin-1, and this header says so.
 const LATIN1_HEADER: &str = "onceward-latin1";
 
 /// Buffers the body, up to the size that can be stored. Returns the value to store, and the response for the client.
@@ -86,24 +85,15 @@ fn headers_to_store(headers: &HeaderMap) -> Map<String, Value> {
             UNSTORED_HEADERS.contains(&name) || UNSTORED_HEADER_PREFIXES.iter().any(|start| name.starts_with(start));
         !is_unkept && (keeps_cors || !name.starts_with(CORS_PREFIX))
     };
-    let (mut kept, mut in_latin1) = (Map::new(), Vec::new());
-    for name in headers.keys().map(HeaderName::as_str).filter(|name| is_kept(name)) {
-        let values = || headers.get_all(name).iter().map(HeaderValue::as_bytes);
-        let texts = values().map(|value| str::from_utf8(value).ok()).collect::<Option<Value>>().unwrap_or_else(|| {
-            in_latin1.push(name);
-            values().map(|value| value.iter().copied().map(char::from).collect::<String>()).collect()
-        });
-        kept.insert(name.to_owned(), texts);
-    }
-    if !in_latin1.is_empty() {
-        kept.insert(LATIN1_HEADER.to_owned(), in_latin1.join(",").into());
-    }
-    kept
-}
-
-/// Returns the values of a stored header, which is a string or a list of strings.
-fn stored_values(values: &Value) -> impl Iterator<Item = &str> {
-    values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice).iter().filter_map(Value::as_str)
+    let is_latin1 =
+        headers.iter().any(|(name, value)| is_kept(name.as_str()) && str::from_utf8(value.as_bytes()).is_err());
+    let text = |value: &HeaderValue| match str::from_utf8(value.as_bytes()) {
+        Ok(text) if !is_latin1 => text.to_owned(),
+        _ => value.as_bytes().iter().copied().map(char::from).collect(),
+    };
+    let names = headers.keys().map(HeaderName::as_str).filter(|name| is_kept(name));
+    let kept = names.map(|name| (name.to_owned(), headers.get_all(name).iter().map(text).collect()));
+    kept.chain(is_latin1.then(|| (LATIN1_HEADER.to_owned(), "true".into()))).collect()
 }
 
 /// Builds the replayed response for a retry that has the headers `retry`. The stored CORS headers are included only if
@@ -120,13 +110,12 @@ pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     let status = stored["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
     *response.status_mut() = status.unwrap_or_default();
     let headers = response.headers_mut();
-    let in_latin1: Vec<_> = stored_values(&stored["headers"][LATIN1_HEADER]).flat_map(|list| list.split(',')).collect();
+    let is_latin1 = stored["headers"].get(LATIN1_HEADER).is_some();
+    let bytes = |text: &str| if is_latin1 { text.chars().map(|char| char as u8).collect() } else { Vec::from(text) };
     for (name, values) in stored["headers"].as_object().into_iter().flatten() {
-        let is_latin1 = in_latin1.contains(&name.as_str());
-        let bytes =
-            |text: &str| if is_latin1 { text.chars().map(|char| char as u8).collect() } else { Vec::from(text) };
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
-        for value in stored_values(values).filter_map(|text| HeaderValue::try_from(bytes(text)).ok()) {
+        let values = values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice);
+        for value in values.iter().filter_map(|value| HeaderValue::try_from(bytes(value.as_str()?)).ok()) {
             headers.append(name.clone(), value);
         }
     }

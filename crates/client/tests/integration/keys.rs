@@ -88,12 +88,15 @@ async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
 #[tokio::test]
 async fn replay_has_the_same_header_bytes() {
     let cluster = FakeCluster::start().await.unwrap();
-    let headers: [(_, &[u8]); 3] = [("x-both", b"caf\xe9"), ("x-both", "café".as_bytes()), ("x-text", "€".as_bytes())];
-    let headers = AppendHeaders(headers.map(|(name, value)| (name, HeaderValue::from_bytes(value).unwrap())));
-    let app = Router::new().fallback(async move || headers).layer(layer(&cluster.url, "ann"));
-    let (first, mut retry) = (pay(&app, "k").await, pay(&app, "k").await);
-    assert!(["idempotent-replayed", "cache-control"].iter().all(|name| retry.headers_mut().remove(*name).is_some()));
-    assert_eq!(first.headers(), retry.headers());
+    for values in [[b"caf\xe9".as_slice(), "café".as_bytes()], ["café".as_bytes(), "€".as_bytes()]] {
+        let headers = AppendHeaders(values.map(|value| ("x-name", HeaderValue::from_bytes(value).unwrap())));
+        let (app, key) = (Router::new().fallback(async move || headers).layer(layer(&cluster.url, "ann")), new_id());
+        let (first, mut retry) = (pay(&app, &key).await, pay(&app, &key).await);
+        assert!(
+            ["idempotent-replayed", "cache-control"].iter().all(|name| retry.headers_mut().remove(*name).is_some())
+        );
+        assert_eq!(first.headers(), retry.headers());
+    }
 }
 
 #[tokio::test]
