@@ -54,12 +54,31 @@ async function once(keeper, context, next) {
   const incoming = incomingOf(context.req.raw);
   const { body } = incoming;
   incoming.body = (bytesMax) => (context.req.raw.bodyUsed ? cachedBody(context) : body(bytesMax));
+  incoming.watchUnparsed = (onRead) => watchValidated(context, onRead);
   const attempt = await keeper.begin(context, incoming);
   if (attempt === undefined) return await next();
   const earlier = new Headers(context.res.headers);
   if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
   const outcome = await run(attempt, context.req.raw, () => responseAfter(context, next).finally(() => (attempt.error = context.error)), earlier);
   answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
+}
+
+/**
+ * Calls `onRead` when `valid` is asked for data whose validator has not run yet.
+ * @param {Context} context
+ * @param {() => void} onRead
+ * @returns {() => void} It ends the watch.
+ */
+function watchValidated({ req: request }, onRead) {
+  const { valid } = request;
+  /** @type {(target: never) => unknown} */
+  const watched = (target) => {
+    const data = valid.call(request, target);
+    if (data === undefined) onRead();
+    return data;
+  };
+  Reflect.set(request, "valid", watched);
+  return () => void (request.valid = valid);
 }
 
 /**

@@ -259,7 +259,7 @@ export class Unverified extends Error {
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
-  /** Closes the idle connections to the nodes, and stops giving back reservations that failed. A later call opens a new connection. */
+  /** Closes the idle connections to the nodes, and stops sweeping and giving back reservations that failed. A later call opens a new connection. */
   close(): void;
   /**
    * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. Without a
@@ -299,7 +299,7 @@ export class Onceward {
   onceOutcome<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<Outcome<T>>;
   /** Like `once`, and tells whether the result is a replay. */
   onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
-  /** Publishes the events that receipts still have, and deletes expired receipts. Call it every minute. */
+  /** Publishes the events that receipts still have, and deletes expired receipts. A running process does so every minute; a serverless app needs a scheduled call. */
   sweep(database: Database | Transact): Promise<Swept>;
   /**
    * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
@@ -380,8 +380,8 @@ export interface IdempotencyOptions<R> {
   keyHeader?: string;
   /**
    * Returns what a retry must repeat, instead of the query and the body: a string, bytes or data for JSON. The method and
-   * the path always count. Without a result, the query and the body do too. Behind a parser, `body` is the JSON of its result.
-   * In Express and Fastify, it is a `Buffer`.
+   * the path always count. The query and the body do too if it returns nothing, throws, or reads the request's body before it
+   * is parsed. Behind a parser, `body` is the JSON of its result. In Express and Fastify, it is a `Buffer`.
    */
   fingerprint?: (request: R, body: Uint8Array) => unknown;
   /** How long the key stays held after this process dies. Default: 30000. */
@@ -404,11 +404,11 @@ export interface Attempt<Tx = Transaction> {
   readonly key: string;
   /** The fencing token. It is greater than those of all earlier attempts on this key. */
   readonly token: number;
-  /** Publishes an event to the account's endpoints, in the same step that stores a response below 500. */
+  /** Publishes an event to the account's endpoints, in the same step that stores a response below 500. It throws if a node would refuse the event's type, shape or size. */
   publish(eventType: string, payload: unknown): void;
   /** Says that the handler did nothing. Its response is not stored, and a retry runs it again. */
   release(): void;
-  /** Says that a 4xx is the outcome, as for a declined card. With a receipt, it is then committed and replayed, too. */
+  /** Says that a 4xx is the outcome, as for a declined card. It is then stored even if `frees` has its status, and with a receipt it is committed. */
   keep(): void;
   /** With the option `database`: the transaction that is committed with the response. */
   readonly transaction?: Tx;

@@ -10,6 +10,7 @@ import { asName, Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
 import { once } from "./src/once.js";
 import { assign, usage } from "./src/plans.js";
 import { sweep } from "./src/receipts/sweep.js";
+import { stopSweeping } from "./src/receipts/sweeper.js";
 import { handleWebhook } from "./src/webhooks.js";
 
 export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
@@ -63,6 +64,7 @@ export class Onceward {
   }
 
   close() {
+    stopSweeping(this.#nodes);
     this.#nodes.close();
   }
 

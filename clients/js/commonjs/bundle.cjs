@@ -168,6 +168,86 @@ var CompletionPending = class extends Unavailable {
 };
 shareClasses({ Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending });
 
+// src/bytes.js
+var CHUNK = 8192;
+var [encoder, strictDecoder] = [new TextEncoder(), new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })];
+var utf8 = /* @__PURE__ */ __name((text) => encoder.encode(text), "utf8");
+function textOf(bytes2) {
+  try {
+    return strictDecoder.decode(bytes2);
+  } catch {
+    return void 0;
+  }
+}
+__name(textOf, "textOf");
+function toLatin1(bytes2) {
+  let text = "";
+  for (let at = 0; at < bytes2.length; at += CHUNK) text += String.fromCharCode(...bytes2.subarray(at, at + CHUNK));
+  return text;
+}
+__name(toLatin1, "toLatin1");
+function fromLatin1(text) {
+  const bytes2 = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at++) bytes2[at] = text.charCodeAt(at);
+  return bytes2;
+}
+__name(fromLatin1, "fromLatin1");
+var toBase64 = /* @__PURE__ */ __name((bytes2) => btoa(toLatin1(bytes2)), "toBase64");
+var fromBase64 = /* @__PURE__ */ __name((text) => fromLatin1(atob(text)), "fromBase64");
+function concat(parts) {
+  const all = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  let at = 0;
+  for (const part of parts) {
+    all.set(part, at);
+    at += part.length;
+  }
+  return all;
+}
+__name(concat, "concat");
+async function digest(parts) {
+  const all = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
+  const lengths = new DataView(all.buffer);
+  let at = 0;
+  for (const part of parts) {
+    lengths.setBigUint64(at, BigInt(part.length));
+    all.set(part, at + 8);
+    at += 8 + part.length;
+  }
+  return await sha256(all);
+}
+__name(digest, "digest");
+
+// src/messages.js
+var MESSAGES_MAX = 16;
+var PAYLOAD_BYTES_MAX = 1 << 20;
+var PAYLOAD_DEPTH_MAX = 128;
+var Outbox = class {
+  static {
+    __name(this, "Outbox");
+  }
+  /** @type {Message[]} */
+  messages = [];
+  #payloadBytes = 0;
+  /**
+   * Adds a message with a copy of the payload, or throws and adds nothing.
+   * @param {string} eventType
+   * @param {unknown} payload
+   */
+  add(eventType, payload) {
+    if (!(typeof eventType === "string" && /^[\w.-]{1,256}$/.test(eventType))) throw new TypeError("eventType must be 1 to 256 letters, digits, _, . and -");
+    const text = JSON.stringify(payload);
+    if (!text?.startsWith("{")) throw new TypeError("the payload must be a JSON object; put a list or another value into one");
+    const [copy, bytes2] = [JSON.parse(text), this.#payloadBytes + utf8(text).length];
+    if (bytes2 > PAYLOAD_BYTES_MAX) throw new RangeError(`the payloads of one response may have ${PAYLOAD_BYTES_MAX} bytes in all, not ${bytes2}`);
+    if (isDeeperThan(PAYLOAD_DEPTH_MAX, copy)) throw new RangeError(`the payload may be ${PAYLOAD_DEPTH_MAX} levels deep`);
+    if (this.messages.length === MESSAGES_MAX) throw new RangeError(`one response may publish ${MESSAGES_MAX} events`);
+    this.messages.push({ eventType, payload: copy });
+    this.#payloadBytes = bytes2;
+  }
+};
+var isDeeperThan = /* @__PURE__ */ __name((levels, value) => typeof value === "object" && value !== null && (levels === 0 || Object.values(value).some((item) => isDeeperThan(levels - 1, item))), "isDeeperThan");
+var withApplication = /* @__PURE__ */ __name((message, account) => ({ ...message, application: { name: account, uid: account } }), "withApplication");
+
 // src/runtime-node.js
 var import_node_async_hooks = require("node:async_hooks");
 var import_node_fs = require("node:fs");
@@ -201,7 +281,7 @@ var HEAD_BYTES_MAX = 64 << 10;
 var FIELDS = /(?:\r\n[-!#$%&'*+.^`|~\w]+:[^\0\n-\r]*)*/.source;
 var SIZE = /[\dA-Fa-f]{1,12}(?:;[^\n\r]*)?[ \t]*/.source;
 var HEAD = new RegExp(`^${/HTTP\/1\.[01] (?!101)[1-9]\d\d(?: [^\0\n-\r]*)?/.source}${FIELDS}$`);
-var CHUNK = new RegExp(`^${SIZE}$`);
+var CHUNK2 = new RegExp(`^${SIZE}$`);
 var LAST_CHUNK = new RegExp(`^${SIZE}${FIELDS}$`);
 var NOTHING = import_node_buffer.Buffer.alloc(0);
 var CHUNKED = -1;
@@ -269,7 +349,7 @@ var ResponseReader = class {
   }
   /** @returns {boolean} */
   #readChunks() {
-    for (let line; line = this.#textBefore("\r\n", CHUNK); ) {
+    for (let line; line = this.#textBefore("\r\n", CHUNK2); ) {
       const [unread, start] = [this.#unread, line.length + 2];
       const end = start + Number.parseInt(line, 16);
       if (end === start) {
@@ -669,6 +749,11 @@ var SPARE_FILES = 16;
 var sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
 var connect3 = sharesIo ? connect2 : connect;
 var currentRequest = shared("currentRequest", new import_node_async_hooks.AsyncLocalStorage());
+function inThisContext(run3) {
+  const context = new import_node_async_hooks.AsyncResource("onceward");
+  return (argument) => context.runInAsyncScope(run3, void 0, argument);
+}
+__name(inThisContext, "inThisContext");
 function isShortOfFiles() {
   const opened = [];
   try {
@@ -735,55 +820,6 @@ function objectOf(text) {
 }
 __name(objectOf, "objectOf");
 
-// src/bytes.js
-var CHUNK2 = 8192;
-var [encoder, strictDecoder] = [new TextEncoder(), new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })];
-var utf8 = /* @__PURE__ */ __name((text) => encoder.encode(text), "utf8");
-function textOf(bytes2) {
-  try {
-    return strictDecoder.decode(bytes2);
-  } catch {
-    return void 0;
-  }
-}
-__name(textOf, "textOf");
-function toLatin1(bytes2) {
-  let text = "";
-  for (let at = 0; at < bytes2.length; at += CHUNK2) text += String.fromCharCode(...bytes2.subarray(at, at + CHUNK2));
-  return text;
-}
-__name(toLatin1, "toLatin1");
-function fromLatin1(text) {
-  const bytes2 = new Uint8Array(text.length);
-  for (let at = 0; at < text.length; at++) bytes2[at] = text.charCodeAt(at);
-  return bytes2;
-}
-__name(fromLatin1, "fromLatin1");
-var toBase64 = /* @__PURE__ */ __name((bytes2) => btoa(toLatin1(bytes2)), "toBase64");
-var fromBase64 = /* @__PURE__ */ __name((text) => fromLatin1(atob(text)), "fromBase64");
-function concat(parts) {
-  const all = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    all.set(part, at);
-    at += part.length;
-  }
-  return all;
-}
-__name(concat, "concat");
-async function digest(parts) {
-  const all = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
-  const lengths = new DataView(all.buffer);
-  let at = 0;
-  for (const part of parts) {
-    lengths.setBigUint64(at, BigInt(part.length));
-    all.set(part, at + 8);
-    at += 8 + part.length;
-  }
-  return await sha256(all);
-}
-__name(digest, "digest");
-
 // src/retries.js
 var BACKOFF_FIRST_MS = 100;
 var TIMER_MAX_MS = 2 ** 31 - 1;
@@ -813,6 +849,7 @@ async function within(ms, exchange) {
   }
 }
 __name(within, "within");
+var retryAfterMs = /* @__PURE__ */ __name((header) => Math.max((Number.isNaN(Number(header)) ? Date.parse(header.replace(/( GMT)?$/, " GMT")) - Date.now() : 1e3 * Number(header)) || 0, 0), "retryAfterMs");
 async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clock = clock_node_exports }) {
   const { performance: performance3 } = clock;
   const end = performance3.now() + deadlineMs;
@@ -823,7 +860,7 @@ async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clo
     try {
       const { answer: answer2, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
       if (isFinal) return answer2;
-      waitMs = 1e3 * Math.max(Number(answer2.headers.get("retry-after")) || 0, 0);
+      waitMs = retryAfterMs(answer2.headers.get("retry-after") ?? "");
       reason = `${answer2.url}: status ${answer2.status}`;
     } catch (error) {
       signal?.throwIfAborted();
@@ -1196,9 +1233,9 @@ var Batch = class {
       const answer2 = new Answer(exchange);
       for (const entry of this.#entries) this.#take(entry, answer2);
     }
-    if (failure?.kind !== "unreachable") for (const entry of this.#entries) entry.mayHaveApplied ||= entry.answer?.status !== 503;
     const about = this.#about();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== void 0);
+    if (failure?.kind !== "unreachable") for (const { call: call2, answer: answer2 } of this.#entries) call2.unclear ||= !call2.isTurnedAway(answer2?.status);
     if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
@@ -1233,7 +1270,7 @@ var Batch = class {
    * @param {Answer} answer
    */
   #take(entry, answer2) {
-    if (answer2.status < 500) this.#queue.settle(entry, answer2);
+    if (entry.call.isFinal(answer2.status)) this.#queue.settle(entry, answer2);
     else if (entry.answer?.json.results === void 0) entry.answer = answer2;
   }
   /**
@@ -1243,7 +1280,7 @@ var Batch = class {
    */
   #isRefusedAsBatch(exchange) {
     const { status, isFromNode } = exchange;
-    if (hasLines(exchange) || status >= 500) return false;
+    if (hasLines(exchange) || !this.#entries[0].call.isFinal(status)) return false;
     if (status === 413) this.#queue.shrink(Math.floor(this.#entries.length / 2));
     else if (status === 400) for (const entry of this.#entries) entry.isAlone = true;
     else if ([200, 404, 405].includes(status) || !isFromNode) this.#queue.shrink(1);
@@ -1273,7 +1310,7 @@ var Batch = class {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();
     }
-    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried, mayHaveApplied: entry.mayHaveApplied });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried });
     this.#queue.onEnd(this);
   }
 };
@@ -1325,7 +1362,7 @@ var CallQueue = class {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} calls are waiting already` });
       this.#open++;
       const now = import_node_perf_hooks.performance.now();
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, mayHaveApplied: false, answer: void 0, resolve });
+      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, resolve });
       if (this.#holding === void 0) this.#flush(now);
       else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
@@ -1523,8 +1560,10 @@ var Call = class {
   static {
     __name(this, "Call");
   }
-  /** It is true while a try may have taken effect without a final response. */
+  /** Whether any try may have taken effect without a final response. */
   unclear = false;
+  /** Whether 408 and 429 mean that a proxy has shed the call. For a check, 429 is the decision. */
+  canBeShed = false;
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
@@ -1546,6 +1585,21 @@ var Call = class {
     this.about = about;
     this.waitMs = waitMs;
   }
+  /**
+   * Whether a response with this status says that the call was not applied, and is to be retried.
+   * @param {number | undefined} status
+   * @returns {boolean}
+   */
+  isTurnedAway(status) {
+    return status === 503 || this.canBeShed && (status === 408 || status === 429);
+  }
+  /**
+   * @param {number} status
+   * @returns {boolean}
+   */
+  isFinal(status) {
+    return status < 500 && !this.isTurnedAway(status);
+  }
   /** @param {string} raw It follows the JSON as it is. */
   append(raw) {
     this.body += `
@@ -1554,6 +1608,7 @@ ${raw}`;
     return this;
   }
 };
+var callOnKey = /* @__PURE__ */ __name((path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true }), "callOnKey");
 var Nodes = class {
   static {
     __name(this, "Nodes");
@@ -1596,13 +1651,13 @@ var Nodes = class {
     const send3 = /* @__PURE__ */ __name(async (tries, leftMs) => {
       if (tries === 0 && call2.batchRoute) {
         const answer3 = await this.#tryInQueue(call2, call2.batchRoute, deadlineMs, tried);
-        if (answer3.status !== 413 || answer3.json.index === void 0) return { answer: answer3, isFinal: answer3.status < 500 };
+        if (answer3.status !== 413 || answer3.json.index === void 0) return { answer: answer3, isFinal: call2.isFinal(answer3.status) };
       }
       if (tried.length === this.all.length) tried.length = 0;
       const node = this.choose(call2.about, tried);
       tried.push(node);
       const answer2 = await this.#tryNode(node, call2, leftMs);
-      return { answer: answer2, isFinal: answer2.status < 500 };
+      return { answer: answer2, isFinal: call2.isFinal(answer2.status) };
     }, "send");
     return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
   }
@@ -1682,7 +1737,6 @@ var Nodes = class {
     const outcome = await this.#queueOf(route).add(call2, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
     if (outcome instanceof Answer) return outcome;
     tried.push(...outcome.tried ?? []);
-    call2.unclear = outcome.mayHaveApplied === true;
     if (outcome.answer === void 0) throw new Error(outcome.reason);
     return outcome.answer;
   }
@@ -1714,13 +1768,13 @@ var Nodes = class {
   async #tryNode(node, call2, leftMs) {
     const exchange = await this.#sendInTurn(node, call2, leftMs);
     const { failure, status } = exchange;
-    if (failure || status >= 500) node.health.noteFailure();
+    if (failure || !call2.isFinal(status)) node.health.noteFailure();
     else this.learn(call2.about, exchange);
     if (failure) {
       call2.unclear ||= failure.kind !== "unreachable";
       throw new Error(`${node.url}: ${failure.reason}`);
     }
-    if (status !== 503) call2.unclear = status >= 500;
+    call2.unclear ||= status >= 500 && !call2.isTurnedAway(status);
     return new Answer(exchange);
   }
 };
@@ -1812,8 +1866,12 @@ function checkDatabase(database) {
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
 __name(checkDatabase, "checkDatabase");
+function checkOpen(isOpen) {
+  if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+}
+__name(checkOpen, "checkOpen");
 function checkStatement(statement, isLent) {
-  if (!isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+  checkOpen(isLent);
   if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
     throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
   }
@@ -1876,6 +1934,7 @@ var Pooled = class {
 // src/attempts.js
 var BACKGROUND_MAX_MS = 6e4;
 var RENEW_MAX_MS = 6e5;
+var LEASE_MIN_MS = 100;
 var WAIT_STEP_MS = 1e3;
 var POLL_MIN_MS = 20;
 var WAITERS_MAX = 64;
@@ -1886,32 +1945,44 @@ var waiters = /* @__PURE__ */ new Set();
 var NOT_KEPT = "onceward-answer-not-kept";
 var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } }), "notKept");
 var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an idempotency key may stay open:", String(error)), "logOpenKey");
-var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => new Call("POST", "/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
+var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
 async function acquire(nodes, terms, waitMs, deadlineMs) {
   const begin2 = { ...terms, attempt_id: import_node_crypto2.webcrypto.randomUUID() };
   const end = import_node_perf_hooks.performance.now() + waitMs;
-  for (let stepMs = 0; ; ) {
+  for (let stepMs = 0, isUnclear = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call2 = beginCall(begin2, isCrowded ? 0 : stepMs);
     if (call2.waitMs > 0) waiters.add(call2);
     else call2.batchRoute = BEGINS;
     const answer2 = await nodes.ask(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
-      if (call2.unclear) freeUnclear(nodes, begin2).catch(logOpenKey);
+      if (isUnclear || call2.unclear) abandonById(nodes, begin2, BACKGROUND_MAX_MS).catch(logOpenKey);
       throw error;
     });
+    isUnclear ||= call2.unclear;
     stepMs = Math.floor(Math.min(end - import_node_perf_hooks.performance.now(), WAIT_STEP_MS));
-    if (answer2.json.code !== "in_progress" || stepMs <= 0) return answer2;
-    await sleep(POLL_MIN_MS);
+    if (answer2.json.code === "in_progress" && stepMs > 0) {
+      await sleep(POLL_MIN_MS);
+      continue;
+    }
+    if (answer2.ok || !isUnclear) return answer2;
+    await persist((ms) => abandonById(nodes, begin2, ms), deadlineMs).catch(() => {
+    });
+    if (answer2.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
+    return answer2;
   }
 }
 __name(acquire, "acquire");
-async function freeUnclear(nodes, begin2) {
-  const answer2 = await nodes.ask(beginCall(begin2, 0), BACKGROUND_MAX_MS);
-  if (answer2.status === 201) await new Held(nodes, begin2, answer2.json.token, BACKGROUND_MAX_MS).abandon();
+var abandonById = /* @__PURE__ */ __name((nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.ask(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs), "abandonById");
+async function persist(step, deadlineMs) {
+  try {
+    return await step(deadlineMs);
+  } catch (error) {
+    if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
+    throw error;
+  }
 }
-__name(freeUnclear, "freeUnclear");
-var createApplication = /* @__PURE__ */ __name((nodes, account, deadlineMs) => nodes.ask(new Call("POST", "/api/v1/app?get_if_exists=true", { name: account, uid: account }), deadlineMs), "createApplication");
+__name(persist, "persist");
 function leaseExpiryOf({ onLeaseExpiry, database }) {
   if (![void 0, "hold", "takeover"].includes(onLeaseExpiry)) throw new RangeError('onLeaseExpiry must be "hold" or "takeover"');
   if (database === void 0) return onLeaseExpiry ?? "hold";
@@ -1926,6 +1997,8 @@ var Held = class {
   }
   #nodes;
   #deadlineMs;
+  /** @type {Set<Promise<Answer>>} The calls of `extend` that are in flight. */
+  #extensions = /* @__PURE__ */ new Set();
   /**
    * @param {Nodes} nodes
    * @param {{ account: string, key: string }} names
@@ -1973,66 +2046,51 @@ var Held = class {
   async confirm(leaseMs) {
     return (await this.#extend(leaseMs)).status === 200;
   }
+  /** Lets the lease run out at once. The renewals must have been stopped. If this fails, the lease ends by itself. */
+  async endLease() {
+    await Promise.allSettled(this.#extensions);
+    await this.#extend(LEASE_MIN_MS).catch(() => {
+    });
+  }
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    return this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    const extension = this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    this.#extensions.add(extension);
+    return extension.finally(() => this.#extensions.delete(extension));
   }
-  /** @returns {Promise<void>} */
+  /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
-    await this.#persist((deadlineMs) => this.#tryAbandon(deadlineMs)).catch(() => {
+    await persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {
     });
   }
   /**
-   * Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
-   * @param {number} deadlineMs
-   * @returns {Promise<void>}
-   */
-  async #tryAbandon(deadlineMs) {
-    const answer2 = await this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs);
-    const isOlderCluster = answer2.status === 400 || answer2.json.code === "conflict";
-    if (isOlderCluster) await this.#nodes.ask(this.#call("abandon", {}), deadlineMs);
-  }
-  /**
-   * Stores the response, or returns false. Publishes the messages, or empties their list.
+   * Stores the response, and publishes the messages.
    * @param {Stored} response
-   * @param {unknown[]} messages
-   * @returns {Promise<boolean>}
+   * @param {Message[]} messages
+   * @returns {Promise<Completed>}
    */
   complete(response, messages) {
-    return this.#persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs));
+    return persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs), this.#deadlineMs);
   }
   /**
-   * @template T
-   * @param {(deadlineMs: number) => Promise<T>} step
-   * @returns {Promise<T>}
-   */
-  async #persist(step) {
-    try {
-      return await step(this.#deadlineMs);
-    } catch (error) {
-      if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
-      throw error;
-    }
-  }
-  /**
-   * Leaves out what the node refuses, the response or the messages, so that the key is completed in any case.
+   * Leaves out the messages that a node's error names, and a response that is too large. Any other refusal is thrown.
    * @param {Stored} response
-   * @param {unknown[]} messages
+   * @param {Message[]} all
    * @param {number} deadlineMs
-   * @returns {Promise<boolean>}
+   * @returns {Promise<Completed>}
    */
-  async #tryComplete(response, messages, deadlineMs) {
-    const key = JSON.stringify(this.names.key);
-    for (let isKept2 = true; ; ) {
-      const answer2 = await this.#sendCompletion({ response, messages }, deadlineMs);
-      if (answer2.status === 200) return isKept2;
+  async #tryComplete(response, all, deadlineMs) {
+    const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
+    for (let isKept2 = true, messages = all; ; ) {
+      const answer2 = await this.#askToComplete({ response, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+      if (answer2.status === 200) return { isKept: isKept2, refused: all.filter((message) => !messages.includes(message)) };
       const error = refusal(answer2);
-      if (isFenced(error)) throw error;
-      const blamesResponse = answer2.json.errors?.some(({ field }) => field.startsWith("response"));
-      if (messages.length > 0 && !(blamesResponse && isKept2)) {
-        console.error(`onceward: the events of the idempotency key ${key} are not published: ${error.message}`);
-        messages.length = 0;
-      } else if (isKept2 && [400, 413].includes(answer2.status)) {
+      const fields = Array.isArray(answer2.json.errors) ? answer2.json.errors.map(({ field }) => String(field)) : [];
+      const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
+      if (named.length > 0) {
+        for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
+        messages = messages.filter((message) => !named.includes(message));
+      } else if (isKept2 && (fields.some((field) => field.startsWith("response")) || answer2.status === 413 && answer2.isFromNode)) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         response = notKept(response.status);
         isKept2 = false;
@@ -2040,17 +2098,6 @@ var Held = class {
         throw error;
       }
     }
-  }
-  /**
-   * @param {{ response: Stored, messages: unknown[] }} completion
-   * @param {number} deadlineMs
-   * @returns {Promise<Answer>}
-   */
-  async #sendCompletion(completion, deadlineMs) {
-    const answer2 = await this.#askToComplete(completion, deadlineMs);
-    if (answer2.status !== 404 || completion.messages.length === 0) return answer2;
-    const created = await createApplication(this.#nodes, this.names.account, deadlineMs);
-    return created.ok ? await this.#askToComplete(completion, deadlineMs) : created;
   }
   /**
    * @param {{ response: Stored, messages: unknown[] }} completion
@@ -2076,29 +2123,10 @@ var Held = class {
    * @returns {Call}
    */
   #call(operation, body) {
-    return new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
+    return callOnKey(`/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
   }
 };
 var isFenced = /* @__PURE__ */ __name((error) => ["fenced", "already_completed"].includes(error?.code), "isFenced");
-
-// src/multipart.js
-function boundaryOf(contentType) {
-  return /^\s*multipart\/[^;]*(?:;[^;]*)*?;\s*boundary="?([^";]*[^";\s])/i.exec(contentType)?.[1];
-}
-__name(boundaryOf, "boundaryOf");
-function split(body, contentType) {
-  const boundary = boundaryOf(contentType);
-  return boundary === void 0 ? [body] : toLatin1(body).split(`--${boundary}`).map(fromLatin1);
-}
-__name(split, "split");
-async function withFixedBoundary(body, contentType) {
-  const drawn = boundaryOf(contentType);
-  if (drawn === void 0) return [body, contentType];
-  const parts = split(body, contentType);
-  const boundary = await digest(parts);
-  return [fromLatin1(parts.map(toLatin1).join(`--${boundary}`)), contentType.replace(drawn, boundary)];
-}
-__name(withFixedBoundary, "withFixedBoundary");
 
 // src/middleware/log.js
 var QUIET_MS = 1e4;
@@ -2126,38 +2154,136 @@ var RECEIPTS_MIGRATION = `DO E'${CREATE.replaceAll(";", "\\x3b")}'`;
 var NOW = "extract(epoch FROM statement_timestamp())::bigint";
 var NAMED = "scope = $1 AND account = $2 AND key = $3";
 var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
+var LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 var TAKE = `WITH taken AS (${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING 1)
-  SELECT txid_current()::text AS id FROM taken`;
+  SELECT txid_current()::text AS id, ${LOCATION} FROM taken`;
+var LOCATE = `SELECT ${LOCATION}`;
 var READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
 var STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
 var OUTCOME = "SELECT txid_status($1::bigint) AS status";
 var MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text)
   WHERE scope = names[1] AND account = names[2] AND key = names[3] AND onceward_receipts.unsent = mark.unsent`;
-var IS_SWEPT = `SELECT 1 AS one FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ${NOW}`;
 var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
 var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1)
   SELECT 1 AS one FROM deleted`;
 
-// src/receipts/drizzle.js
+// src/receipts/fences.js
+function fence(tx, state) {
+  if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
+  if (typeof tx?.session?.client?.query === "function") return { lent: fenceDrizzle(tx, state) };
+  if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
+  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner);
+  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx);
+  return { lent: tx };
+}
+__name(fence, "fence");
+function fencePrisma(tx, state) {
+  const running = /* @__PURE__ */ new Set();
+  const start = /* @__PURE__ */ __name(async (operation) => {
+    checkOpen(state.isOpen);
+    const started = Promise.resolve(operation);
+    running.add(started);
+    return await started.finally(() => running.delete(started));
+  }, "start");
+  const isOperation = /* @__PURE__ */ __name((value) => value?.[Symbol.toStringTag] === "PrismaPromise", "isOperation");
+  const watched2 = /* @__PURE__ */ __name((object) => new Proxy(object, {
+    get(_, name) {
+      const value = object[name];
+      if (typeof value !== "function" || name === "constructor") return typeof value?.findMany === "function" ? watched2(value) : value;
+      return (...args) => {
+        if (isOperation(object) && ["then", "catch", "finally"].includes(String(name))) return (
+          /** @type {any} */
+          start(object)[name](...args)
+        );
+        const [nested] = args;
+        if (name === "$transaction" && typeof nested === "function") args[0] = (inner) => nested(watched2(inner));
+        const result = value.apply(isOperation(object) ? object : watched2(object), args);
+        return isOperation(result) ? watched2(result) : result;
+      };
+    }
+  }), "watched");
+  return { lent: watched2(tx), drain: /* @__PURE__ */ __name(() => Promise.allSettled(running), "drain") };
+}
+__name(fencePrisma, "fencePrisma");
 var users = /* @__PURE__ */ new WeakMap();
 var derived = /* @__PURE__ */ __name((original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes), "derived");
-function confined(tx, transaction) {
-  const client = tx?.session?.client;
-  if (typeof client?.query !== "function") return tx;
+function fenceDrizzle(tx, state) {
+  const { client } = tx.session;
   if (users.get(client)?.isOpen) {
     users.get(client)?.rollback();
     throw new TypeError("two transactions share one connection: give Drizzle a Pool");
   }
-  users.set(client, transaction);
+  users.set(client, state);
   const query = /* @__PURE__ */ __name(async (statement, ...more) => {
-    checkStatement(statement, transaction.isOpen);
+    checkStatement(statement, state.isOpen);
     return await client.query(statement, ...more);
   }, "query");
-  return derived(tx, { session: derived(tx.session, { client: { query } }) });
+  const session = derived(tx.session, { client: { query } });
+  const relational = Object.entries(tx.query ?? {}).map(([table, builder]) => [table, derived(builder, { session })]);
+  return derived(tx, { session, query: Object.fromEntries(relational) });
 }
-__name(confined, "confined");
+__name(fenceDrizzle, "fenceDrizzle");
+function checked(connection, methods, check) {
+  return new Proxy(connection, {
+    get(_, name) {
+      const value = connection[name];
+      if (typeof value !== "function" || name === "constructor") return value;
+      return (...args) => {
+        if (methods.includes(String(name))) check(args[0]);
+        return value.apply(connection, args);
+      };
+    }
+  });
+}
+__name(checked, "checked");
+function fenceKysely(tx, state) {
+  const executor = tx.getExecutor();
+  const provide = executor.withPlugins([]);
+  const provideConnection = /* @__PURE__ */ __name((consumer, ...more) => {
+    return provide.provideConnection((connection) => consumer(checked(connection, ["executeQuery", "streamQuery"], () => checkOpen(state.isOpen))), ...more);
+  }, "provideConnection");
+  const fenced = executor.withConnectionProvider({ provideConnection });
+  for (const name of ["provideConnection", "executeQuery", "stream", "withPlugin", "withPlugins", "withPluginAtFront", "withoutPlugins"]) executor[name] = fenced[name].bind(fenced);
+}
+__name(fenceKysely, "fenceKysely");
+var afterTransaction = import_node_async_hooks.AsyncLocalStorage && new import_node_async_hooks.AsyncLocalStorage();
+function fenceTypeOrm(runner) {
+  const { databaseConnection: client, broadcaster, release } = runner;
+  const { broadcast } = broadcaster;
+  let hasEnded = false;
+  runner.databaseConnection = checked(client, ["query"], (statement) => {
+    if (statement !== "ROLLBACK") checkOpen(!hasEnded || afterTransaction?.getStore() === runner);
+    hasEnded ||= statement === "COMMIT" || statement === "ROLLBACK";
+  });
+  broadcaster.broadcast = (event, ...args) => {
+    const call2 = /* @__PURE__ */ __name(() => broadcast.call(broadcaster, event, ...args), "call");
+    const isHeard = hasEnded && /^AfterTransaction(Commit|Rollback)$/.test(event) && (runner.dataSource ?? runner.connection).subscribers.length > 0;
+    return isHeard && afterTransaction ? afterTransaction.run(runner, call2) : call2();
+  };
+  runner.release = async () => {
+    if (!hasEnded && !runner.isReleased) await runner.databaseConnection.query("ROLLBACK").catch(() => {
+    });
+    return await release.call(runner);
+  };
+}
+__name(fenceTypeOrm, "fenceTypeOrm");
+function fenceSequelize(tx) {
+  const push = /* @__PURE__ */ __name((nested) => {
+    let finished;
+    Object.defineProperty(nested, "finished", {
+      get: /* @__PURE__ */ __name(() => finished ?? tx.finished, "get"),
+      set(value) {
+        finished = value;
+      }
+    });
+    fenceSequelize(nested);
+    return Array.prototype.push.call(tx.savepoints, nested);
+  }, "push");
+  Object.defineProperty(tx.savepoints, "push", { configurable: true, value: push });
+}
+__name(fenceSequelize, "fenceSequelize");
 
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
@@ -2188,11 +2314,14 @@ var OpenTransaction = class {
     const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
     let isSpent = false;
     return new Promise((begun, failed) => {
-      const work = /* @__PURE__ */ __name(async (lent, sql) => {
+      const work = /* @__PURE__ */ __name(async (tx, sql) => {
         if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE2);
-        [isSpent, this.lent, this.#sql] = [true, confined(lent, this), sql];
+        const { lent, drain } = fence(tx, this);
+        [isSpent, this.lent, this.#sql] = [true, lent, sql];
         begun();
-        if (!await new Promise((end) => this.#end = end)) throw new Error("onceward: the receipt rolls this transaction back");
+        const commits = await new Promise((end) => this.#end = end);
+        await drain?.();
+        if (!commits) throw new Error("onceward: the receipt rolls this transaction back");
       }, "work");
       this.#ended = (async () => transact(work))().finally(() => {
         isSpent = true;
@@ -2263,6 +2392,7 @@ var WAITING_MAX = 1e3;
 var busy = /* @__PURE__ */ new WeakMap();
 var write = /* @__PURE__ */ __name(async (database, marks) => marks.length > 0 && await aside(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {
 }), "write");
+var markOf = /* @__PURE__ */ __name((names, unsent, left) => ({ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }), "markOf");
 async function markSent(database, mark) {
   const known = busy.get(database);
   if (known) return void (known.waiting.length < WAITING_MAX && known.waiting.push(mark));
@@ -2284,15 +2414,14 @@ async function flushMarks(database) {
 __name(flushMarks, "flushMarks");
 
 // src/receipts/sweep.js
-var SWEEP_WITHIN_S = 600;
-var NOBODY = ["", "", ""];
-async function sweep(nodes, database) {
+async function sweep(nodes, database, isStopped = () => false) {
   checkDatabase(database);
   const swept = { published: 0, refused: 0, deleted: 0 };
   await flushMarks(database);
-  const run2 = /* @__PURE__ */ __name((statement, values2) => aside(database, statement, values2), "run");
-  for (let names = NOBODY, rows; (rows = await run2(UNSENT, names)).length > 0; ) {
+  const run3 = /* @__PURE__ */ __name((statement, values2) => aside(database, statement, values2), "run");
+  for (let names = ["", "", ""], rows; !isStopped() && (rows = await run3(UNSENT, names)).length > 0; ) {
     for (const { scope, account, key, unsent } of rows) {
+      if (isStopped()) return swept;
       const left = [];
       for (const message of JSON.parse(unsent)) {
         if (await publish(nodes, account, message)) swept.published++;
@@ -2300,29 +2429,81 @@ async function sweep(nodes, database) {
       }
       swept.refused += left.length;
       names = [scope, account, key];
-      await run2(MARK_SENT, [JSON.stringify([{ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }])]);
+      await run3(MARK_SENT, [JSON.stringify([markOf(names, unsent, left)])]);
     }
   }
-  await run2(STORE, [...NOBODY, "", SWEEP_WITHIN_S, "", null]);
-  for (let rows; (rows = await run2(DELETE)).length > 0; ) swept.deleted += rows.length;
+  for (let rows; !isStopped() && (rows = await run3(DELETE)).length > 0; ) swept.deleted += rows.length;
   return swept;
 }
 __name(sweep, "sweep");
 async function publish(nodes, account, message) {
-  const call2 = new Call("POST", `/api/v1/app/${encodeURIComponent(account)}/msg`, message, account);
-  let answer2 = await nodes.ask(call2);
-  if (answer2.status === 404 && (answer2 = await createApplication(nodes, account)).ok) answer2 = await nodes.ask(call2);
+  const answer2 = await nodes.ask(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
   if (answer2.status === 202 || answer2.status === 409 && String(answer2.json.detail).includes("eventId")) return true;
   console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(answer2).message}`);
   return false;
 }
 __name(publish, "publish");
 
+// src/receipts/sweeper.js
+var SWEEP_EVERY_MS2 = 6e4;
+var TICK_MS = 1e3;
+var WAIT_MAX_MS = 1e4;
+var JOBS_MAX = 1e3;
+var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: false });
+var { jobs } = sweeper;
+var logFailure = rareLog("warn");
+function keepSwept(nodes, database, table) {
+  if (!sharesIo) return;
+  const name = table === void 0 ? database : `${nodes.all[0].url} ${table}`;
+  const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
+  jobs.delete(name);
+  jobs.set(name, Object.assign(job, { nodes, database: typeof database === "function" ? inThisContext(database) : database }));
+  if (jobs.size > JOBS_MAX) jobs.delete(jobs.keys().next().value);
+  if (!sweeper.isLooping) void loop();
+}
+__name(keepSwept, "keepSwept");
+function stopSweeping(nodes) {
+  for (const [name, job] of jobs) if (job.nodes === nodes) jobs.delete(name);
+}
+__name(stopSweeping, "stopSweeping");
+async function loop() {
+  sweeper.isLooping = true;
+  while (jobs.size > 0) {
+    await new Promise((resolve) => setTimeout2(resolve, TICK_MS).unref());
+    for (const [name, job] of [...jobs]) {
+      if (job.isRunning || job.dueAt > import_node_perf_hooks.performance.now() || jobs.get(name) !== job) continue;
+      await new Promise((resolve) => {
+        const timer = setTimeout2(resolve, WAIT_MAX_MS).unref();
+        void run(name, job).then(() => resolve(clearTimeout2(timer)));
+      });
+    }
+  }
+  sweeper.isLooping = false;
+}
+__name(loop, "loop");
+async function run(name, job) {
+  const { nodes, database, table } = job;
+  if (Reflect.get(database, "ending")) return void jobs.delete(name);
+  const isStopped = /* @__PURE__ */ __name(() => jobs.get(name) !== job, "isStopped");
+  job.isRunning = true;
+  try {
+    if (table !== void 0) return void await sweep(nodes, database, isStopped);
+    const [{ location }] = await aside(database, LOCATE);
+    if (isStopped()) return;
+    jobs.delete(name);
+    keepSwept(nodes, database, location);
+  } catch (error) {
+    if (table !== void 0 && !isStopped()) logFailure(`the receipts were not swept, which is tried again in a minute: ${error}`);
+  } finally {
+    [job.isRunning, job.dueAt] = [false, import_node_perf_hooks.performance.now() + SWEEP_EVERY_MS2];
+  }
+}
+__name(run, "run");
+
 // src/receipts/receipt.js
 var POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
 var ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
 var logUnused = rareLog("warn");
-var sweepAskedAt = /* @__PURE__ */ new WeakMap();
 function stopwatch() {
   const [steady, wall] = [performance.now(), Date.now()];
   return () => Math.max(performance.now() - steady, Date.now() - wall);
@@ -2338,18 +2519,21 @@ var Receipt = class {
   isRequested = false;
   #isCommitting = false;
   #transactionId = "";
+  #nodes;
   #database;
   #held;
   #terms;
   #names;
   #row;
   /**
+   * @param {Nodes} nodes
    * @param {Source} database
    * @param {Held} held
    * @param {string} scope
    * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
    */
-  constructor(database, held, scope, terms) {
+  constructor(nodes, database, held, scope, terms) {
+    this.#nodes = nodes;
     this.#database = database;
     this.#held = held;
     this.#terms = terms;
@@ -2377,6 +2561,7 @@ var Receipt = class {
       await transaction.guard();
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
       this.#transactionId = taken?.id;
+      if (taken) keepSwept(this.#nodes, this.#database, taken.location);
       if (taken && (ageMs() < leaseMs || await this.#held.confirm(leaseMs))) return void 0;
       if (!taken) [found] = await transaction.rows(READ, this.#names);
     } catch (error) {
@@ -2396,7 +2581,7 @@ var Receipt = class {
   /**
    * Ends the attempt, also if it throws. Returns false if the cluster has refused the response.
    * @param {Stored} response
-   * @param {object[]} messages
+   * @param {Message[]} messages
    * @returns {Promise<boolean>}
    */
   async commit(response, messages) {
@@ -2439,37 +2624,20 @@ var Receipt = class {
    * @returns {Promise<boolean>}
    */
   async #complete(response, unsent) {
-    const [database, messages] = [this.#database, JSON.parse(unsent ?? "[]")];
-    let isKept2 = true;
+    const messages = JSON.parse(unsent ?? "[]");
     try {
-      isKept2 = await this.#held.complete(response, messages);
-      if (unsent && messages.length > 0) await markSent(database, { names: this.#names, unsent });
-      if (performance.now() >= (sweepAskedAt.get(database) ?? -Infinity) + SWEEP_WITHIN_S * 1e3) {
-        sweepAskedAt.set(database, performance.now());
-        const [isSwept] = await aside(database, IS_SWEPT);
-        if (!isSwept) console.warn("onceward: nobody has swept the receipts for ten minutes, so the events of a crashed request are not sent");
-      }
+      const { isKept: isKept2, refused: refused2 } = await this.#held.complete(response, messages).catch(async (error) => {
+        if (!(error instanceof Refused) || isFenced(error) || messages.length === 0) throw error;
+        console.error(`onceward: the events of the idempotency key ${JSON.stringify(this.#held.names.key)} stay in its receipt: ${error.message}`);
+        return { ...await this.#held.complete(response, []), refused: messages };
+      });
+      if (unsent && refused2.length < messages.length) await markSent(this.#database, markOf(this.#names, unsent, refused2));
+      return isKept2;
     } catch {
+      return true;
     }
-    return isKept2;
   }
 };
-
-// src/receipts/separate-pool.js
-var EVENTS = ["connect", "acquire", "release", "remove", "error"];
-var OPTIONS = { min: 0, idleTimeoutMillis: 1e3, allowExitOnIdle: true };
-var separatePools = shared("separatePools", /* @__PURE__ */ new WeakMap());
-function separatePool(database) {
-  if (!database.options || !database.emit || database.ending) return database;
-  const known = separatePools.get(database);
-  if (known) return known;
-  const pool = Reflect.construct(database.constructor, [database.options]);
-  Object.assign(pool.options, OPTIONS);
-  for (const event of EVENTS) pool.on(event, (...details) => database.ending || database.emit(event, ...details));
-  separatePools.set(database, pool);
-  return pool;
-}
-__name(separatePool, "separatePool");
 
 // src/rates.js
 var POLICY = /^[a-z0-9][a-z0-9_.-]{0,62}$/;
@@ -2558,7 +2726,7 @@ __name(decide, "decide");
 function decisionOf(answer2) {
   const results = (answer2.json.results ?? []).map(resultOf);
   if (results.length === 0) return void 0;
-  const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs, remaining, limit, shadow }) => allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs ?? Infinity), "rank");
+  const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs: retryAfterMs2, remaining, limit, shadow }) => allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs2 ?? Infinity), "rank");
   const told = results.reduce((best, result) => rank(result) < rank(best) ? result : best);
   const verdict = results.find(({ wouldRefuse }) => wouldRefuse) ?? results.find(({ wouldRefuse }) => wouldRefuse === false);
   return { ...told, ...verdict && { wouldRefuse: verdict.wouldRefuse }, headers: limitHeaders(answer2), results };
@@ -2570,11 +2738,11 @@ function limitHeaders({ fields }) {
   return headers;
 }
 __name(limitHeaders, "limitHeaders");
-function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
+function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs2, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
   const { plan, used, reserved, debt, period, denied_by: deniedBy, reason, shadow, would_refuse: wouldRefuse } = more;
   const optional = { plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason, shadow, wouldRefuse };
   const told = Object.entries(optional).filter(([, value]) => value !== void 0);
-  return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
+  return { allowed, remaining, retryAfterMs: retryAfterMs2, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
 }
 __name(resultOf, "resultOf");
 var periodOf = /* @__PURE__ */ __name(({ start, end }) => ({ start: new Date(start), end: new Date(end) }), "periodOf");
@@ -2882,14 +3050,14 @@ var Reply = class {
     return new Response(this.body.length > 0 ? this.body : null, { status: this.status, headers });
   }
 };
-function problem(status, code, detail, retryAfterMs, reason) {
+function problem(status, code, detail, retryAfterMs2, reason) {
   const headers = [["content-type", "application/problem+json"]];
-  if (retryAfterMs !== void 0) headers.push(["retry-after", String(Math.max(Math.ceil(retryAfterMs / 1e3), 1))]);
-  const body = { type: "about:blank", title: TITLES[status], status, detail, code, retry_after_ms: retryAfterMs, reason };
+  if (retryAfterMs2 !== void 0) headers.push(["retry-after", String(Math.max(Math.ceil(retryAfterMs2 / 1e3), 1))]);
+  const body = { type: "about:blank", title: TITLES[status], status, detail, code, retry_after_ms: retryAfterMs2, reason };
   return new Reply(status, headers, utf8(JSON.stringify(body)));
 }
 __name(problem, "problem");
-async function tooMany({ retryAfterMs, headers, reason, limit }, own) {
+async function tooMany({ retryAfterMs: retryAfterMs2, headers, reason, limit }, own) {
   const causes = {
     rate: `the rate limit of ${limit} is used up`,
     quota: `the quota of ${limit} is used up`,
@@ -2897,8 +3065,8 @@ async function tooMany({ retryAfterMs, headers, reason, limit }, own) {
     no_plan: "the key has no plan, or is blocked",
     banned: "the key is banned"
   };
-  const detail = `${(reason && causes[reason]) ?? "too many requests"}; ${advice(retryAfterMs)}`;
-  const usual = problem(429, "rate_limited", detail, retryAfterMs ?? void 0, reason);
+  const detail = `${(reason && causes[reason]) ?? "too many requests"}; ${advice(retryAfterMs2)}`;
+  const usual = problem(429, "rate_limited", detail, retryAfterMs2 ?? void 0, reason);
   const fixed = { ...Object.fromEntries(usual.headers.filter(([name]) => name === "retry-after")), ...headers };
   const content = own === void 0 || own === null ? usual : await contentOf(own);
   return new Reply(429, [...content.headers.filter(([name]) => !Object.hasOwn(fixed, name)), ...Object.entries(fixed)], content.body);
@@ -2933,15 +3101,16 @@ var HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it
 var BODY_BYTES_MAX = 256 << 10;
 var UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 var UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
+var IN_BASE64 = "onceward-headers-in-base64";
 var isKept = /* @__PURE__ */ __name((name) => !UNKEPT.includes(name) && !UNKEPT_PREFIXES.some((prefix) => name.startsWith(prefix)), "isKept");
+var isText = /* @__PURE__ */ __name((value) => /^[\t\P{Cc}]*$/u.test(textOf(fromLatin1(value)) ?? "\0"), "isText");
 function toStored(status, headers, body) {
   if (body === void 0) return notKept(status);
   const kept = /* @__PURE__ */ new Map();
-  for (const [name, value] of headers.filter(([name2]) => isKept(name2))) {
-    const text2 = textOf(fromLatin1(value));
-    if (text2 === void 0) return notKept(status);
-    kept.set(name, [...kept.get(name) ?? [], text2]);
-  }
+  const own = headers.filter(([name]) => isKept(name));
+  const inBase64 = new Set(own.filter(([, value]) => !isText(value)).map(([name]) => name));
+  for (const [name, value] of own) kept.set(name, [...kept.get(name) ?? [], inBase64.has(name) ? btoa(value) : String(textOf(fromLatin1(value)))]);
+  if (inBase64.size > 0) kept.set(IN_BASE64, [[...inBase64].join()]);
   const text = textOf(body);
   const encoded = text === void 0 ? { body: toBase64(body), body_encoding: "base64" } : { body: text };
   return { status, headers: Object.fromEntries(kept), ...encoded };
@@ -2953,10 +3122,11 @@ function replay({ status, headers: stored, body = "", body_encoding: encoding },
   }
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
   const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
-  for (const [spelled2, values2] of Object.entries(stored)) {
-    const name = spelled2.toLowerCase();
+  const inBase64 = String(stored[IN_BASE64] ?? "").split(",");
+  for (const [spelled, values2] of Object.entries(stored)) {
+    const name = spelled.toLowerCase();
     if (!isKept(name) || name === "cache-control" || name.startsWith("access-control-") && !isForOrigin) continue;
-    for (const value of [values2].flat()) headers.push([name, toLatin1(utf8(value))]);
+    for (const value of [values2].flat()) headers.push([name, inBase64.includes(name) ? atob(value) : toLatin1(utf8(value))]);
   }
   return new Reply(status, headers, encoding === "base64" ? fromBase64(body) : utf8(body));
 }
@@ -2967,7 +3137,6 @@ var REDIRECTS2 = [307, 308];
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 var CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1e3);
 var COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
-var logs = { notKept: rareLog("warn"), undone: rareLog("warn") };
 function thrownSuccess() {
   console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
   return HANDLER_FAILED;
@@ -2981,22 +3150,17 @@ var RunningAttempt = class {
     __name(this, "RunningAttempt");
   }
   #held;
-  #basis;
+  #options;
+  #route;
   #stopRenewing;
   #receipt;
   #timeout;
-  /** @type {{ eventType: string, payload: unknown }[]} */
-  #messages = [];
+  #outbox = new Outbox();
   #isReleased = false;
   #isKept = false;
   #hasEnded = false;
-  #isAbandoned = false;
-  /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
-  #successor;
   /** @type {any} The constructor makes it a getter. */
   transaction;
-  /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
-  earlier;
   /** @type {unknown} What the handler has thrown, if the framework tells. */
   error;
   #onEnd = /* @__PURE__ */ __name(() => {
@@ -3006,65 +3170,42 @@ var RunningAttempt = class {
   /**
    * @param {object} request
    * @param {Held} held
-   * @param {Basis} basis
+   * @param {Options} options
+   * @param {string} route The method and the path.
    * @param {Receipt} [receipt] It is open.
    */
-  constructor(request, held, basis, receipt) {
+  constructor(request, held, options, route, receipt) {
     this.account = held.names.account;
     this.key = held.names.key;
     this.token = held.names.token;
     Object.defineProperty(this, "transaction", { enumerable: true, get: /* @__PURE__ */ __name(() => this.#requestTransaction(), "get") });
     this.#held = held;
-    this.#basis = basis;
-    this.#stopRenewing = held.renew(basis.options.leaseMs, RENEW_MAX_MS);
+    this.#options = options;
+    this.#route = route;
+    this.#stopRenewing = held.renew(options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== void 0;
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], void 0), RENEW_MAX_MS);
     this.#timeout?.unref?.();
     attempts.set(originOf(request), this);
   }
-  get basis() {
-    return this.#basis;
+  get options() {
+    return this.#options;
   }
   #requestTransaction() {
-    if (this.#successor) return this.#successor.transaction;
     if (this.#receipt) this.#receipt.isRequested = true;
     return this.#receipt?.transaction.lent;
   }
   /** @type {Attempt["publish"]} */
   publish(eventType, payload) {
-    if (this.#successor) return this.#successor.publish(eventType, payload);
     if (this.#hasEnded) throw new Error("the response of this attempt is already stored; publish events before the handler answers");
-    this.#messages.push(JSON.parse(JSON.stringify({ eventType, payload })));
+    this.#outbox.add(eventType, payload);
   }
   release() {
     this.#isReleased = true;
-    this.#successor?.release();
   }
   keep() {
     this.#isKept = true;
-    this.#successor?.keep();
-  }
-  /** Frees the key for an inner layer. From now on, `finish` lets every response pass. */
-  async abandon() {
-    if (this.#hasEnded) return;
-    if (this.#receipt?.isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
-    [this.#isAbandoned, this.hasReceipt] = [true, false];
-    this.#stopRenewing();
-    clearTimeout(this.#timeout);
-    await (this.#receipt?.discard() ?? this.#held.abandon());
-  }
-  /**
-   * Middleware between two layers may have used this attempt, or kept it for the handler.
-   * @param {RunningAttempt} successor
-   */
-  passTo(successor) {
-    [this.#successor, this.account, this.token] = [successor, successor.account, successor.token];
-    for (const { eventType, payload } of this.#messages) successor.publish(eventType, payload);
-    if (this.#isReleased) successor.release();
-    if (this.#isKept) successor.keep();
-    successor.earlier = this.earlier;
-    void successor.ended.then(this.#onEnd);
   }
   /**
    * Ends the attempt. With `undefined`, the client gets the handler's response, and no retry can get another one.
@@ -3074,25 +3215,22 @@ var RunningAttempt = class {
    * @returns {Promise<Reply | undefined>}
    */
   async finish(status, headers, body) {
-    if (this.#isAbandoned) return void this.#onEnd();
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
     const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
-    const isListed = this.#basis.options.frees.includes(status);
-    if (isListed && this.#isKept && !this.#isReleased) logs.notKept(`keep() has no effect on a response with ${status}: take that status out of the option frees`);
-    const didNothing = this.#isReleased || REDIRECTS2.includes(status) || isListed;
-    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#basis.route} has not used attempt.transaction`);
+    const didNothing = this.#isReleased || REDIRECTS2.includes(status) || this.#options.frees.includes(status) && !this.#isKept;
+    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
     const frees = hasFailed || didNothing;
-    if (this.#messages.length > 0 && (frees || status >= 500)) {
+    if (this.#outbox.messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
-      this.#messages = [];
+      this.#outbox = new Outbox();
     }
     try {
       if (this.#receipt) {
         const reply = await this.#end(this.#receipt, frees ? void 0 : toStored(status, headers, body));
         return reply ?? (hasFailed && status < 400 && !this.#isReleased ? thrownSuccess() : void 0);
       }
-      await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#messages));
+      await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#outbox.messages));
       return void 0;
     } catch (error) {
       if (isFenced(error)) return IN_PROGRESS;
@@ -3111,7 +3249,7 @@ var RunningAttempt = class {
    */
   async #end(receipt, response) {
     try {
-      await (response ? receipt.commit(response, this.#messages) : receipt.discard());
+      await (response ? receipt.commit(response, this.#outbox.messages) : receipt.discard());
       return !response && (receipt.transaction.pooled?.hasConflict || isConflict(this.error)) ? CONFLICT : void 0;
     } catch (error) {
       if (isConflict(error)) return CONFLICT;
@@ -3120,6 +3258,25 @@ var RunningAttempt = class {
     }
   }
 };
+
+// src/multipart.js
+function boundaryOf(contentType) {
+  return /^\s*multipart\/[^;]*(?:;[^;]*)*?;\s*boundary="?([^";]*[^";\s])/i.exec(contentType)?.[1];
+}
+__name(boundaryOf, "boundaryOf");
+function split(body, contentType) {
+  const boundary = boundaryOf(contentType);
+  return boundary === void 0 ? [body] : toLatin1(body).split(`--${boundary}`).map(fromLatin1);
+}
+__name(split, "split");
+async function withFixedBoundary(body, contentType) {
+  const drawn = boundaryOf(contentType);
+  if (drawn === void 0) return [body, contentType];
+  const parts = split(body, contentType);
+  const boundary = await digest(parts);
+  return [fromLatin1(parts.map(toLatin1).join(`--${boundary}`)), contentType.replace(drawn, boundary)];
+}
+__name(withFixedBoundary, "withFixedBoundary");
 
 // src/results.js
 var TYPED = "application/vnd.onceward.javascript+json";
@@ -3161,6 +3318,101 @@ function readResult({ headers, body = "" }, serializer = JSON) {
 }
 __name(readResult, "readResult");
 
+// src/middleware/fingerprint.js
+var WRITTEN_TYPES = ["Object", "Array", "Map", "Set"].map((name) => `[object ${name}]`);
+var Fingerprinter = class {
+  static {
+    __name(this, "Fingerprinter");
+  }
+  #scope;
+  #choose;
+  #log = rareLog("warn");
+  /**
+   * @param {string} scope
+   * @param {(request: R, body: Uint8Array) => unknown} [choose] The option `fingerprint`.
+   */
+  constructor(scope, choose) {
+    this.#scope = scope;
+    this.#choose = choose;
+  }
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<string>}
+   */
+  async of(request, incoming, body) {
+    const { method, target, header } = incoming;
+    const own = bytesOf(await this.#chosen(request, incoming, body));
+    const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
+    return await digest([...head, ...own ? [own] : split(body, header("content-type") ?? "")]);
+  }
+  /**
+   * Returns the function's result, or `undefined` if the query and the body are to count.
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<unknown>}
+   */
+  async #chosen(request, { target, watchUnparsed }, body) {
+    const choose = this.#choose;
+    if (choose === void 0) return void 0;
+    const outcome = `so the query and the body of ${target.split("?")[0]} count`;
+    let hasReadUnparsed = false;
+    const unwatch = body.length > 0 ? watchUnparsed(() => hasReadUnparsed = true) : void 0;
+    try {
+      const result = await choose(request, body);
+      if (!hasReadUnparsed) return result;
+      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: use its second parameter, or put the middleware behind the parser`);
+    } catch (error) {
+      this.#log(`fingerprint has thrown ${Object(error).name}, ${outcome}`);
+    } finally {
+      unwatch?.();
+    }
+    return void 0;
+  }
+};
+function watchReads(request, names, onRead) {
+  const watches = names.map((name) => {
+    const [own, value] = [Object.getOwnPropertyDescriptor(request, name), Reflect.get(request, name)];
+    let isWatched = true;
+    const unwatch = /* @__PURE__ */ __name(() => {
+      if (isWatched && own) Object.defineProperty(request, name, own);
+      else if (isWatched) Reflect.deleteProperty(request, name);
+      isWatched = false;
+    }, "unwatch");
+    Object.defineProperty(request, name, {
+      configurable: true,
+      get: /* @__PURE__ */ __name(() => (onRead(), value), "get"),
+      set(assigned) {
+        unwatch();
+        Reflect.set(request, name, assigned);
+      }
+    });
+    return unwatch;
+  });
+  return () => watches.forEach((unwatch) => unwatch());
+}
+__name(watchReads, "watchReads");
+function bytesOf(value) {
+  if (value === void 0 || value === null || value === false) return void 0;
+  if (value instanceof Uint8Array) return value;
+  const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
+  if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
+  const { body = "" } = writeResult(value);
+  checkMembers(value);
+  return utf8(body);
+}
+__name(bytesOf, "bytesOf");
+function checkMembers(value) {
+  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return;
+  const type = Object.prototype.toString.call(value);
+  if (!WRITTEN_TYPES.includes(type)) throw new TypeError(`fingerprint must return data for JSON, and the JSON of an ${type.slice(1, -1)} lacks its content`);
+  for (const member of Symbol.iterator in value ? value : Object.values(value)) checkMembers(member);
+}
+__name(checkMembers, "checkMembers");
+var isPlain = /* @__PURE__ */ __name((value) => [void 0, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name), "isPlain");
+
 // src/middleware/options.js
 function nodesOf(onceward) {
   const nodes = nodesOfClients.get(onceward);
@@ -3192,58 +3444,6 @@ function nameOf(value, option) {
   throw new TypeError(`${option} must return a string or an integer, or else undefined, null or false, not ${given}`);
 }
 __name(nameOf, "nameOf");
-function fingerprintBytes(value) {
-  if (value === void 0 || value === null || value === false) return void 0;
-  if (value instanceof Uint8Array) return value;
-  const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
-  if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
-  return utf8(writeResult(value).body ?? "");
-}
-__name(fingerprintBytes, "fingerprintBytes");
-var isPlain = /* @__PURE__ */ __name((value) => [void 0, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name), "isPlain");
-
-// src/middleware/layers.js
-var OF_ATTEMPT = (
-  /** @type {const} */
-  ["scope", "keyHeader", "fingerprint", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]
-);
-var REMEDY = "Give the outer layer a when that leaves this route out";
-var spelled = /* @__PURE__ */ __name((value) => typeof value === "function" ? value : [value].flat().sort().join(), "spelled");
-var routeOf = /* @__PURE__ */ __name(({ method, target }) => `${method} ${target.split("?")[0]}`, "routeOf");
-var LayerWarnings = class {
-  static {
-    __name(this, "LayerWarnings");
-  }
-  #given;
-  #hasWarned = false;
-  /** @param {IdempotencyOptions<any>} given The layer's options, without the defaults. */
-  constructor(given) {
-    this.#given = { ...given };
-  }
-  /** @param {Incoming} incoming */
-  replaces(incoming) {
-    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own keyHeader, fingerprint and maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
-  }
-  /**
-   * @param {RunningAttempt} outer
-   * @param {object} request
-   * @param {Incoming} incoming
-   * @returns {Promise<void>}
-   */
-  async leavesAlone(outer, request, incoming) {
-    if (this.#hasWarned) return;
-    const given = this.#given;
-    const ignored = OF_ATTEMPT.filter((name) => given[name] !== void 0 && spelled(given[name]) !== spelled(outer.basis.options[name]));
-    const account = await (async () => nameOf(await given.account(request), "account"))().catch(() => void 0);
-    if (account !== outer.account) ignored.unshift("account");
-    if (ignored.length > 0) this.#warn(`${routeOf(incoming)} has two layers of idempotency, and these options of the inner one are ignored: ${ignored.join(", ")}. ${REMEDY}`);
-  }
-  /** @param {string} message */
-  #warn(message) {
-    if (!this.#hasWarned) console.warn(`onceward: ${message}`);
-    this.#hasWarned = true;
-  }
-};
 
 // src/middleware/idempotency.js
 var SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
@@ -3253,7 +3453,7 @@ var DEFAULTS = {
   scope: "",
   required: false,
   keyHeader: "Idempotency-Key",
-  fingerprint: /* @__PURE__ */ __name(() => void 0, "fingerprint"),
+  fingerprint: void 0,
   leaseMs: 3e4,
   ttlMs: 864e5,
   waitMs: 5e3,
@@ -3262,6 +3462,16 @@ var DEFAULTS = {
   maxBodyBytes: 1 << 20,
   database: void 0
 };
+var comparable = /* @__PURE__ */ __name((options) => ({
+  ...options,
+  account: void 0,
+  when: void 0,
+  required: void 0,
+  scope: String(options.scope ?? ""),
+  keyHeader: options.keyHeader.toLowerCase(),
+  frees: [...new Set(options.frees)].sort().join()
+}), "comparable");
+var routeOf = /* @__PURE__ */ __name(({ method, target }) => `${method} ${target.split("?")[0]}`, "routeOf");
 var REFUSALS = {
   in_progress: IN_PROGRESS,
   indeterminate: problem(409, "indeterminate", "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, and a person must decide"),
@@ -3273,9 +3483,8 @@ var Keeper = class {
   }
   #nodes;
   #options;
-  #layerWarnings;
+  #fingerprinter;
   #log = rareLog("error");
-  #logFingerprint = rareLog("warn");
   /**
    * @param {Onceward} onceward
    * @param {IdempotencyOptions<R> & ReceiptOptions} options
@@ -3300,7 +3509,8 @@ var Keeper = class {
     }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 36e5)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1e3 && ttlMs <= 31536e6)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
-    this.#layerWarnings = new LayerWarnings(options);
+    this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
+    if (options.database) keepSwept(this.#nodes, options.database);
   }
   /**
    * Returns the attempt if the handler is to run under a key, and `undefined` if the middleware leaves the request
@@ -3327,33 +3537,47 @@ var Keeper = class {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
-    const { required, when, database } = this.#options;
-    if (SAFE_METHODS.includes(incoming.method) || incoming.header(this.keyHeader) === void 0 && !required || !await when(request)) return void 0;
+    const { required, when } = this.#options;
     const outer = attemptOf(request);
+    const isKeyed = outer !== void 0 || required || incoming.header(this.keyHeader) !== void 0;
+    if (SAFE_METHODS.includes(incoming.method) || !isKeyed || !await when(request)) return void 0;
     if (outer === void 0) return await this.#take(request, incoming);
-    if (!database || database === outer.basis.options.database) return void await this.#layerWarnings.leavesAlone(outer, request, incoming);
-    this.#layerWarnings.replaces(incoming);
-    await outer.abandon();
-    const outcome = await this.#take(request, incoming, outer);
-    if (outcome instanceof RunningAttempt) outer.passTo(outcome);
-    return outcome;
+    try {
+      return void await this.#checkAgainst(outer, request, incoming);
+    } catch (error) {
+      outer.release();
+      waive(request);
+      throw error;
+    }
+  }
+  /**
+   * A request has one attempt. This throws unless that of an outer layer is the one that this layer would begin.
+   * @param {RunningAttempt} outer
+   * @param {R} request
+   * @param {Incoming} incoming
+   */
+  async #checkAgainst(outer, request, incoming) {
+    const [own, other] = [this.#options, outer.options].map(comparable);
+    const differences = Object.keys(own).filter((name) => own[name] !== other[name]);
+    if (nameOf(await this.#options.account(request), "account") !== outer.account) differences.unshift("account");
+    if (differences.length === 0) return;
+    throw new Error(`onceward: ${routeOf(incoming)} has two layers of idempotency that differ in ${differences.join(", ")}: give the outer layer a when that leaves this route out`);
   }
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @param {RunningAttempt} [outer] The abandoned attempt of an outer layer, which has read the body.
    * @returns {Promise<RunningAttempt | Reply>}
    */
-  async #take(request, incoming, outer) {
-    const names = await this.#names(request, incoming, outer);
+  async #take(request, incoming) {
+    const names = await this.#names(request, incoming);
     if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = /* @__PURE__ */ __name(() => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`), "tooLarge");
     if (Number(incoming.header("content-length")) > maxBodyBytes) return tooLarge();
-    const body = outer?.basis.body ?? await incoming.body(maxBodyBytes);
+    const body = await incoming.body(maxBodyBytes);
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
-    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await this.#fingerprint(request, incoming, body);
+    const fingerprint = await this.#fingerprinter.of(request, incoming, body);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer2 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -3361,38 +3585,19 @@ var Keeper = class {
     if (answer2.status === 200) return replay(answer2.json.response, incoming.header("origin"));
     if (answer2.status !== 201) return refused(answer2) ?? this.#notBegun(refusal(answer2));
     const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
-    const receipt = database && new Receipt(outer ? separatePool(database) : database, held, String(scope ?? ""), terms);
+    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
-    if (found === void 0) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
+    if (found === void 0) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @param {Uint8Array} body
-   * @returns {Promise<string>}
-   */
-  async #fingerprint(request, { method, target, header }, body) {
-    const { scope, fingerprint } = this.#options;
-    let result;
-    try {
-      result = await fingerprint(request, body);
-    } catch (error) {
-      this.#logFingerprint(`fingerprint has thrown ${Object(error).name}, so the query and the body of ${target.split("?")[0]} count`);
-    }
-    const own = fingerprintBytes(result);
-    const head = [scope, method, own ? target.split("?")[0] : target].map(utf8);
-    return await digest([...head, ...own ? [own] : split(body, header("content-type") ?? "")]);
-  }
-  /**
-   * @param {R} request
-   * @param {Incoming} incoming
-   * @param {RunningAttempt} [outer] A retry meets its layer first, so its key counts.
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }, outer) {
+  async #names(request, { header }) {
     const { account: accountOf, keyHeader } = this.#options;
-    const given = header(outer?.basis.options.keyHeader.toLowerCase() ?? this.keyHeader);
+    const given = header(this.keyHeader);
     if (given === void 0) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
     if (key === void 0) return invalid(`${keyHeader} must be UTF-8`);
@@ -3492,14 +3697,19 @@ function bytesOfUpload(body) {
 __name(bytesOfUpload, "bytesOfUpload");
 
 // src/middleware/node-request.js
+var PARSED = ["body", "rawBody", "fields", "file", "files"];
 async function begin(keeper, request, raw) {
   const hasBody = Number(raw.headers["content-length"]) > 0 || raw.headers["transfer-encoding"] !== void 0 || raw.httpVersionMajor > 1;
-  const isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
+  let isUnread = false;
   const begun = await keeper.begin(request, {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: /* @__PURE__ */ __name((name) => raw.headers[name]?.toString(), "header"),
-    body: /* @__PURE__ */ __name(async (bytesMax) => isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0), "body")
+    async body(bytesMax) {
+      isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
+      return isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0);
+    },
+    watchUnparsed: /* @__PURE__ */ __name((onRead) => watchReads(request, isUnread ? PARSED : [], onRead), "watchUnparsed")
   });
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
@@ -3515,13 +3725,17 @@ function isParsedElsewhere({ body }, raw) {
   return body !== void 0 && body !== null && body !== raw && Object.keys(body).length > 0;
 }
 __name(isParsedElsewhere, "isParsedElsewhere");
+function isPlaceholder({ body, _body: isParsed, param }, raw) {
+  return typeof param === "function" && !isParsed && JSON.stringify(body) === "{}" && raw.headers["content-length"] !== "2";
+}
+__name(isPlaceholder, "isPlaceholder");
 function parsed(request, raw) {
   const { body } = request;
   if (body instanceof Uint8Array) return body;
   const isAttached = body && request.isMultipart?.();
   const upload = isAttached ? bytesOfUpload(body) : void 0;
   if (upload) return Buffer.from(upload);
-  if (isAttached || raw.readableDidRead && (body === void 0 || boundaryOf(raw.headers["content-type"] ?? "") !== void 0)) {
+  if (isAttached || raw.readableDidRead && (body === void 0 || isPlaceholder(request, raw) || boundaryOf(raw.headers["content-type"] ?? "") !== void 0)) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
   }
   return Buffer.from(writeResult(body).body ?? "");
@@ -3627,7 +3841,6 @@ __name(mask, "mask");
 
 // src/middleware/node-response.js
 var SILENCE_MAX_MS = 6e4;
-var collecting = shared("collecting", /* @__PURE__ */ new WeakMap());
 function setHead(response, { status, headers }, earlier) {
   for (const name of response.getHeaderNames()) response.removeHeader(name);
   response.statusCode = status;
@@ -3637,9 +3850,6 @@ function setHead(response, { status, headers }, earlier) {
 }
 __name(setHead, "setHead");
 function hold(response, attempt, earlier) {
-  const replace = collecting.get(response);
-  if (replace) return replace(attempt);
-  collecting.set(response, (inner) => void (attempt = inner));
   const original = { writeHead: response.writeHead, flushHeaders: response.flushHeaders, write: response.write, end: response.end };
   let state = "collecting";
   let head;
@@ -3658,7 +3868,6 @@ function hold(response, attempt, earlier) {
   async function store2(isWhole) {
     if (state !== "collecting") return;
     state = "storing";
-    collecting.delete(response);
     clearTimeout(silence);
     const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
     let reply = await (head && !isUndone ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : void 0) : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
@@ -4101,18 +4310,14 @@ __export(fetch_exports, {
 });
 
 // src/middleware/next-proxy.js
-function proxyWarning(middleware) {
-  const warn = rareLog("warn");
-  return ({ headers }) => {
-    if (headers.has("x-middleware-next") || headers.has("x-middleware-rewrite")) {
-      warn(`${middleware} doesn't work in the proxy of Next.js, which never sees the response: put it around the handler of the route`);
-    }
-  };
+function refuseProxy({ headers }, middleware, undo) {
+  if (!headers.has("x-middleware-next") && !headers.has("x-middleware-rewrite")) return;
+  undo();
+  throw new Error(`onceward: ${middleware} doesn't work in the proxy of Next.js, which never sees the response: put it around the handler of the route`);
 }
-__name(proxyWarning, "proxyWarning");
+__name(refuseProxy, "refuseProxy");
 
 // src/middleware/fetch-admission.js
-var warnInProxy = proxyWarning("a rateLimit with slots, reserve, counts or resets");
 async function watch2(request, admission, handle) {
   const response = await (admission.isOpen ? settling(request, admission, handle) : handle());
   const headers = Object.entries(admission.headers);
@@ -4126,7 +4331,7 @@ async function settling(request, admission, handle) {
   const { signal } = request;
   try {
     const response = await handling(request, handle);
-    warnInProxy(response);
+    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => waive(request));
     const length = lengthOf2(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(response.status, true);
@@ -4160,19 +4365,19 @@ function watched(reader, length, signal, end) {
 __name(watched, "watched");
 
 // src/middleware/fetch-attempt.js
-var warnInProxy2 = proxyWarning("idempotency");
 function incomingOf(request) {
   const { pathname, search } = new URL(request.url);
   return {
     method: request.method,
     target: pathname + search,
     header: /* @__PURE__ */ __name((name) => request.headers.get(name) ?? void 0, "header"),
-    body: /* @__PURE__ */ __name((bytesMax) => read(request.clone().body, bytesMax).then(({ first }) => first, () => INCOMPLETE), "body")
+    body: /* @__PURE__ */ __name((bytesMax) => read(request.clone().body, bytesMax).then(({ first }) => first, () => INCOMPLETE), "body"),
+    // It is a stream, in which a function finds no field.
+    watchUnparsed: /* @__PURE__ */ __name((onRead) => watchReads(request, ["body"], onRead), "watchUnparsed")
   };
 }
 __name(incomingOf, "incomingOf");
-async function run(attempt, request, handle, earlier) {
-  attempt.earlier ??= earlier ?? new Headers();
+async function run2(attempt, request, handle, earlier) {
   Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
     request.headers.set("accept-encoding", "identity");
@@ -4184,6 +4389,7 @@ async function run(attempt, request, handle, earlier) {
       if (!(attempt.hasReceipt && thrown instanceof Response)) throw thrown;
       return attempt.error = thrown;
     });
+    refuseProxy(response, "idempotency", () => attempt.release());
     body = await read(response.body, BODY_BYTES_MAX);
   } catch (error) {
     attempt.error = error;
@@ -4192,9 +4398,8 @@ async function run(attempt, request, handle, earlier) {
     if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
-  warnInProxy2(response);
   const { first, rest } = body;
-  const own = [...response.headers].filter(([name, value]) => attempt.earlier?.get(name) !== value);
+  const own = [...response.headers].filter(([name, value]) => earlier?.get(name) !== value);
   const reply = await attempt.finish(response.status, own, rest ? void 0 : first);
   if (reply) {
     rest?.cancel().catch(() => {
@@ -4209,7 +4414,7 @@ async function run(attempt, request, handle, earlier) {
   });
   return new Response(whole, response);
 }
-__name(run, "run");
+__name(run2, "run");
 var isRedirect = /* @__PURE__ */ __name((thrown) => /^NEXT_REDIRECT/.test(thrown?.digest) || thrown?.status >= 300 && thrown.status < 400, "isRedirect");
 async function read(body, bytesMax) {
   const reader = body?.getReader();
@@ -4253,7 +4458,7 @@ __name(idempotency3, "idempotency");
 async function once(keeper, request, handle) {
   const attempt = await keeper.begin(request, incomingOf(request));
   if (attempt === void 0) return await handle();
-  const outcome = attempt instanceof Reply ? attempt : await run(attempt, request, handle);
+  const outcome = attempt instanceof Reply ? attempt : await run2(attempt, request, handle);
   return outcome instanceof Reply ? outcome.toResponse() : outcome;
 }
 __name(once, "once");
@@ -4295,14 +4500,26 @@ async function once2(keeper, context, next) {
   const incoming = incomingOf(context.req.raw);
   const { body } = incoming;
   incoming.body = (bytesMax) => context.req.raw.bodyUsed ? cachedBody(context) : body(bytesMax);
+  incoming.watchUnparsed = (onRead) => watchValidated(context, onRead);
   const attempt = await keeper.begin(context, incoming);
   if (attempt === void 0) return await next();
   const earlier = new Headers(context.res.headers);
   if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
-  const outcome = await run(attempt, context.req.raw, () => responseAfter(context, next).finally(() => attempt.error = context.error), earlier);
+  const outcome = await run2(attempt, context.req.raw, () => responseAfter(context, next).finally(() => attempt.error = context.error), earlier);
   answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
 }
 __name(once2, "once");
+function watchValidated({ req: request }, onRead) {
+  const { valid } = request;
+  const watched2 = /* @__PURE__ */ __name((target) => {
+    const data = valid.call(request, target);
+    if (data === void 0) onRead();
+    return data;
+  }, "watched");
+  Reflect.set(request, "valid", watched2);
+  return () => void (request.valid = valid);
+}
+__name(watchValidated, "watchValidated");
 async function cachedBody({ req: request }) {
   const [first] = Object.keys(request.bodyCache);
   if (first === void 0) throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
@@ -4435,7 +4652,7 @@ async function once3(nodes, given, work, options) {
   if (answer2.json.code === "in_progress") throw new Unavailable(STILL_HELD);
   if (answer2.status !== 201) throw refusal(answer2);
   const held = new Held(nodes, names, answer2.json.token, deadlineMs);
-  const receipt = database && new Receipt(database, held, "", terms);
+  const receipt = database && new Receipt(nodes, database, held, "", terms);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
@@ -4447,13 +4664,15 @@ async function once3(nodes, given, work, options) {
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
     } catch (error) {
+      stopRenewing();
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
+      else if (terms.on_lease_expiry === "takeover") await held.endLease();
       throw error;
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
-    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []), result, serializer), replayed: false };
+    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []).then(({ isKept: isKept2 }) => isKept2), result, serializer), replayed: false };
   } finally {
     stopRenewing();
   }
@@ -4468,6 +4687,7 @@ async function store(complete, result, serializer) {
   let stored, value, failure;
   try {
     stored = writeResult(result, serializer);
+    if (Number(stored.body?.length) > BODY_BYTES_MAX) throw new RangeError("the result is too large");
     value = readResult(stored, serializer);
   } catch (error) {
     stored = notKept(200);
@@ -4652,6 +4872,7 @@ var Onceward = class {
     nodesOfClients.set(this, this.#nodes);
   }
   close() {
+    stopSweeping(this.#nodes);
     this.#nodes.close();
   }
   async check(policy, key, cost = 1, { plan, ...options } = {}) {
@@ -4729,10 +4950,12 @@ var Keys = class {
   static {
     __name(this, "Keys");
   }
-  /** @type {Map<string, { begin: Json, endsAt: number, completion?: Json }>} Its lease or its completion ends at that time. */
+  /** @type {Map<string, { begin: Json, endsAt: number, completion?: Json, isIndeterminate?: boolean }>} Its lease or its completion ends at that time. */
   #records = /* @__PURE__ */ new Map();
   /** @type {Map<string, number>} */
   #tokens = /* @__PURE__ */ new Map();
+  /** @type {Set<string>} The attempts that were abandoned by their id. */
+  #retired = /* @__PURE__ */ new Set();
   /** @type {(body: Json) => Reply} */
   begin(body) {
     const name = nameOf2(body);
@@ -4742,9 +4965,11 @@ var Keys = class {
       if (known.begin.fingerprint !== body.fingerprint) return problem2(422, "fingerprint_mismatch", "the key was used for another request");
       if (known.completion) return [200, { state: "completed", response: known.completion.response }];
       if (isRunning && known.begin.attempt_id !== (body.attempt_id ?? "")) return problem2(409, "in_progress", "another attempt holds the key");
-      if (!isRunning && known.begin.on_lease_expiry === "hold") return problem2(409, "indeterminate", "an earlier attempt ended without an outcome");
+      known.isIndeterminate = !isRunning && (known.isIndeterminate || [known.begin, body].some((begin2) => begin2.on_lease_expiry !== "takeover"));
+      if (known.isIndeterminate) return problem2(409, "indeterminate", "an earlier attempt ended without an outcome");
     }
     if (!isRunning) {
+      if (this.#retired.has(name + body.attempt_id)) return problem2(409, "fenced", "this attempt was abandoned");
       this.#tokens.set(name, (this.#tokens.get(name) ?? 0) + 1);
       this.#records.set(name, { begin: body, endsAt: import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4) });
     }
@@ -4752,6 +4977,7 @@ var Keys = class {
   }
   /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
   end(call2, body, publish2) {
+    if (call2 === "abandon" && body.attempt_id !== void 0) return this.#abandonById(body);
     const known = this.#records.get(nameOf2(body));
     if (!known || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
     if (known.completion && !isSame(known.completion, body)) return problem2(409, "already_completed", "the key has another response");
@@ -4762,6 +4988,17 @@ var Keys = class {
       body.messages?.forEach(publish2);
     }
     return [200, { state: { abandon: "abandoned", complete: "completed" }[call2] }];
+  }
+  /**
+   * @param {Json} body
+   * @returns {Reply}
+   */
+  #abandonById(body) {
+    const known = this.#records.get(nameOf2(body));
+    if (known?.completion && import_node_perf_hooks.performance.now() < known.endsAt) return problem2(409, "already_completed", "the key has a response");
+    if (known?.begin.attempt_id === body.attempt_id) this.delete(body);
+    this.#retired.add(nameOf2(body) + body.attempt_id);
+    return [200, { state: "abandoned" }];
   }
   /** @type {(names: Json) => Reply} */
   delete(names) {
@@ -5061,7 +5298,7 @@ var FakeNode = class {
         return [[status, body], ofPolicy(policy, body)];
       }, "PUT /v1/policies/*"),
       "POST /v1/idempotency/begin": /* @__PURE__ */ __name(() => [keys.begin(body), ofKey(body)], "POST /v1/idempotency/begin"),
-      // The clients create the application for these messages.
+      // The clients name the application in these messages, which creates it.
       "POST /v1/idempotency/(extend|abandon|complete)": /* @__PURE__ */ __name((name) => [keys.end(name, body, (message) => apps.add(body.account) && this.#publish(body.account, message)), ofKey(body)], "POST /v1/idempotency/(extend|abandon|complete)"),
       "DELETE /v1/idempotency/*/*": /* @__PURE__ */ __name((account, key) => [keys.delete({ account, key })], "DELETE /v1/idempotency/*/*"),
       "POST /api/v1/app": /* @__PURE__ */ __name(() => {
@@ -5070,7 +5307,10 @@ var FakeNode = class {
         apps.add(id);
         return [[status, { id }]];
       }, "POST /api/v1/app"),
-      "POST /api/v1/app/*/msg": /* @__PURE__ */ __name((app) => [this.#publish(app, body), [...ofMessage(body), [apps.has(app), "the application must be created first"]]], "POST /api/v1/app/*/msg")
+      "POST /api/v1/app/*/msg": /* @__PURE__ */ __name((app) => {
+        if (body.application?.uid === app) apps.add(app);
+        return [this.#publish(app, body), [...ofMessage(body), [apps.has(app), "the application must be created first"]]];
+      }, "POST /api/v1/app/*/msg")
     };
     for (const [route, reply] of Object.entries(routes)) {
       const found = new RegExp(`^${route.replaceAll("*", "([^/]+)")}$`).exec(call2);

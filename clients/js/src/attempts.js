@@ -7,13 +7,15 @@ import { clearInterval, performance, setInterval } from "#clock";
 import { crypto } from "#crypto";
 import { BEGINS, COMPLETIONS } from "./batches/routes.js";
 import { Unavailable } from "./errors.js";
-import { Call, refusal } from "./nodes.js";
+import { withApplication } from "./messages.js";
+import { callOnKey, refusal } from "./nodes.js";
 import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
 import { hasTracing } from "./transport/tracing.js";
 
 /** @import { Answer } from "./answer.js" */
-/** @import { Nodes } from "./nodes.js" */
+/** @import { Message } from "./messages.js" */
+/** @import { Call, Nodes } from "./nodes.js" */
 
 /**
  * A response as the cluster stores it.
@@ -22,10 +24,17 @@ import { hasTracing } from "./transport/tracing.js";
 
 /** @typedef {{ account: string, key: string, [term: string]: unknown }} Begin */
 
+/**
+ * What a completion had to leave out: the response unless it `isKept`, and the `refused` messages.
+ * @typedef {{ isKept: boolean, refused: Message[] }} Completed
+ */
+
 /** How long a step is retried in the background. By then, a shard that can have a leader has one. */
 export const BACKGROUND_MAX_MS = 60_000;
 /** How long the lease of a handler is renewed. After that, the key of one that hangs follows `onLeaseExpiry`. */
 export const RENEW_MAX_MS = 600_000;
+/** The shortest lease that a node grants. */
+const LEASE_MIN_MS = 100;
 /** How long one `begin` waits on its node for another attempt. */
 const WAIT_STEP_MS = 1_000;
 /** The shortest time between two of them, for a node that doesn't wait. */
@@ -49,7 +58,7 @@ export const notKept = (status) => ({ status: status >= 100 && status < 600 ? st
 const logOpenKey = (error) => console.error("onceward: an idempotency key may stay open:", String(error));
 
 /** @type {(begin: Begin, waitMs: number) => Call} */
-const beginCall = (begin, waitMs) => new Call("POST", "/v1/idempotency/begin", { ...begin, wait_ms: waitMs }, begin.account, waitMs);
+const beginCall = (begin, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin, wait_ms: waitMs }, begin.account, waitMs);
 
 /**
  * Begins a key, and waits up to `waitMs` for another attempt to end. Each call to the nodes has `deadlineMs`.
@@ -62,35 +71,48 @@ const beginCall = (begin, waitMs) => new Call("POST", "/v1/idempotency/begin", {
 export async function acquire(nodes, terms, waitMs, deadlineMs) {
   const begin = { ...terms, attempt_id: crypto.randomUUID() };
   const end = performance.now() + waitMs;
-  for (let stepMs = 0; ; ) {
+  for (let stepMs = 0, isUnclear = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call = beginCall(begin, isCrowded ? 0 : stepMs);
     if (call.waitMs > 0) waiters.add(call);
     else call.batchRoute = BEGINS;
     const answer = await nodes.ask(call, deadlineMs).finally(() => waiters.delete(call)).catch((error) => {
-      if (call.unclear) freeUnclear(nodes, begin).catch(logOpenKey);
+      if (isUnclear || call.unclear) abandonById(nodes, begin, BACKGROUND_MAX_MS).catch(logOpenKey);
       throw error;
     });
+    isUnclear ||= call.unclear;
     stepMs = Math.floor(Math.min(end - performance.now(), WAIT_STEP_MS));
-    if (answer.json.code !== "in_progress" || stepMs <= 0) return answer;
-    await sleep(POLL_MIN_MS);
+    if (answer.json.code === "in_progress" && stepMs > 0) {
+      await sleep(POLL_MIN_MS);
+      continue;
+    }
+    if (answer.ok || !isUnclear) return answer;
+    await persist((ms) => abandonById(nodes, begin, ms), deadlineMs).catch(() => {});
+    // The key may have been indeterminate because of this attempt alone. Then a retry finds it free.
+    if (answer.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
+    return answer;
   }
 }
 
-/**
- * @param {Nodes} nodes
- * @param {Begin} begin
- * @returns {Promise<void>}
- */
-async function freeUnclear(nodes, begin) {
-  // The same attempt id gets the same token again.
-  const answer = await nodes.ask(beginCall(begin, 0), BACKGROUND_MAX_MS);
-  if (answer.status === 201) await new Held(nodes, begin, answer.json.token, BACKGROUND_MAX_MS).abandon();
-}
+/** @type {(nodes: Nodes, begin: Begin, deadlineMs: number) => Promise<Answer>} Frees the key if this attempt has it, and keeps a late `begin` from taking it. */
+const abandonById = (nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.ask(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs);
 
-/** @type {(nodes: Nodes, account: string, deadlineMs?: number) => Promise<Answer>} */
-export const createApplication = (nodes, account, deadlineMs) => nodes.ask(new Call("POST", "/api/v1/app?get_if_exists=true", { name: account, uid: account }), deadlineMs);
+/**
+ * Runs a step. If no node confirms it in time, this throws, and the step goes on in the background.
+ * @template T
+ * @param {(deadlineMs: number) => Promise<T>} step
+ * @param {number} deadlineMs
+ * @returns {Promise<T>}
+ */
+async function persist(step, deadlineMs) {
+  try {
+    return await step(deadlineMs);
+  } catch (error) {
+    if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
+    throw error;
+  }
+}
 
 /**
  * Checks these two options, and returns the value of the first.
@@ -109,6 +131,8 @@ export function leaseExpiryOf({ onLeaseExpiry, database }) {
 export class Held {
   #nodes;
   #deadlineMs;
+  /** @type {Set<Promise<Answer>>} The calls of `extend` that are in flight. */
+  #extensions = new Set();
 
   /**
    * @param {Nodes} nodes
@@ -160,71 +184,54 @@ export class Held {
     return (await this.#extend(leaseMs)).status === 200;
   }
 
+  /** Lets the lease run out at once. The renewals must have been stopped. If this fails, the lease ends by itself. */
+  async endLease() {
+    await Promise.allSettled(this.#extensions);
+    await this.#extend(LEASE_MIN_MS).catch(() => {});
+  }
+
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    return this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    const extension = this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    this.#extensions.add(extension);
+    return extension.finally(() => this.#extensions.delete(extension));
   }
 
-  /** @returns {Promise<void>} */
+  /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
     // A key that isn't freed follows `on_lease_expiry`, which is safe.
-    await this.#persist((deadlineMs) => this.#tryAbandon(deadlineMs)).catch(() => {});
+    await persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {});
   }
 
   /**
-   * Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
-   * @param {number} deadlineMs
-   * @returns {Promise<void>}
-   */
-  async #tryAbandon(deadlineMs) {
-    const answer = await this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs);
-    const isOlderCluster = answer.status === 400 || answer.json.code === "conflict";
-    if (isOlderCluster) await this.#nodes.ask(this.#call("abandon", {}), deadlineMs);
-  }
-
-  /**
-   * Stores the response, or returns false. Publishes the messages, or empties their list.
+   * Stores the response, and publishes the messages.
    * @param {Stored} response
-   * @param {unknown[]} messages
-   * @returns {Promise<boolean>}
+   * @param {Message[]} messages
+   * @returns {Promise<Completed>}
    */
   complete(response, messages) {
-    return this.#persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs));
+    return persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs), this.#deadlineMs);
   }
 
   /**
-   * @template T
-   * @param {(deadlineMs: number) => Promise<T>} step
-   * @returns {Promise<T>}
-   */
-  async #persist(step) {
-    try {
-      return await step(this.#deadlineMs);
-    } catch (error) {
-      if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
-      throw error;
-    }
-  }
-
-  /**
-   * Leaves out what the node refuses, the response or the messages, so that the key is completed in any case.
+   * Leaves out the messages that a node's error names, and a response that is too large. Any other refusal is thrown.
    * @param {Stored} response
-   * @param {unknown[]} messages
+   * @param {Message[]} all
    * @param {number} deadlineMs
-   * @returns {Promise<boolean>}
+   * @returns {Promise<Completed>}
    */
-  async #tryComplete(response, messages, deadlineMs) {
-    const key = JSON.stringify(this.names.key);
-    for (let isKept = true; ; ) {
-      const answer = await this.#sendCompletion({ response, messages }, deadlineMs);
-      if (answer.status === 200) return isKept;
+  async #tryComplete(response, all, deadlineMs) {
+    const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
+    for (let isKept = true, messages = all; ; ) {
+      const answer = await this.#askToComplete({ response, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+      if (answer.status === 200) return { isKept, refused: all.filter((message) => !messages.includes(message)) };
       const error = refusal(answer);
-      if (isFenced(error)) throw error;
-      const blamesResponse = answer.json.errors?.some(({ field }) => field.startsWith("response"));
-      if (messages.length > 0 && !(blamesResponse && isKept)) {
-        console.error(`onceward: the events of the idempotency key ${key} are not published: ${error.message}`);
-        messages.length = 0;
-      } else if (isKept && [400, 413].includes(answer.status)) {
+      const fields = Array.isArray(answer.json.errors) ? answer.json.errors.map(({ field }) => String(field)) : [];
+      const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
+      if (named.length > 0) {
+        for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
+        messages = messages.filter((message) => !named.includes(message));
+      } else if (isKept && (fields.some((field) => field.startsWith("response")) || (answer.status === 413 && answer.isFromNode))) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         response = notKept(response.status);
         isKept = false;
@@ -232,19 +239,6 @@ export class Held {
         throw error;
       }
     }
-  }
-
-  /**
-   * @param {{ response: Stored, messages: unknown[] }} completion
-   * @param {number} deadlineMs
-   * @returns {Promise<Answer>}
-   */
-  async #sendCompletion(completion, deadlineMs) {
-    const answer = await this.#askToComplete(completion, deadlineMs);
-    if (answer.status !== 404 || completion.messages.length === 0) return answer;
-    // This is the account's first message, so its application doesn't exist yet.
-    const created = await createApplication(this.#nodes, this.names.account, deadlineMs);
-    return created.ok ? await this.#askToComplete(completion, deadlineMs) : created;
   }
 
   /**
@@ -274,7 +268,7 @@ export class Held {
    * @returns {Call}
    */
   #call(operation, body) {
-    return new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
+    return callOnKey(`/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
   }
 }
 

@@ -32,8 +32,10 @@ const BACKOFF_MAX_MS = 2_000;
 export const nodesOfClients = shared("nodesOfClients", new WeakMap());
 
 export class Call {
-  /** It is true while a try may have taken effect without a final response. */
+  /** Whether any try may have taken effect without a final response. */
   unclear = false;
+  /** Whether 408 and 429 mean that a proxy has shed the call. For a check, 429 is the decision. */
+  canBeShed = false;
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
@@ -58,6 +60,23 @@ export class Call {
     this.waitMs = waitMs;
   }
 
+  /**
+   * Whether a response with this status says that the call was not applied, and is to be retried.
+   * @param {number | undefined} status
+   * @returns {boolean}
+   */
+  isTurnedAway(status) {
+    return status === 503 || (this.canBeShed && (status === 408 || status === 429));
+  }
+
+  /**
+   * @param {number} status
+   * @returns {boolean}
+   */
+  isFinal(status) {
+    return status < 500 && !this.isTurnedAway(status);
+  }
+
   /** @param {string} raw It follows the JSON as it is. */
   append(raw) {
     this.body += `\n${raw}`;
@@ -65,6 +84,9 @@ export class Call {
     return this;
   }
 }
+
+/** @type {(path: string, body: object, account: string, waitMs?: number) => Call} A call about a key or its messages. */
+export const callOnKey = (path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true });
 
 export class Nodes {
   /** @type {Set<AbortController>} The leases that may not exist and are being given back. `close` gives them up. */
@@ -111,13 +133,13 @@ export class Nodes {
       if (tries === 0 && call.batchRoute) {
         const answer = await this.#tryInQueue(call, call.batchRoute, deadlineMs, tried);
         // A line has no room for a large replay.
-        if (answer.status !== 413 || answer.json.index === undefined) return { answer, isFinal: answer.status < 500 };
+        if (answer.status !== 413 || answer.json.index === undefined) return { answer, isFinal: call.isFinal(answer.status) };
       }
       if (tried.length === this.all.length) tried.length = 0;
       const node = this.choose(call.about, tried);
       tried.push(node);
       const answer = await this.#tryNode(node, call, leftMs);
-      return { answer, isFinal: answer.status < 500 };
+      return { answer, isFinal: call.isFinal(answer.status) };
     };
     return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
   }
@@ -206,7 +228,6 @@ export class Nodes {
     const outcome = await this.#queueOf(route).add(call, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
     if (outcome instanceof Answer) return outcome;
     tried.push(...(outcome.tried ?? []));
-    call.unclear = outcome.mayHaveApplied === true;
     if (outcome.answer === undefined) throw new Error(outcome.reason);
     return outcome.answer;
   }
@@ -240,13 +261,13 @@ export class Nodes {
   async #tryNode(node, call, leftMs) {
     const exchange = await this.#sendInTurn(node, call, leftMs);
     const { failure, status } = exchange;
-    if (failure || status >= 500) node.health.noteFailure();
+    if (failure || !call.isFinal(status)) node.health.noteFailure();
     else this.learn(call.about, exchange);
     if (failure) {
       call.unclear ||= failure.kind !== "unreachable";
       throw new Error(`${node.url}: ${failure.reason}`);
     }
-    if (status !== 503) call.unclear = status >= 500;
+    call.unclear ||= status >= 500 && !call.isTurnedAway(status);
     return new Answer(exchange);
   }
 }

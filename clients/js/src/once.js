@@ -2,6 +2,7 @@
 
 import { acquire, Held, leaseExpiryOf, NOT_KEPT, notKept } from "./attempts.js";
 import { CompletionPending, Refused, ResultNotKept, Unavailable } from "./errors.js";
+import { BODY_BYTES_MAX } from "./middleware/stored.js";
 import { asName, refusal } from "./nodes.js";
 import { Receipt, stopwatch } from "./receipts/receipt.js";
 import { readResult, writeResult } from "./results.js";
@@ -35,7 +36,7 @@ export async function once(nodes, given, work, options) {
   if (answer.status !== 201) throw refusal(answer);
 
   const held = new Held(nodes, names, answer.json.token, deadlineMs);
-  const receipt = database && new Receipt(database, held, "", terms);
+  const receipt = database && new Receipt(nodes, database, held, "", terms);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
@@ -47,13 +48,15 @@ export async function once(nodes, given, work, options) {
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
     } catch (error) {
+      stopRenewing();
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
+      else if (terms.on_lease_expiry === "takeover") await held.endLease();
       throw error;
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
-    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []), result, serializer), replayed: false };
+    return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []).then(({ isKept }) => isKept), result, serializer), replayed: false };
   } finally {
     stopRenewing();
   }
@@ -82,6 +85,8 @@ async function store(complete, result, serializer) {
   let stored, value, failure;
   try {
     stored = writeResult(result, serializer);
+    // A proxy might refuse it before a node can.
+    if (Number(stored.body?.length) > BODY_BYTES_MAX) throw new RangeError("the result is too large");
     value = readResult(stored, serializer);
   } catch (error) {
     stored = notKept(200);

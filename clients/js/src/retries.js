@@ -49,6 +49,9 @@ export async function within(ms, exchange) {
   }
 }
 
+/** @type {(header: string) => number} `Retry-After` has seconds or an HTTP date. Of the dates, only the oldest form lacks its "GMT". */
+const retryAfterMs = (header) => Math.max((Number.isNaN(Number(header)) ? Date.parse(header.replace(/( GMT)?$/, " GMT")) - Date.now() : 1_000 * Number(header)) || 0, 0);
+
 /**
  * Calls `send` with the number of the try and the time that is left, until a response is final. Each of the `servers`
  * is tried once before the first backoff: one that fails says nothing about the next.
@@ -67,7 +70,7 @@ export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signa
     try {
       const { answer, isFinal } = await send(tries, Math.max(end - performance.now(), 1));
       if (isFinal) return answer;
-      waitMs = 1_000 * Math.max(Number(answer.headers.get("retry-after")) || 0, 0);
+      waitMs = retryAfterMs(answer.headers.get("retry-after") ?? "");
       reason = `${answer.url}: status ${answer.status}`;
     } catch (error) {
       signal?.throwIfAborted();

@@ -7,8 +7,11 @@ export const sharesIo = false;
 
 export const isShortOfFiles = () => false;
 
+/** @type {<F>(run: F) => F} */
+export const inThisContext = (run) => run;
+
 // The edge runtime of Next.js has this class as a global.
-const { AsyncLocalStorage } = /** @type {any} */ (globalThis);
+export const { AsyncLocalStorage } = /** @type {any} */ (globalThis);
 
 /** @type {import("node:async_hooks").AsyncLocalStorage<Request> | undefined} */
 export const currentRequest = AsyncLocalStorage && new AsyncLocalStorage();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
@@ -122,6 +122,38 @@ test("a key whose begin got no answer is freed", async () => {
   await waitFor("free", account);
 });
 
+test("a key whose lease ends before its begin is confirmed needs no person", async () => {
+  const account = randomUUID();
+  let isLost = false;
+  const late = async (url, init) => {
+    if (isLost) return await fetch(url, init);
+    isLost = true;
+    await (await fetch(url, init)).text();
+    await waitFor("indeterminate", account);
+    return new Response(null, { status: 504 });
+  };
+  await assert.rejects(new Onceward(nodes[0], { fetch: late, deadlineMs: 60_000 }).once(account, "k", never, { leaseMs: 100 }), Unavailable);
+  assert.equal(await onceward.once(account, "k", () => "paid"), "paid");
+});
+
+test("with takeover, work that throws ends its lease, also behind a slow renewal", async (t) => {
+  // Renewals keep no process alive, but a server does.
+  await api(t);
+  const [account, leases, calls] = [randomUUID(), [], new EventEmitter()];
+  const slow = async (url, init) => {
+    const leaseMs = url.endsWith("extend") && JSON.parse(init.body).lease_ms;
+    if (leaseMs > 100 && calls.emit("renewal")) await sleep(200);
+    if (leaseMs) leases.push(leaseMs);
+    return await fetch(url, init);
+  };
+  const options = { onLeaseExpiry: "takeover", leaseMs: 3_000 };
+  await assert.rejects(new Onceward(nodes, { fetch: slow, deadlineMs: 30_000 }).once(account, "k", () => once(calls, "renewal").then(never), options), /ran again/);
+  assert.deepEqual([leases[0], leases.at(-1)], [3_000, 100]);
+  options.leaseMs = 3_600_000;
+  await assert.rejects(onceward.once(account, "k", never, options), /ran again/);
+  assert.equal(await onceward.once(account, "k", () => "paid", { ...options, leaseMs: 1_000 }), "paid");
+});
+
 test("a result that no node confirmed is stored later", async () => {
   const account = randomUUID();
   await assert.rejects(lossy("complete", false).once(account, "k", () => "paid"), (error) => error instanceof CompletionPending && error.result === "paid");
@@ -163,6 +195,12 @@ test("a body that can be read only once is sent again", async (t) => {
   const { url, requests } = await api(t, [503], [201]);
   await fetchOnce(url, { method: "POST", body: new Blob(["pay"]).stream(), duplex: "half" });
   assert.deepEqual(requests.map(({ body }) => body), ["pay", "pay"]);
+});
+
+test("a date in Retry-After counts like its seconds", async (t) => {
+  const { url, requests } = await api(t, [503, { "retry-after": new Date(Date.now() + 3_600_000).toUTCString() }], [503, { "retry-after": new Date(0).toUTCString() }], [503, { "retry-after": "soon" }], [201]);
+  await assert.rejects(fetchOnce(url), Unavailable);
+  assert.deepEqual([requests.length, (await fetchOnce(url)).status], [1, 201]);
 });
 
 test("a response that no retry changes is final", async (t) => {

@@ -2,11 +2,13 @@
 
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
+import { finished } from "node:stream/promises";
 import { test } from "node:test";
 import { createAdaptorServer } from "@hono/node-server";
 import express from "express";
 import Fastify from "fastify";
 import { Hono } from "hono";
+import { validator } from "hono/validator";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
@@ -79,8 +81,61 @@ test("if the function throws, the whole body counts and the handler answers", as
   assert.match(lines.join(), /fingerprint has thrown/);
 });
 
-test("an inner layer warns that its fingerprint is ignored", async (t) => {
-  const [lines, onceward] = [logged(t), fake()];
-  await forFetch.idempotency(onceward, { account })(forFetch.idempotency(onceward, { account, fingerprint: () => "" })(() => new Response()))(request());
-  assert.match(lines.join(), /ignored: fingerprint/);
+/** In each of these, `fingerprint` asks the framework for a body that it has not parsed yet. */
+const EARLY = {
+  Express: (run) => SERVERS["Express, before its parser"]({ account, fingerprint: (request) => [request.query, { ...request.body, traceId: null }] }, run),
+  "Express, for a later parser's rawBody": (run) => SERVERS["Express, before its parser"]({ account, fingerprint: (request) => [request.rawBody] }, run),
+  async Fastify(run) {
+    const onRequest = forFastify.idempotency(fake(), { account, fingerprint: (request) => [request.body?.amount] });
+    return (await Fastify().post("/", { onRequest }, async ({ body }) => run(body)).ready()).server;
+  },
+  Hono(run) {
+    const keys = forHono.idempotency(fake(), { account, fingerprint: (context) => ({ ...context.req.valid("json") }) });
+    return createAdaptorServer(new Hono().post("/", keys, validator("json", (json) => json), (context) => context.text(run(context.req.valid("json")))));
+  },
+  fetch: (run) => SERVERS.fetch({ account, fingerprint: (request) => [request.body.amount] }, run),
+};
+const paying = (amount) => ({ method: "POST", headers: { "idempotency-key": "k", "content-type": "application/json" }, body: JSON.stringify({ amount }) });
+
+for (const [name, serverOf] of Object.entries(EARLY)) {
+  test(`${name}: a function that reads the body before its parser takes no payment for another`, async (t) => {
+    const [lines, statuses] = [logged(t), []];
+    const url = await listen(t, await serverOf((body = { amount: 5 }) => (assert.equal(body.amount, 5), "paid")));
+    for (const amount of [5, 5, 500]) statuses.push((await fetch(url, paying(amount))).status);
+    assert.deepEqual(statuses, [200, 200, 422]);
+    assert.match(lines.join(), /isn't parsed yet/);
+  });
+}
+
+test("behind its parser, a function may read the framework's body", async (t) => {
+  const [rest, run] = [({ amount }) => [amount], () => "paid"];
+  const keys = forHono.idempotency(fake(), { account, fingerprint: (context) => rest(context.req.valid("json")) });
+  for (const server of [
+    SERVERS["Express, behind its parser"]({ account, fingerprint: ({ body }) => rest(body) }, run),
+    await SERVERS.Fastify({ account, fingerprint: ({ body }) => rest(body) }, run),
+    createAdaptorServer(new Hono().post("/", validator("json", (json) => json), keys, (context) => context.text(run()))),
+  ]) {
+    const [url, statuses] = [await listen(t, server), []];
+    for (const body of ['{"amount":5,"trace":1}', '{"amount":5,"trace":2}', '{"amount":500}']) statuses.push((await fetch(url, { ...paying(), body })).status);
+    assert.deepEqual(statuses, [200, 200, 422]);
+  }
+});
+
+test("a part of a fingerprint that JSON would leave empty is an error", async () => {
+  for (const fingerprint of [(each) => [each.clone().json()], async (each) => ({ file: await each.clone().blob() }), () => [new Map([[1, new FormData()]])]]) {
+    await assert.rejects(forFetch.idempotency(fake(), { account, fingerprint })(assert.fail)(new Request("http://app", paying(5))), /lacks its content/);
+  }
+});
+
+test("a body that earlier middleware takes away is refused before its key is begun", async (t) => {
+  logged(t);
+  const listens = (request, _, next) => (request.on("data", () => {}), next());
+  // Express 4 has `param`, and its parsers leave an empty object.
+  const inExpress4 = (request, _, next) => Object.assign(request, { body: {}, param() {} }).resume().on("end", next);
+  const patient = async (request) => (await finished(request), "ann");
+  for (const earlier of [listens, inExpress4]) {
+    const keys = forExpress.idempotency(new Onceward("http://fake", { fetch: assert.fail }), { account: patient });
+    const url = await listen(t, createServer(express().use(earlier, keys, (_, response) => response.end())));
+    assert.match(await (await fetch(url, paying(5))).text(), /the body of the request is gone/);
+  }
 });

@@ -1,4 +1,4 @@
-// An option of the middleware takes effect, or a warning says what to change.
+// An option of the middleware takes effect, or an error or a warning says what to change.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -23,26 +23,52 @@ async function thrice(t, handler) {
 }
 
 for (const [framework, build] of Object.entries(LAYERED)) {
-  test(`in ${framework}, an inner layer names its ignored options once`, async (t) => {
-    const lines = logged(t);
-    const ignored = { account: () => "bob", scope: "orders", leaseMs: 1_000, ttlMs: 1_000, waitMs: 0, onLeaseExpiry: "takeover", frees: [409], maxBodyBytes: 9 };
-    const cases = Object.entries(ignored).map(([name, value]) => [{ [name]: value }, [name]]);
-    cases.push([{ account: assert.fail }, ["account"]], [{ ttlMs: 1_000, waitMs: 0 }, ["ttlMs, waitMs"]]);
-    cases.push([{}, []], [{ required: true }, []], [{ frees: [429, 401], ttlMs: 5_000, scope: "" }, []], [{ ttlMs: 1_000, when: () => false }, []]);
-    for (const [inner, named] of cases) {
-      const parts = { outer: { account: ann, ttlMs: 5_000 }, inner: { account: () => "ann", ...inner }, between() {}, handle: (attempt) => [attempt?.account] };
-      const url = await listen(t, await build({ onceward: fake(), ...parts }));
-      for (const key of ["a", "b"]) assert.deepEqual(await (await fetch(url, posting(key))).json(), ["ann"]);
-      assert.equal((await fetch(url, posting())).status, inner.required ? 400 : 201);
-      assert.deepEqual(lines.splice(0).map((line) => /POST \/.* are ignored: (.*?)\. .*when/.exec(line)?.[1]), named);
+  async function layered(t, outer, inner) {
+    const runs = [];
+    const handle = (attempt) => (runs.push(attempt?.account), runs);
+    return { runs, url: await listen(t, await build({ onceward: fake(), outer: { account: ann, ttlMs: 5_000, ...outer }, inner: { account: () => "ann", ttlMs: 5_000, ...inner }, between() {}, handle })) };
+  }
+
+  test(`in ${framework}, an inner layer that differs fails before the handler, and nothing is stored`, async (t) => {
+    logged(t);
+    const others = { scope: "orders", keyHeader: "X-Key", fingerprint: () => "", leaseMs: 1_000, ttlMs: undefined, waitMs: 0, onLeaseExpiry: "takeover", frees: [409], maxBodyBytes: 9, database: assert.fail };
+    for (const inner of [...Object.entries(others).map(([name, value]) => ({ [name]: value })), { account: () => "bob" }, { account() {} }, { account: assert.fail }]) {
+      const { url, runs } = await layered(t, {}, inner);
+      for (const response of [await fetch(url, posting("a")), await fetch(url, posting("a"))]) {
+        assert.deepEqual([response.status, response.headers.get("idempotent-replayed"), runs], [500, null, []], Object.keys(inner)[0]);
+      }
     }
+  });
+
+  test(`in ${framework}, an equal inner layer shares the attempt, and when keeps another apart`, async (t) => {
+    const lines = logged(t);
+    for (const [outer, inner, account] of [
+      [{}, {}, "ann"],
+      [{}, { required: true }, "ann"],
+      [{ account: () => 7 }, { account: () => "7", frees: [429, 401], scope: "", keyHeader: "idempotency-key", onLeaseExpiry: "hold" }, "7"],
+      [{}, { ttlMs: 1_000, when: () => false }, "ann"],
+      [{ when: () => false }, { account: () => "bob" }, "bob"],
+    ]) {
+      const { url } = await layered(t, outer, inner);
+      for (const response of [await fetch(url, posting("a")), await fetch(url, posting("a"))]) assert.deepEqual([await response.json(), response.headers.get("x-between")], [[account], "set"]);
+      assert.equal((await fetch(url, posting())).status, inner.required ? 400 : 201);
+    }
+    assert.deepEqual(lines, []);
   });
 }
 
-test("keep() warns if its status frees the key", async (t) => {
-  for (const [frees, warnings] of [[[], 0], [undefined, 1]]) {
-    const { lines } = await thrice(t, idempotency(fake(), { account: ann, frees })((request) => (attemptOf(request).keep(), new Response(null, { status: 401 }))));
-    assert.equal(lines.filter((line) => /keep\(\).*401.*frees/.test(line)).length, warnings);
+test("the error of an inner layer names the differences and when", async () => {
+  const onceward = fake();
+  const handler = idempotency(onceward, { account: ann })(idempotency(onceward, { account: () => "bob", waitMs: 0 })(assert.fail));
+  await assert.rejects(handler(new Request("http://app/pay", posting("a"))), /POST \/pay .* differ in account, waitMs: .* when/);
+});
+
+test("keep() stores a status that would free the key", async () => {
+  for (const [keeps, expected] of [[true, 1], [false, 2]]) {
+    let runs = 0;
+    const handler = idempotency(fake(), { account: ann })((request) => (runs++, keeps && attemptOf(request).keep(), new Response(null, { status: 401 })));
+    for (const key of ["a", "a"]) assert.equal((await handler(new Request("http://app", posting(key)))).status, 401);
+    assert.equal(runs, expected);
   }
 });
 
@@ -66,15 +92,18 @@ test("counts sees the status of a thrown Response", async (t) => {
   assert.deepEqual(statuses, [401, 401, 429]);
 });
 
-test("in the proxy of Next.js, only a limit that needs no response is silent", async (t) => {
-  for (const [wrap, pass, warnings] of [
-    [rateLimit(fake(), "9/hour", { key: ann }), () => NextResponse.next(), 0],
-    [rateLimit(fake(), "9/hour", { key: ann, counts: [401] }), () => NextResponse.json({}), 0],
-    [rateLimit(fake(), "9/hour", { key: ann, counts: [401] }), () => NextResponse.next(), 1],
-    [idempotency(fake(), { account: ann }), () => NextResponse.rewrite("http://app/route"), 1],
+test("in the proxy of Next.js, all that needs the response throws, and takes nothing", async () => {
+  for (const [wrap, pass, throws] of [
+    [rateLimit(fake(), "9/hour", { key: ann }), () => NextResponse.next(), false],
+    [rateLimit(fake(), "9/hour", { key: ann, counts: [401] }), () => NextResponse.json({}), false],
+    [rateLimit(fake(), "1/hour", { key: ann, counts: [401] }), () => NextResponse.next(), true],
+    [rateLimit(fake(), [], { key: ann, reserve: { "1/hour": 1 } }), () => NextResponse.next(), true],
+    [idempotency(fake(), { account: ann }), () => NextResponse.rewrite("http://app/route"), true],
   ]) {
-    const { lines } = await thrice(t, wrap(pass));
-    assert.equal(lines.filter((line) => /proxy of Next\.js.*route/.test(line)).length, warnings);
+    for (const key of ["a", "a"]) {
+      const response = wrap(pass)(new Request("http://app", posting(key)));
+      await (throws ? assert.rejects(response, /proxy of Next\.js.*route/) : response);
+    }
   }
 });
 

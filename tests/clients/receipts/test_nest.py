@@ -72,3 +72,32 @@ def test_a_service_writes_in_the_transaction_of_the_receipt(postgres, started):
         app.restart()
         assert (lost.result(), payments(app)) == (None, [])
     assert [retry(app, user).json()] == payments(app) == until(lambda: messages(user))
+
+
+def test_the_limit_covers_a_stream_of_events(postgres, started, tmp_path):
+    app, user = started(App("nest", postgres("nest"), (tmp_path / "log").open("a"))), name()
+
+    def listen():
+        return http.get(f"{app.url}/payments/events", headers={"x-user": user})
+
+    first = listen()
+    assert (first.headers["content-type"], first.headers["ratelimit-limit"]) == ("text/event-stream", "100")
+    assert re.findall("data: (.*)", first.text) == ["first", "last"]
+    refusal = until(lambda: "data: last" not in (answer := listen()).text and answer)
+    assert (refusal.status_code, refusal.json()["code"]) == (429, "rate_limited")
+    assert "ERROR" not in (tmp_path / "log").read_text()
+
+
+def test_the_subscribers_of_the_app_see_a_payment_with_a_receipt(postgres, started):
+    database = postgres("nest")
+    database.rows("CREATE TABLE audit (id integer)")
+    payment = retry(started(App("nest", database, AUDIT="1")), name()).json()
+    assert database.rows("TABLE audit") == [(payment["id"],)]
+
+
+def test_an_outer_interceptor_that_fails_after_the_handler_leaves_no_success(postgres, started):
+    app, user = started(App("nest", postgres("nest"))), name()
+    headers = {"x-user": user, "idempotency-key": "k", "x-fails-afterwards": "1"}
+    assert http.post(f"{app.url}/payments", json={"amount": 1}, headers=headers).status_code == 500
+    assert (payments(app), messages(user)) == ([], [])
+    assert [retry(app, user).json()] == payments(app)

@@ -32,10 +32,11 @@ def test_an_orm_commits_all_or_nothing(kind, postgres, started):
         app.pay(ref := name(), late=queries)
         assert_paid_once(app, ref)
 
-    app.sweep()
     event = '[{"eventType": "late", "eventId": "1", "payload": {"n": 1}}]'
     app.database.rows(f"UPDATE onceward_receipts SET unsent = '{event}', expires_at = 0 WHERE key = '{ref}'")
-    assert (app.sweep(), len(messages(ref))) == ({"published": 1, "refused": 0, "deleted": 1}, 2)
+    # The sweep in the background may come first.
+    assert (app.sweep()["refused"], len(messages(ref))) == (0, 2)
+    assert app.database.rows(f"SELECT 1 FROM onceward_receipts WHERE key = '{ref}'") == []
 
 
 @pytest.mark.parametrize("kind", IN_NODE)
@@ -131,16 +132,12 @@ def test_migrations_marks_and_wrong_functions(postgres):
     subprocess.check_call(["node", "receipts.mjs"], **postgres("express").options("express"))
 
 
-def test_a_receipt_behind_middleware_for_the_whole_app(postgres):
-    subprocess.check_call(["node", "layers.mjs"], **postgres("express").options("express"))
+def test_no_statement_follows_the_end_of_its_transaction(postgres):
+    subprocess.check_call(["node", "late-statements.mjs"], **postgres("express").options("express"))
 
 
-def test_behind_middleware_for_the_whole_app_the_retry_after_a_kill_pays(postgres, started):
-    app, ref = started(App("express", postgres("express"), OUTER="1")), name()
-    assert app.pay(ref, then="die") is None
-    app.restart()
-    assert_unpaid(app, ref)
-    assert_paid_once(app, ref)
+def test_an_app_sweeps_in_the_background(postgres):
+    subprocess.check_call(["node", "sweeps.mjs"], **postgres("express").options("express"))
 
 
 def test_views_and_tests_of_django(postgres):

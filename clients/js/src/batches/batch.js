@@ -79,9 +79,9 @@ export class Batch {
       const answer = new Answer(exchange);
       for (const entry of this.#entries) this.#take(entry, answer);
     }
-    if (failure?.kind !== "unreachable") for (const entry of this.#entries) entry.mayHaveApplied ||= entry.answer?.status !== 503;
     const about = this.#about();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== undefined);
+    if (failure?.kind !== "unreachable") for (const { call, answer } of this.#entries) call.unclear ||= !call.isTurnedAway(answer?.status);
     if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
@@ -120,7 +120,7 @@ export class Batch {
    * @param {Answer} answer
    */
   #take(entry, answer) {
-    if (answer.status < 500) this.#queue.settle(entry, answer);
+    if (entry.call.isFinal(answer.status)) this.#queue.settle(entry, answer);
     // With results, a policy denies without a quorum. Another node may still reach one.
     else if (entry.answer?.json.results === undefined) entry.answer = answer;
   }
@@ -132,7 +132,7 @@ export class Batch {
    */
   #isRefusedAsBatch(exchange) {
     const { status, isFromNode } = exchange;
-    if (hasLines(exchange) || status >= 500) return false;
+    if (hasLines(exchange) || !this.#entries[0].call.isFinal(status)) return false;
     if (status === 413) this.#queue.shrink(Math.floor(this.#entries.length / 2));
     // One of the calls may be to blame, and must fail alone.
     else if (status === 400) for (const entry of this.#entries) entry.isAlone = true;
@@ -166,7 +166,7 @@ export class Batch {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();
     }
-    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried, mayHaveApplied: entry.mayHaveApplied });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried });
     this.#queue.onEnd(this);
   }
 }

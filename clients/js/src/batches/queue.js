@@ -16,8 +16,8 @@ import { Batch } from "./batch.js";
  */
 
 /**
- * No node has decided a call. It is an outage only if none of them answers at all. `answer` is a 5xx.
- * @typedef {{ isOutage: boolean, reason: string, answer?: Answer, tried?: Node[], mayHaveApplied?: boolean }} Undecided
+ * No node has decided a call. It is an outage only if none of them answers at all. `answer` is not final.
+ * @typedef {{ isOutage: boolean, reason: string, answer?: Answer, tried?: Node[] }} Undecided
  */
 
 /**
@@ -26,8 +26,7 @@ import { Batch } from "./batch.js";
  * @property {Terms} terms
  * @property {number} expiresAt
  * @property {boolean} isAlone Whether it must not be part of a batch.
- * @property {boolean} mayHaveApplied Whether a try without a decision may have taken effect.
- * @property {Answer | undefined} answer The 5xx that tells most.
+ * @property {Answer | undefined} answer Of the responses that are not final, the one that tells most.
  * @property {((outcome: Answer | Undecided) => void) | undefined} resolve It is missing once the call has its outcome.
  */
 
@@ -76,7 +75,7 @@ export class CallQueue {
       this.#open++;
       // The flush gets the same time, so that a call which waits for no other is sent even if the process stalls here.
       const now = performance.now();
-      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, mayHaveApplied: false, answer: undefined, resolve });
+      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: undefined, resolve });
       if (this.#holding === undefined) this.#flush(now);
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });

@@ -9,10 +9,12 @@ import { isSame, problem } from "./replies.js";
 const nameOf = ({ account, key }) => JSON.stringify([account, String(key).replace(/^"(.*)"$/, "$1")]);
 
 export class Keys {
-  /** @type {Map<string, { begin: Json, endsAt: number, completion?: Json }>} Its lease or its completion ends at that time. */
+  /** @type {Map<string, { begin: Json, endsAt: number, completion?: Json, isIndeterminate?: boolean }>} Its lease or its completion ends at that time. */
   #records = new Map();
   /** @type {Map<string, number>} */
   #tokens = new Map();
+  /** @type {Set<string>} The attempts that were abandoned by their id. */
+  #retired = new Set();
 
   /** @type {(body: Json) => Reply} */
   begin(body) {
@@ -23,9 +25,11 @@ export class Keys {
       if (known.begin.fingerprint !== body.fingerprint) return problem(422, "fingerprint_mismatch", "the key was used for another request");
       if (known.completion) return [200, { state: "completed", response: known.completion.response }];
       if (isRunning && known.begin.attempt_id !== (body.attempt_id ?? "")) return problem(409, "in_progress", "another attempt holds the key");
-      if (!isRunning && known.begin.on_lease_expiry === "hold") return problem(409, "indeterminate", "an earlier attempt ended without an outcome");
+      known.isIndeterminate = !isRunning && (known.isIndeterminate || [known.begin, body].some((begin) => begin.on_lease_expiry !== "takeover"));
+      if (known.isIndeterminate) return problem(409, "indeterminate", "an earlier attempt ended without an outcome");
     }
     if (!isRunning) {
+      if (this.#retired.has(name + body.attempt_id)) return problem(409, "fenced", "this attempt was abandoned");
       this.#tokens.set(name, (this.#tokens.get(name) ?? 0) + 1);
       this.#records.set(name, { begin: body, endsAt: performance.now() + (body.lease_ms ?? 30_000) });
     }
@@ -34,6 +38,7 @@ export class Keys {
 
   /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
   end(call, body, publish) {
+    if (call === "abandon" && body.attempt_id !== undefined) return this.#abandonById(body);
     const known = this.#records.get(nameOf(body));
     if (!known || body.token !== this.#tokens.get(nameOf(body))) return problem(409, "fenced", "this token doesn't hold the key");
     if (known.completion && !isSame(known.completion, body)) return problem(409, "already_completed", "the key has another response");
@@ -44,6 +49,18 @@ export class Keys {
       body.messages?.forEach(publish);
     }
     return [200, { state: { abandon: "abandoned", complete: "completed" }[call] }];
+  }
+
+  /**
+   * @param {Json} body
+   * @returns {Reply}
+   */
+  #abandonById(body) {
+    const known = this.#records.get(nameOf(body));
+    if (known?.completion && performance.now() < known.endsAt) return problem(409, "already_completed", "the key has a response");
+    if (known?.begin.attempt_id === body.attempt_id) this.delete(body);
+    this.#retired.add(nameOf(body) + body.attempt_id);
+    return [200, { state: "abandoned" }];
   }
 
   /** @type {(names: Json) => Reply} */

@@ -58,7 +58,7 @@ export class FakeNode {
         return [[status, body], ofPolicy(policy, body)];
       },
       "POST /v1/idempotency/begin": () => [keys.begin(body), ofKey(body)],
-      // The clients create the application for these messages.
+      // The clients name the application in these messages, which creates it.
       "POST /v1/idempotency/(extend|abandon|complete)": (name) => [keys.end(name, body, (message) => apps.add(body.account) && this.#publish(body.account, message)), ofKey(body)],
       "DELETE /v1/idempotency/*/*": (account, key) => [keys.delete({ account, key })],
       "POST /api/v1/app": () => {
@@ -67,7 +67,10 @@ export class FakeNode {
         apps.add(id);
         return [[status, { id }]];
       },
-      "POST /api/v1/app/*/msg": (app) => [this.#publish(app, body), [...ofMessage(body), [apps.has(app), "the application must be created first"]]],
+      "POST /api/v1/app/*/msg": (app) => {
+        if (body.application?.uid === app) apps.add(app);
+        return [this.#publish(app, body), [...ofMessage(body), [apps.has(app), "the application must be created first"]]];
+      },
     };
     for (const [route, reply] of Object.entries(routes)) {
       const found = new RegExp(`^${route.replaceAll("*", "([^/]+)")}$`).exec(call);

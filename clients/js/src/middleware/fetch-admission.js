@@ -1,12 +1,10 @@
 // Ends an admission with the Response of a `fetch` handler.
 
-import { lengthOf } from "./admission.js";
-import { proxyWarning } from "./next-proxy.js";
+import { lengthOf, waive } from "./admission.js";
+import { refuseProxy } from "./next-proxy.js";
 import { handling } from "./origins.js";
 
 /** @import { Admission } from "./admission.js" */
-
-const warnInProxy = proxyWarning("a rateLimit with slots, reserve, counts or resets");
 
 /**
  * Runs the handler, and returns its response with the headers of the limit.
@@ -38,7 +36,7 @@ async function settling(request, admission, handle) {
   const { signal } = request;
   try {
     const response = await handling(request, handle);
-    warnInProxy(response);
+    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => waive(request));
     const length = lengthOf(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(response.status, true);

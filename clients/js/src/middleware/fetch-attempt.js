@@ -2,7 +2,8 @@
 
 import { concat } from "../bytes.js";
 import { thrownSuccess } from "./attempt.js";
-import { proxyWarning } from "./next-proxy.js";
+import { watchReads } from "./fingerprint.js";
+import { refuseProxy } from "./next-proxy.js";
 import { handling } from "./origins.js";
 import { HANDLER_FAILED, INCOMPLETE } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
@@ -11,8 +12,6 @@ import { BODY_BYTES_MAX } from "./stored.js";
 /** @import { RunningAttempt } from "./attempt.js" */
 /** @import { Incoming } from "./idempotency.js" */
 /** @import { Reply } from "./replies.js" */
-
-const warnInProxy = proxyWarning("idempotency");
 
 /**
  * @param {Request} request
@@ -25,6 +24,8 @@ export function incomingOf(request) {
     target: pathname + search,
     header: (name) => request.headers.get(name) ?? undefined,
     body: (bytesMax) => read(request.clone().body, bytesMax).then(({ first }) => first, () => INCOMPLETE),
+    // It is a stream, in which a function finds no field.
+    watchUnparsed: (onRead) => watchReads(request, ["body"], onRead),
   };
 }
 
@@ -37,8 +38,6 @@ export function incomingOf(request) {
  * @returns {Promise<Response | Reply>}
  */
 export async function run(attempt, request, handle, earlier) {
-  // The outer of two layers replays the response, so headers that are set between them must be stored.
-  attempt.earlier ??= earlier ?? new Headers();
   // A handler that passes the signal on would stop halfway when the client hangs up.
   Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
@@ -53,6 +52,7 @@ export async function run(attempt, request, handle, earlier) {
       if (!(attempt.hasReceipt && thrown instanceof Response)) throw thrown;
       return (attempt.error = thrown);
     });
+    refuseProxy(response, "idempotency", () => attempt.release());
     body = await read(response.body, BODY_BYTES_MAX);
   } catch (error) {
     attempt.error = error;
@@ -61,9 +61,8 @@ export async function run(attempt, request, handle, earlier) {
     if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
-  warnInProxy(response);
   const { first, rest } = body;
-  const own = [...response.headers].filter(([name, value]) => attempt.earlier?.get(name) !== value);
+  const own = [...response.headers].filter(([name, value]) => earlier?.get(name) !== value);
   const reply = await attempt.finish(response.status, own, rest ? undefined : first);
   if (reply) {
     rest?.cancel().catch(() => {});

@@ -1,16 +1,15 @@
 // Decides whether a request with an `Idempotency-Key` reaches its handler. This file knows no framework.
 
 import { acquire, Held, leaseExpiryOf } from "../attempts.js";
-import { digest, fromLatin1, textOf, utf8 } from "../bytes.js";
-import { split } from "../multipart.js";
+import { fromLatin1, textOf } from "../bytes.js";
 import { refusal } from "../nodes.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
-import { separatePool } from "../receipts/separate-pool.js";
+import { keepSwept } from "../receipts/sweeper.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
-import { LayerWarnings, routeOf } from "./layers.js";
+import { Fingerprinter } from "./fingerprint.js";
 import { rareLog } from "./log.js";
-import { checkScope, expectType, fingerprintBytes, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
+import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
 
@@ -24,18 +23,22 @@ import { replay } from "./stored.js";
  * @property {string} target The path and the query.
  * @property {(name: string) => string | undefined} header
  * @property {(bytesMax: number) => Promise<Uint8Array | Reply>} body
+ * @property {(onRead: () => void) => () => void} watchUnparsed Until its result is called, it reports each read of
+ * something that only a later parser fills in.
  */
+
+/** @typedef {Required<Omit<IdempotencyOptions<any>, "fingerprint">> & Pick<IdempotencyOptions<any>, "fingerprint"> & ReceiptOptions} Options */
 
 const SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/** @type {Required<IdempotencyOptions<any>> & ReceiptOptions} */
+/** @type {Options} */
 const DEFAULTS = {
   account: () => undefined,
   when: () => true,
   scope: "",
   required: false,
   keyHeader: "Idempotency-Key",
-  fingerprint: () => undefined,
+  fingerprint: undefined,
   leaseMs: 30_000,
   ttlMs: 86_400_000,
   waitMs: 5_000,
@@ -44,6 +47,20 @@ const DEFAULTS = {
   maxBodyBytes: 1 << 20,
   database: undefined,
 };
+
+/** @type {(options: Options) => Record<string, unknown>} What two layers on one request must agree on, in a form for `===`. */
+const comparable = (options) => ({
+  ...options,
+  account: undefined,
+  when: undefined,
+  required: undefined,
+  scope: String(options.scope ?? ""),
+  keyHeader: options.keyHeader.toLowerCase(),
+  frees: [...new Set(options.frees)].sort().join(),
+});
+
+/** @type {(incoming: Incoming) => string} */
+const routeOf = ({ method, target }) => `${method} ${target.split("?")[0]}`;
 
 /** @type {Record<string, Reply>} */
 const REFUSALS = {
@@ -56,9 +73,8 @@ const REFUSALS = {
 export class Keeper {
   #nodes;
   #options;
-  #layerWarnings;
+  #fingerprinter;
   #log = rareLog("error");
-  #logFingerprint = rareLog("warn");
 
   /**
    * @param {Onceward} onceward
@@ -85,7 +101,8 @@ export class Keeper {
     }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 3_600_000)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1_000 && ttlMs <= 31_536_000_000)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
-    this.#layerWarnings = new LayerWarnings(options);
+    this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
+    if (options.database) keepSwept(this.#nodes, options.database);
   }
 
   /**
@@ -113,36 +130,50 @@ export class Keeper {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
-    const { required, when, database } = this.#options;
-    if (SAFE_METHODS.includes(incoming.method) || (incoming.header(this.keyHeader) === undefined && !required) || !(await when(request))) return undefined;
+    const { required, when } = this.#options;
     const outer = attemptOf(request);
+    const isKeyed = outer !== undefined || required || incoming.header(this.keyHeader) !== undefined;
+    if (SAFE_METHODS.includes(incoming.method) || !isKeyed || !(await when(request))) return undefined;
     if (outer === undefined) return await this.#take(request, incoming);
-    if (!database || database === outer.basis.options.database) return void (await this.#layerWarnings.leavesAlone(outer, request, incoming));
-    this.#layerWarnings.replaces(incoming);
-    await outer.abandon();
-    const outcome = await this.#take(request, incoming, outer);
-    if (outcome instanceof RunningAttempt) outer.passTo(outcome);
-    return outcome;
+    try {
+      return void (await this.#checkAgainst(outer, request, incoming));
+    } catch (error) {
+      outer.release();
+      waive(request);
+      throw error;
+    }
+  }
+
+  /**
+   * A request has one attempt. This throws unless that of an outer layer is the one that this layer would begin.
+   * @param {RunningAttempt} outer
+   * @param {R} request
+   * @param {Incoming} incoming
+   */
+  async #checkAgainst(outer, request, incoming) {
+    const [own, other] = [this.#options, outer.options].map(comparable);
+    const differences = Object.keys(own).filter((name) => own[name] !== other[name]);
+    if (nameOf(await this.#options.account(request), "account") !== outer.account) differences.unshift("account");
+    if (differences.length === 0) return;
+    throw new Error(`onceward: ${routeOf(incoming)} has two layers of idempotency that differ in ${differences.join(", ")}: give the outer layer a when that leaves this route out`);
   }
 
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @param {RunningAttempt} [outer] The abandoned attempt of an outer layer, which has read the body.
    * @returns {Promise<RunningAttempt | Reply>}
    */
-  async #take(request, incoming, outer) {
-    const names = await this.#names(request, incoming, outer);
+  async #take(request, incoming) {
+    const names = await this.#names(request, incoming);
     if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = () => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`);
     if (Number(incoming.header("content-length")) > maxBodyBytes) return tooLarge();
-    const body = outer?.basis.body ?? (await incoming.body(maxBodyBytes));
+    const body = await incoming.body(maxBodyBytes);
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
 
-    // A retry meets the outer layer first, which would refuse another fingerprint under its account.
-    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await this.#fingerprint(request, incoming, body);
+    const fingerprint = await this.#fingerprinter.of(request, incoming, body);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -150,41 +181,20 @@ export class Keeper {
     if (answer.status === 200) return replay(answer.json.response, incoming.header("origin"));
     if (answer.status !== 201) return refused(answer) ?? this.#notBegun(refusal(answer));
     const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
-    const receipt = database && new Receipt(outer ? separatePool(database) : database, held, String(scope ?? ""), terms);
+    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
-    if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
+    if (found === undefined) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
 
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @param {Uint8Array} body
-   * @returns {Promise<string>}
-   */
-  async #fingerprint(request, { method, target, header }, body) {
-    const { scope, fingerprint } = this.#options;
-    let result;
-    try {
-      result = await fingerprint(request, body);
-    } catch (error) {
-      // A body that can't be parsed should get the handler's own error.
-      this.#logFingerprint(`fingerprint has thrown ${Object(error).name}, so the query and the body of ${target.split("?")[0]} count`);
-    }
-    const own = fingerprintBytes(result);
-    const head = [scope, method, own ? target.split("?")[0] : target].map(utf8);
-    return await digest([...head, ...(own ? [own] : split(body, header("content-type") ?? ""))]);
-  }
-
-  /**
-   * @param {R} request
-   * @param {Incoming} incoming
-   * @param {RunningAttempt} [outer] A retry meets its layer first, so its key counts.
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }, outer) {
+  async #names(request, { header }) {
     const { account: accountOf, keyHeader } = this.#options;
-    const given = header(outer?.basis.options.keyHeader.toLowerCase() ?? this.keyHeader);
+    const given = header(this.keyHeader);
     if (given === undefined) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
     if (key === undefined) return invalid(`${keyHeader} must be UTF-8`);

@@ -3,12 +3,16 @@
 import { boundaryOf } from "../multipart.js";
 import { writeResult } from "../results.js";
 import { RunningAttempt } from "./attempt.js";
+import { watchReads } from "./fingerprint.js";
 import { INCOMPLETE } from "./replies.js";
 import { bytesOfUpload } from "./uploads.js";
 
 /** @import { IncomingMessage } from "node:http" */
 /** @import { Keeper } from "./idempotency.js" */
 /** @import { Reply } from "./replies.js" */
+
+/** Where the usual parsers put a body. */
+const PARSED = ["body", "rawBody", "fields", "file", "files"];
 
 /**
  * @template {{ body?: unknown, originalUrl: string }} R
@@ -19,12 +23,17 @@ import { bytesOfUpload } from "./uploads.js";
  */
 export async function begin(keeper, request, raw) {
   const hasBody = Number(raw.headers["content-length"]) > 0 || raw.headers["transfer-encoding"] !== undefined || raw.httpVersionMajor > 1;
-  const isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
+  let isUnread = false;
   const begun = await keeper.begin(request, {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: (name) => raw.headers[name]?.toString(),
-    body: async (bytesMax) => (isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0)),
+    async body(bytesMax) {
+      // A listener of earlier middleware may have taken the data while the options' functions ran.
+      isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
+      return isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0);
+    },
+    watchUnparsed: (onRead) => watchReads(request, isUnread ? PARSED : [], onRead),
   });
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
@@ -50,6 +59,16 @@ function isParsedElsewhere({ body }, raw) {
 }
 
 /**
+ * Whether the body is the empty object that Express 4 sets if its parsers skip a request. Only that version has `param`.
+ * @param {{ body?: unknown, _body?: boolean, param?: unknown }} request
+ * @param {IncomingMessage} raw
+ * @returns {boolean}
+ */
+function isPlaceholder({ body, _body: isParsed, param }, raw) {
+  return typeof param === "function" && !isParsed && JSON.stringify(body) === "{}" && raw.headers["content-length"] !== "2";
+}
+
+/**
  * The bytes that stand for a body which a parser has read already.
  * @param {{ body?: unknown, isMultipart?: () => boolean }} request
  * @param {IncomingMessage} raw
@@ -62,7 +81,7 @@ function parsed(request, raw) {
   const upload = isAttached ? bytesOfUpload(body) : undefined;
   if (upload) return Buffer.from(upload);
   // Other parsers of uploads keep the files elsewhere, so the fingerprint would not cover them.
-  if (isAttached || (raw.readableDidRead && (body === undefined || boundaryOf(raw.headers["content-type"] ?? "") !== undefined))) {
+  if (isAttached || (raw.readableDidRead && (body === undefined || isPlaceholder(request, raw) || boundaryOf(raw.headers["content-type"] ?? "") !== undefined))) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
   }
   return Buffer.from(writeResult(body).body ?? "");

@@ -1,7 +1,6 @@
 // Holds a response of Node's HTTP server back until it is stored, for Express and Fastify.
 
 import { RENEW_MAX_MS } from "../attempts.js";
-import { shared } from "../copies.js";
 import { hideHangUp } from "./hang-up.js";
 import { HANDLER_FAILED } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
@@ -14,9 +13,6 @@ import { BODY_BYTES_MAX } from "./stored.js";
 
 /** After its client has left, a response counts as broken off if it pauses this long. */
 const SILENCE_MAX_MS = 60_000;
-
-/** @type {WeakMap<ServerResponse, (attempt: RunningAttempt) => void>} For each response that is being collected, a function that replaces its attempt. */
-const collecting = shared("collecting", new WeakMap());
 
 /**
  * Sets the status and the headers of a reply.
@@ -41,10 +37,6 @@ export function setHead(response, { status, headers }, earlier) {
  * @param {HeaderRecord} earlier The headers that earlier middleware has set. It sets them for a replay, too.
  */
 export function hold(response, attempt, earlier) {
-  // The outer of two layers replays the response, so it must have what the middleware between them adds.
-  const replace = collecting.get(response);
-  if (replace) return replace(attempt);
-  collecting.set(response, (inner) => void (attempt = inner));
   /** @type {Record<string, Function>} */
   const original = { writeHead: response.writeHead, flushHeaders: response.flushHeaders, write: response.write, end: response.end };
   /** @type {"collecting" | "storing" | "released" | "replaced"} */
@@ -70,7 +62,6 @@ export function hold(response, attempt, earlier) {
   async function store(isWhole) {
     if (state !== "collecting") return;
     state = "storing";
-    collecting.delete(response);
     clearTimeout(silence);
     // With a receipt, a response that breaks off is rolled back, so nothing of it may be sent.
     const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;

@@ -1,8 +1,6 @@
 // What the caller passes to the middleware and to calls. A mistake in it is an error.
 
-import { utf8 } from "../bytes.js";
 import { nodesOfClients } from "../nodes.js";
-import { writeResult } from "../results.js";
 
 /** @import { Nodes } from "../nodes.js" */
 
@@ -59,19 +57,3 @@ export function nameOf(value, option) {
   const given = ["number", "boolean"].includes(typeof value) ? value : `a value of type ${typeof value}`;
   throw new TypeError(`${option} must return a string or an integer, or else undefined, null or false, not ${given}`);
 }
-
-/**
- * What the option `fingerprint` returned, as bytes. The JSON of a FormData or a Hash would be the same for all requests.
- * @param {unknown} value
- * @returns {Uint8Array | undefined}
- */
-export function fingerprintBytes(value) {
-  if (value === undefined || value === null || value === false) return undefined;
-  if (value instanceof Uint8Array) return value;
-  const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
-  if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
-  return utf8(writeResult(value).body ?? "");
-}
-
-/** @type {(value: object) => boolean} Parsers of forms and queries make objects without a class. */
-const isPlain = (value) => [undefined, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name);

@@ -12,9 +12,14 @@ export const BODY_BYTES_MAX = 256 << 10;
 /** These headers are for one client, one connection or one moment. */
 const UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 const UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
+/** A node stores only text without control characters. This header names those whose values are stored in base64 instead. */
+const IN_BASE64 = "onceward-headers-in-base64";
 
 /** @type {(name: string) => boolean} */
 const isKept = (name) => !UNKEPT.includes(name) && !UNKEPT_PREFIXES.some((prefix) => name.startsWith(prefix));
+
+/** @type {(value: string) => boolean} */
+const isText = (value) => /^[\t\P{Cc}]*$/u.test(textOf(fromLatin1(value)) ?? "\0");
 
 /**
  * @param {number} status
@@ -26,11 +31,10 @@ export function toStored(status, headers, body) {
   if (body === undefined) return notKept(status);
   /** @type {Map<string, string[]>} */
   const kept = new Map();
-  for (const [name, value] of headers.filter(([name]) => isKept(name))) {
-    const text = textOf(fromLatin1(value));
-    if (text === undefined) return notKept(status);
-    kept.set(name, [...(kept.get(name) ?? []), text]);
-  }
+  const own = headers.filter(([name]) => isKept(name));
+  const inBase64 = new Set(own.filter(([, value]) => !isText(value)).map(([name]) => name));
+  for (const [name, value] of own) kept.set(name, [...(kept.get(name) ?? []), inBase64.has(name) ? btoa(value) : String(textOf(fromLatin1(value)))]);
+  if (inBase64.size > 0) kept.set(IN_BASE64, [[...inBase64].join()]);
   const text = textOf(body);
   const encoded = text === undefined ? { body: toBase64(body), body_encoding: "base64" } : { body: text };
   return { status, headers: Object.fromEntries(kept), ...encoded };
@@ -49,11 +53,12 @@ export function replay({ status, headers: stored, body = "", body_encoding: enco
   /** @type {HeaderList} */
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
   const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
+  const inBase64 = String(stored[IN_BASE64] ?? "").split(",");
   for (const [spelled, values] of Object.entries(stored)) {
     // A person may have settled the key with any headers.
     const name = spelled.toLowerCase();
     if (!isKept(name) || name === "cache-control" || (name.startsWith("access-control-") && !isForOrigin)) continue;
-    for (const value of [values].flat()) headers.push([name, toLatin1(utf8(value))]);
+    for (const value of [values].flat()) headers.push([name, inBase64.includes(name) ? atob(value) : toLatin1(utf8(value))]);
   }
   return new Reply(status, headers, encoding === "base64" ? fromBase64(body) : utf8(body));
 }

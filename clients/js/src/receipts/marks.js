@@ -7,7 +7,7 @@ import { aside } from "./transaction.js";
 
 /** @import { Source } from "./transaction.js" */
 
-/** @typedef {{ names: string[], unsent: string }} Mark */
+/** @typedef {{ names: string[], unsent: string, rest: string | null }} Mark `rest` has the events that are still unsent. */
 
 /** The time between two commits. */
 const PAUSE_MS = 100;
@@ -19,6 +19,9 @@ const busy = new WeakMap();
 
 /** @type {(database: Source, marks: Mark[]) => Promise<unknown>} */
 const write = async (database, marks) => marks.length > 0 && (await aside(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {}));
+
+/** @type {(names: string[], unsent: string, left: unknown[]) => Mark} */
+export const markOf = (names, unsent, left) => ({ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null });
 
 /**
  * Only the first mark after a pause waits for its commit.

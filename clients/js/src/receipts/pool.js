@@ -19,9 +19,14 @@ export function checkDatabase(database) {
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
 
+/** @param {boolean} isOpen */
+export function checkOpen(isOpen) {
+  if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+}
+
 /** @type {(statement: string | { text: string }, isLent: boolean) => void} */
 export function checkStatement(statement, isLent) {
-  if (!isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+  checkOpen(isLent);
   if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
     throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
   }

@@ -3,23 +3,23 @@
 // A caller calls `open`, does the work, and calls `commit`. On every other way out, it calls `discard`.
 
 import { crypto } from "#crypto";
-import { notKept } from "../attempts.js";
+import { isFenced, notKept } from "../attempts.js";
+import { Refused } from "../errors.js";
 import { rareLog } from "../middleware/log.js";
 import { isConflict, stateOf, withAdvice } from "./errors.js";
-import { markSent } from "./marks.js";
-import { SWEEP_WITHIN_S } from "./sweep.js";
-import { IS_SWEPT, OUTCOME, READ, STORE, TAKE } from "./table.js";
+import { markOf, markSent } from "./marks.js";
+import { keepSwept } from "./sweeper.js";
+import { OUTCOME, READ, STORE, TAKE } from "./table.js";
 import { aside, OpenTransaction } from "./transaction.js";
 
 /** @import { Held, Stored } from "../attempts.js" */
+/** @import { Message } from "../messages.js" */
+/** @import { Nodes } from "../nodes.js" */
 /** @import { Source } from "./transaction.js" */
 
 const POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
 const ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
 const logUnused = rareLog("warn");
-
-/** @type {WeakMap<Source, number>} When a receipt last asked whether somebody sweeps. */
-const sweepAskedAt = new WeakMap();
 
 /** @returns {() => number} The milliseconds since this call. One clock can be set back, and the other stops in a suspension. */
 export function stopwatch() {
@@ -36,6 +36,7 @@ export class Receipt {
   isRequested = false;
   #isCommitting = false;
   #transactionId = "";
+  #nodes;
   #database;
   #held;
   #terms;
@@ -43,12 +44,14 @@ export class Receipt {
   #row;
 
   /**
+   * @param {Nodes} nodes
    * @param {Source} database
    * @param {Held} held
    * @param {string} scope
    * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
    */
-  constructor(database, held, scope, terms) {
+  constructor(nodes, database, held, scope, terms) {
+    this.#nodes = nodes;
     this.#database = database;
     this.#held = held;
     this.#terms = terms;
@@ -80,6 +83,7 @@ export class Receipt {
       // This response stays only if the work gets a commit past the guard.
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
       this.#transactionId = taken?.id;
+      if (taken) keepSwept(this.#nodes, this.#database, taken.location);
       // While this process slept, another may have done the work, and its receipt may have been swept.
       if (taken && (ageMs() < leaseMs || (await this.#held.confirm(leaseMs)))) return undefined;
       if (!taken) [found] = await transaction.rows(READ, this.#names);
@@ -101,7 +105,7 @@ export class Receipt {
   /**
    * Ends the attempt, also if it throws. Returns false if the cluster has refused the response.
    * @param {Stored} response
-   * @param {object[]} messages
+   * @param {Message[]} messages
    * @returns {Promise<boolean>}
    */
   async commit(response, messages) {
@@ -150,19 +154,19 @@ export class Receipt {
    * @returns {Promise<boolean>}
    */
   async #complete(response, unsent) {
-    const [database, messages] = [this.#database, JSON.parse(unsent ?? "[]")];
-    let isKept = true;
+    /** @type {Message[]} */
+    const messages = JSON.parse(unsent ?? "[]");
     try {
-      isKept = await this.#held.complete(response, messages);
-      if (unsent && messages.length > 0) await markSent(database, { names: this.#names, unsent });
-      if (performance.now() >= (sweepAskedAt.get(database) ?? -Infinity) + SWEEP_WITHIN_S * 1_000) {
-        sweepAskedAt.set(database, performance.now());
-        const [isSwept] = await aside(database, IS_SWEPT);
-        if (!isSwept) console.warn("onceward: nobody has swept the receipts for ten minutes, so the events of a crashed request are not sent");
-      }
+      const { isKept, refused } = await this.#held.complete(response, messages).catch(async (error) => {
+        if (!(error instanceof Refused) || isFenced(error) || messages.length === 0) throw error;
+        console.error(`onceward: the events of the idempotency key ${JSON.stringify(this.#held.names.key)} stay in its receipt: ${error.message}`);
+        return { ...(await this.#held.complete(response, [])), refused: messages };
+      });
+      if (unsent && refused.length < messages.length) await markSent(this.#database, markOf(this.#names, unsent, refused));
+      return isKept;
     } catch {
-      // A retry finds the response in the receipt, and `sweep` finds the events.
+      // A retry finds the response in the receipt, and the sweep finds the events.
+      return true;
     }
-    return isKept;
   }
 }

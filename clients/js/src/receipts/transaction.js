@@ -1,7 +1,7 @@
 // One transaction of an ORM or a pool. Their callback stays open until the transaction is told to end.
 
-import { confined } from "./drizzle.js";
 import { stateOf } from "./errors.js";
+import { fence } from "./fences.js";
 import { Pooled } from "./pool.js";
 
 /** @import { Database, Sql, Transact } from "../../index.js" */
@@ -37,12 +37,15 @@ export class OpenTransaction {
     let isSpent = false;
     return new Promise((begun, failed) => {
       /** @type {Parameters<Transact<any>>[0]} */
-      const work = async (lent, sql) => {
+      const work = async (tx, sql) => {
         // The handler can't run again for an ORM that retries.
         if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE);
-        [isSpent, this.lent, this.#sql] = [true, confined(lent, this), sql];
+        const { lent, drain } = fence(tx, this);
+        [isSpent, this.lent, this.#sql] = [true, lent, sql];
         begun();
-        if (!(await new Promise((end) => (this.#end = end)))) throw new Error("onceward: the receipt rolls this transaction back");
+        const commits = await new Promise((end) => (this.#end = end));
+        await drain?.();
+        if (!commits) throw new Error("onceward: the receipt rolls this transaction back");
       };
       this.#ended = (async () => transact(work))().finally(() => {
         isSpent = true;

@@ -24,7 +24,6 @@ async function pay(request, response) {
 }
 
 const app = express();
-if (process.env.OUTER) app.use(idempotency(onceward, { account: KEYED.account }));
 app.post("/pay", idempotency(onceward, KEYED), pay);
 app.post("/brief", idempotency(onceward, { ...KEYED, ttlMs: 1_000 }), pay);
 app.post("/sweep", async (_, response) => response.json(await onceward.sweep(database)));

@@ -1,0 +1,125 @@
+// The fingerprint of a request: what a retry must repeat.
+//
+// The option `fingerprint` may leave out parts of the body on purpose. It must not do so by accident, because then a
+// different request gets the first one's response.
+
+import { digest, utf8 } from "../bytes.js";
+import { split } from "../multipart.js";
+import { writeResult } from "../results.js";
+import { rareLog } from "./log.js";
+
+/** @import { Incoming } from "./idempotency.js" */
+
+/** The objects whose content `writeResult` covers, beside bytes and those with `toJSON`. */
+const WRITTEN_TYPES = ["Object", "Array", "Map", "Set"].map((name) => `[object ${name}]`);
+
+/** @template R The framework's request. */
+export class Fingerprinter {
+  #scope;
+  #choose;
+  #log = rareLog("warn");
+
+  /**
+   * @param {string} scope
+   * @param {(request: R, body: Uint8Array) => unknown} [choose] The option `fingerprint`.
+   */
+  constructor(scope, choose) {
+    this.#scope = scope;
+    this.#choose = choose;
+  }
+
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<string>}
+   */
+  async of(request, incoming, body) {
+    const { method, target, header } = incoming;
+    const own = bytesOf(await this.#chosen(request, incoming, body));
+    const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
+    return await digest([...head, ...(own ? [own] : split(body, header("content-type") ?? ""))]);
+  }
+
+  /**
+   * Returns the function's result, or `undefined` if the query and the body are to count.
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<unknown>}
+   */
+  async #chosen(request, { target, watchUnparsed }, body) {
+    const choose = this.#choose;
+    if (choose === undefined) return undefined;
+    const outcome = `so the query and the body of ${target.split("?")[0]} count`;
+    let hasReadUnparsed = false;
+    const unwatch = body.length > 0 ? watchUnparsed(() => (hasReadUnparsed = true)) : undefined;
+    try {
+      const result = await choose(request, body);
+      if (!hasReadUnparsed) return result;
+      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: use its second parameter, or put the middleware behind the parser`);
+    } catch (error) {
+      // A body that can't be parsed should get the handler's own error.
+      this.#log(`fingerprint has thrown ${Object(error).name}, ${outcome}`);
+    } finally {
+      unwatch?.();
+    }
+    return undefined;
+  }
+}
+
+/**
+ * Calls `onRead` when one of these properties is read before it is assigned.
+ * @param {object} request
+ * @param {string[]} names
+ * @param {() => void} onRead
+ * @returns {() => void} It puts the properties back.
+ */
+export function watchReads(request, names, onRead) {
+  const watches = names.map((name) => {
+    const [own, value] = [Object.getOwnPropertyDescriptor(request, name), Reflect.get(request, name)];
+    let isWatched = true;
+    const unwatch = () => {
+      if (isWatched && own) Object.defineProperty(request, name, own);
+      else if (isWatched) Reflect.deleteProperty(request, name);
+      isWatched = false;
+    };
+    Object.defineProperty(request, name, {
+      configurable: true,
+      get: () => (onRead(), value),
+      set(assigned) {
+        unwatch();
+        Reflect.set(request, name, assigned);
+      },
+    });
+    return unwatch;
+  });
+  return () => watches.forEach((unwatch) => unwatch());
+}
+
+/**
+ * What the option `fingerprint` returned, as bytes. The JSON of a FormData, a promise or a Hash would be the same for
+ * all requests.
+ * @param {unknown} value
+ * @returns {Uint8Array | undefined}
+ */
+function bytesOf(value) {
+  if (value === undefined || value === null || value === false) return undefined;
+  if (value instanceof Uint8Array) return value;
+  const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
+  if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
+  const { body = "" } = writeResult(value);
+  checkMembers(value);
+  return utf8(body);
+}
+
+/** @param {any} value It has no cycle. */
+function checkMembers(value) {
+  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return;
+  const type = Object.prototype.toString.call(value);
+  if (!WRITTEN_TYPES.includes(type)) throw new TypeError(`fingerprint must return data for JSON, and the JSON of an ${type.slice(1, -1)} lacks its content`);
+  for (const member of Symbol.iterator in value ? value : Object.values(value)) checkMembers(member);
+}
+
+/** @type {(value: object) => boolean} Parsers of forms and queries make objects without a class. */
+const isPlain = (value) => [undefined, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name);

@@ -1,0 +1,103 @@
+// No adapter sends a statement after the end of its transaction. ../receipts/test_orms.py runs this with a database.
+//
+// The work starts a task that writes for as long as it can, and ends without waiting for it. Each row records its
+// transaction, so a late statement shows as a row that is not part of the receipt's.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { after, test } from "node:test";
+import { Onceward } from "onceward-client";
+import { attemptOf, idempotency } from "onceward-client/fetch";
+import { newPool } from "./apps/manual.mjs";
+import * as orms from "./apps/orms.mjs";
+import { logged, nodes } from "./kit.mjs";
+
+const [onceward, pool] = [new Onceward(nodes, { deadlineMs: 100_000 }), newPool()];
+await pool.query(`CREATE TABLE lines (id serial PRIMARY KEY, ref text, "paymentId" integer);
+  ALTER TABLE payments ADD written_in bigint DEFAULT txid_current();
+  ALTER TABLE lines ADD written_in bigint DEFAULT txid_current();
+  ALTER TABLE onceward_receipts ADD written_in bigint DEFAULT txid_current()`);
+// The ORMs of the manual's lines can't be closed from here.
+after(() => void setTimeout(process.exit, 1_000).unref());
+
+const INSERT = (ref) => `INSERT INTO payments (ref) VALUES ('${ref}')`;
+const times = async (count, write) => {
+  for (let n = 0; n < count; n++) await write();
+};
+
+/** Each function gets the transaction while it is open, and returns a function that writes with it. */
+const usual = ({ insert, run }) => ({ "a model": (tx, ref) => () => insert(tx, ref), "raw SQL": (tx, ref) => () => run(tx, INSERT(ref)) });
+const nested = ({ insert }) => ({ "a nested transaction": (tx, ref) => () => tx.transaction((inner) => times(20, () => insert(inner, ref))) });
+const WRITERS = {
+  pool: () => ({ "raw SQL": (tx, ref) => () => tx.query(INSERT(ref)) }),
+  prisma: (orm) => ({
+    ...usual(orm),
+    "a nested write": ({ payments }, ref) => () => payments.create({ data: { ref, lines: { connectOrCreate: Array(20).fill({ where: { id: 0 }, create: { ref } }) } } }),
+  }),
+  drizzle: (orm) => ({ ...usual(orm), ...nested(orm) }),
+  kysely: (orm) => ({
+    ...usual(orm),
+    "an earlier builder": (tx, ref) => ((builder) => () => builder.execute())(tx.withoutPlugins().withSchema("public").insertInto("payments").values({ ref })),
+    "queued statements": (tx, ref) => () => Promise.allSettled(Array.from({ length: 20 }, () => orm.insert(tx, ref))).then((all) => assert.ok(all.every(({ value }) => value))),
+  }),
+  knex: (orm) => ({ ...usual(orm), ...nested(orm) }),
+  typeorm: (orm) => ({
+    ...usual(orm),
+    ...nested(orm),
+    "an earlier repository": (tx, ref) => ((repository) => () => repository.insert({ ref }))(tx.getRepository("payments")),
+    "an earlier builder": (tx, ref) => ((builder) => () => builder.clone().values({ ref }).execute())(tx.createQueryBuilder().insert().into("payments")),
+  }),
+  sequelize: (orm) => ({
+    ...usual(orm),
+    "a nested transaction": (tx, ref) => () => tx.sequelize.transaction({ transaction: tx }, (inner) => times(20, () => orm.insert(inner, ref))),
+  }),
+};
+
+const CALLERS = {
+  once: (database, key, work) => onceward.once("late", key, work, { database }),
+  middleware(database, key, work) {
+    const handler = idempotency(onceward, { account: () => "late", database })(async (request) => (await work(attemptOf(request).transaction), new Response()));
+    return handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": key } }));
+  },
+};
+
+for (const [kind, writersOf] of Object.entries(WRITERS)) {
+  const orm = kind === "pool" ? { database: newPool() } : await orms[kind]();
+  for (const [how, writerOf] of Object.entries(writersOf(orm))) {
+    test(`${kind} sends no late statement of ${how}`, async (t) => {
+      logged(t);
+      for (const [caller, call] of Object.entries(CALLERS)) {
+        for (const fails of [true, false]) {
+          const ref = randomUUID();
+          let booking;
+          async function work(tx) {
+            const write = writerOf(tx, ref);
+            await write();
+            booking = assert.rejects(times(1_000, write));
+            // The end comes while the task is between two of its statements.
+            await pool.query("SELECT pg_sleep(0.005)");
+            if (fails) throw new Error("the check fails");
+          }
+          await call(orm.database, ref, work).catch(() => {});
+          assert.ok(booking, "the first write has failed");
+          await booking;
+          // This receipt gets the same connection, and would commit what is left open on it.
+          await CALLERS.once(orm.database, randomUUID(), () => {});
+          const writtenIn = async (rows) => (await pool.query(`SELECT DISTINCT written_in FROM ${rows} = $1`, [ref])).rows;
+          const [rows, receipts] = [await writtenIn("(SELECT ref, written_in FROM payments UNION SELECT ref, written_in FROM lines) AS written WHERE ref"), await writtenIn("onceward_receipts WHERE key")];
+          assert.deepEqual(rows, receipts, `${caller}, after a ${fails ? "rollback" : "commit"}`);
+          // The receipt isn't committed if the task leaves a nested transaction open.
+          if (fails || !how.includes("nested transaction")) assert.equal(receipts.length, fails ? 0 : 1);
+        }
+      }
+    });
+  }
+}
+
+test("TypeORM's subscribers may use the connection before and after the commit", async () => {
+  const [{ database }, ref] = [await orms.typeorm(), randomUUID()];
+  let runner;
+  const write = ({ manager, queryRunner }) => queryRunner === runner && queryRunner.transactionDepth < 2 && manager.query(INSERT(ref));
+  await CALLERS.once(database, ref, (tx) => void (runner = tx.queryRunner).manager.connection.subscribers.push({ beforeTransactionCommit: write, afterTransactionCommit: write }));
+  assert.equal((await pool.query("SELECT FROM payments WHERE ref = $1", [ref])).rowCount, 2);
+});
