@@ -24,6 +24,7 @@ from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
 from ._webhooks import Headers, handle_webhook
 from .receipts._sweep import Swept, sweep
+from .receipts._sweeper import stop_sweeping
 
 
 class _Calls:
@@ -66,6 +67,7 @@ class Onceward(_Calls):
         self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=False)
 
     def close(self) -> None:
+        stop_sweeping(self._nodes)
         self._connections.close(self._nodes.all, self._nodes.deadline)
 
     def __enter__(self) -> Onceward:

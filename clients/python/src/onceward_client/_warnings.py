@@ -14,9 +14,6 @@ class Warnings:
     def __init__(self) -> None:
         self._logged: dict[str, object] = {}
 
-    def __contains__(self, message: str) -> bool:
-        return message in self._logged
-
     def once(self, message: str, *arguments: object, subject: str = "") -> None:
         key = message + subject
         if key not in self._logged and len(self._logged) >= _SUBJECTS_MAX:

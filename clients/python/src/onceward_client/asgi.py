@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 from ._client import AsyncOnceward
 from ._middleware.admission import ATTEMPT, COST
+from ._middleware.asgi_cleanup import watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
 from ._middleware.cors import layers
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions
+from ._middleware.threads import pass_queue_with_connections
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -63,11 +65,16 @@ class Idempotency:
     ) -> None:
         self.app, self._onceward = app, checked(onceward)
         self._run = onceward._connections.run
-        self._keeper = Keeper.of(onceward._nodes, {"account": account, **options}, partial(_cors_of, app))
+        given = {"account": account, **options}
+        self._keeper = Keeper.of(onceward._nodes, given, given, partial(_cors_of, app))
+        watch_responses(app)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self._keeper.start_sweep()
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
+        if self._keeper.database is not None:
+            pass_queue_with_connections()
         own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)
         claim = await self._run(self._keeper.claim(request_of(scope)))
         if claim is None:

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import request_finished
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
-from ._connections import log
 from ._middleware.admission import ATTEMPT, note_exception, state_of
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
@@ -29,6 +29,8 @@ from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
 from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from .receipts._django import DjangoTransaction
+from .receipts._sweeper import stop_sweeping, sweep_in_background
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -43,6 +45,8 @@ Inner = Callable[[], Steps[HttpResponseBase]]
 _CORS = "corsheaders.middleware.CorsMiddleware"
 # By mode, the client and the setting that it was made from.
 _clients: dict[bool, tuple[Any, Client]] = {}
+# The aliases of the databases with receipts.
+_aliases: set[str] = set()
 
 
 class _Middleware:
@@ -94,7 +98,10 @@ class Idempotency(_Middleware):
         options = _setting("ONCEWARD_IDEMPOTENCY")
         if not isinstance(options, Mapping):
             raise ImproperlyConfigured('ONCEWARD_IDEMPOTENCY must be a dict like {"account": lambda request: request.user.pk}')
-        self._keeper = Keeper.of(self._onceward._nodes, _adapted(self._onceward, options), self._layer)
+        self._keeper = _keeper(self._onceward, options, self._layer)
+        # A server may yet fork, and its workers must not inherit the connections of a pool.
+        if not any(database.get("OPTIONS", {}).get("pool") for database in settings.DATABASES.values()):
+            _start_sweeps()
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         return _keyed(self._onceward, self._keeper, head, inner)
@@ -118,15 +125,31 @@ def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> C
 
 def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:
     """Runs a view, or a method of one, once for each `Idempotency-Key` of an account. Its `Attempt` is `request.onceward`."""
-    keeper_of = _per_client(lambda onceward: Keeper.of(onceward._nodes, _adapted(onceward, {"account": account, **options})))
+    keeper_of = _per_client(lambda onceward: _keeper(onceward, {"account": account, **options}))
     return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, keeper_of(onceward), head, inner))
+
+
+def _keeper(onceward: Client, options: Mapping[str, Any], layer: Layer | None = None) -> Keeper:
+    keeper = Keeper.of(onceward._nodes, options, _adapted(onceward, options), layer)
+    if isinstance(keeper.database, str):
+        _aliases.add(keeper.database)
+        # Commands import the views, too. A server may do so only during its first request.
+        request_finished.connect(_start_sweeps)
+    return keeper
+
+
+def _start_sweeps(**_: object) -> None:
+    """The blocking client sweeps, because an event loop may end with its request."""
+    if hasattr(settings, "ONCEWARD"):
+        for alias in list(_aliases):
+            sweep_in_background(_client(is_async=False)._nodes, DjangoTransaction(alias, is_async=False, is_in_request=False))
 
 
 def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: View) -> View:
     if isinstance(view, type):
         raise TypeError("decorate a method of this class, or the result of its as_view()")
     if hasattr(view, "_ninja_operation"):
-        log.warning("Ninja has registered %s without this decorator: put it below the one of the route", view.__name__)
+        raise TypeError(f"Ninja has registered {view.__name__} without this decorator: put it below the one of the route")
     is_async = iscoroutinefunction(view)
 
     def run(*arguments: Any, **named: Any) -> Any:
@@ -196,6 +219,8 @@ def _once(onceward: Client, keeper: Keeper, claim: Claim, inner: Inner) -> Steps
             if reply := (yield from keeper.fail(attempt, error)):
                 return response_of(reply)
             raise
+        # The first call marks the transaction of a receipt, and the second one the block around it.
+        roll_back_decorators(request)
         reply = yield from keeper.prepare(attempt, response.status_code, list(response.items()), body)
         roll_back_decorators(request)
         if reply is None and not (isinstance(onceward, Onceward) and complete_on_commit(onceward, keeper, attempt, response)):
@@ -228,6 +253,8 @@ def _client(is_async: bool) -> Client:
     """All middleware and views of a mode share a client. A test that overrides the setting gets a new one."""
     arguments = _setting("ONCEWARD")
     if is_async not in _clients or _clients[is_async][0] is not arguments:
+        if is_async in _clients:
+            stop_sweeping(_clients[is_async][1]._nodes)
         _clients[is_async] = arguments, (AsyncOnceward if is_async else Onceward)(**arguments)
     return _clients[is_async][1]
 

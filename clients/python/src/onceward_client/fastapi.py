@@ -20,10 +20,12 @@ from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
 from ._middleware.attempt import Attempt
+from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.idempotency import Keeper
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
 from ._middleware.rate_limit import Limiter
+from ._middleware.threads import pass_queue_with_connections
 from ._multipart import Body, form_parts
 
 __all__ = ["Routes"]
@@ -40,12 +42,13 @@ class Routes:
         self._run = onceward._connections.run
         #: The headers in which a dependency looks for an idempotency key.
         self._key_headers = {b"idempotency-key"}
+        self._with_receipts: list[Keeper] = []
 
     def install(self, app: FastAPI) -> None:
         """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
         if app.middleware_stack is not None:
             raise RuntimeError("install must be called before the application starts")
-        app.user_middleware.append(Middleware(_Hooked, key_headers=self._key_headers))
+        app.user_middleware.append(Middleware(_Hooked, key_headers=self._key_headers, with_receipts=self._with_receipts))
         app.add_exception_handler(_Answered, _respond)
 
     def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
@@ -74,11 +77,12 @@ class Routes:
 
     def idempotent(self, *, account: Any, **options: Any) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.Idempotency`. Its value is the `Attempt`, or `None` without a key."""
-        database = options.get("database")
-        options, dependencies = _resolved({"account": account, **options})
-        keeper = Keeper.of(self._onceward._nodes, options)
+        database, given = options.get("database"), {"account": account, **options}
+        options, dependencies = _resolved(given)
+        keeper = Keeper.of(self._onceward._nodes, given, options)
         self._key_headers.add(keeper.key_header.lower().encode())
         if keeper.database is not None:
+            self._with_receipts.append(keeper)
             # With the scope of the session's dependency, it ends just before that does.
             same_scope: dict[str, Any] = {"scope": "function"} if getattr(database, "scope", None) == "function" else {}
             dependencies["onceward_handler"] = params.Depends(self._watch_handler, use_cache=False, **same_scope)
@@ -93,11 +97,10 @@ class Routes:
                 return outer
             if isinstance(claim, Reply):
                 raise _Answered(claim)
-            body, unread = await hooks.body(keeper.max_body_bytes)
-            attempt = await self._run(keeper.begin(claim, body))
+            attempt = await self._run(keeper.begin(claim, await hooks.body(keeper.max_body_bytes)))
             if isinstance(attempt, Reply):
                 raise _Answered(attempt)
-            holding = attempted(self._onceward, keeper, attempt, scope, unread, hooks.next_receive, hooks.next_send)
+            holding = attempted(self._onceward, keeper, attempt, scope, None, hooks.next_receive, hooks.next_send)
             held = await hooks.stack.enter_async_context(holding)
             hooks.next_receive, hooks.next_send = held.receive, held.send
             hooks.expose(scope, ATTEMPT, attempt)
@@ -136,11 +139,15 @@ class _Hooks:
         self.stack = AsyncExitStack()
         #: The values of the dependencies in the options.
         self.values: dict[str, Any] = {}
-        self._is_read = False
+        self._is_read = self._has_bytes = False
+        #: A body that a dependency has read, and the route has yet to receive.
+        self._unread: bytes | None = None
 
-    def receive(self) -> Awaitable[Message]:
-        self._is_read = True
-        return self.next_receive()
+    async def receive(self) -> Message:
+        self._is_read, body, self._unread = True, self._unread, None
+        message = await self.next_receive() if body is None else {"type": "http.request", "body": body, "more_body": False}
+        self._has_bytes |= bool(message.get("body"))
+        return message
 
     def send(self, message: Message) -> Awaitable[None]:
         return self.next_send(message)
@@ -150,25 +157,29 @@ class _Hooks:
         # Another dependency may have bound `request.state` before.
         setattr(self.request.state, name, value)
 
-    async def body(self, bytes_max: int) -> tuple[Body, bytes | None]:
-        """Returns the body, and once more if the route has yet to receive it."""
+    async def body(self, bytes_max: int) -> Body:
         if not self._is_read:
-            if (body := await read(self.next_receive, bytes_max)) is None:
+            self._unread = await read(self.next_receive, bytes_max)
+            if self._unread is None:
                 raise ClientDisconnect
-            return body, body
+            return self._unread
         try:
-            return await self.request.body(), None
+            return await self.request.body()
         except RuntimeError:
             # FastAPI parses a form before it calls a dependency, and keeps none of its bytes.
             fields = (await self.request.form()).multi_items()
-            return form_parts(fields, lambda file: (file.filename, file.content_type, file.file)) or b"", None
+            if self._has_bytes and not fields and "multipart/form-data" not in self.request.headers.get("content-type", ""):
+                raise RuntimeError(BODY_IS_GONE) from None
+            return form_parts(fields, lambda file: (file.filename, file.content_type, file.file)) or b""
 
 
 class _Hooked:
-    def __init__(self, app: App, key_headers: set[bytes]) -> None:
-        self.app, self._key_headers = app, key_headers
+    def __init__(self, app: App, key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
+        self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        for keeper in self._with_receipts:
+            keeper.start_sweep()
         if scope["type"] != "http":
             await self.app(scope, receive, send)
         elif any(name in self._key_headers for name, _ in scope["headers"]):
@@ -179,6 +190,8 @@ class _Hooked:
     async def _handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         hooks = scope[_HOOKS] = _Hooks(receive, send)
         own_state(scope)
+        if self._with_receipts:
+            pass_queue_with_connections()
         async with hooks.stack:
             await self.app(scope, hooks.receive, hooks.send)
 

@@ -9,17 +9,18 @@ from __future__ import annotations
 import io
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import wraps
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from flask import Response, current_app, request
+from flask import Response, current_app, request, signals
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
 from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
 from ._middleware.flask_teardown import Waiting, can_wait, response_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 __all__ = ["idempotent", "limit"]
 
 View = Callable[..., Any]
+
+_keepers: weakref.WeakSet[Keeper] = weakref.WeakSet()
 
 
 def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
@@ -73,7 +76,13 @@ def idempotent(
 ) -> Callable[[View], View]:
     """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
     run = checked(onceward)._connections.run
-    keeper = Keeper.of(onceward._nodes, _adapted({"account": account, **options}))
+    given = {"account": account, **options}
+    keeper = Keeper.of(onceward._nodes, given, _adapted(given))
+    if keeper.database is not None:
+        _keepers.add(keeper)
+        # An old Flask lacks signals.
+        with suppress(RuntimeError):
+            signals.request_started.connect(_start_sweeps)
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
@@ -90,7 +99,9 @@ def idempotent(
             try:
                 response = view()
                 body = _capture(response)
-                waits = run(attempt._end_work(response.status_code)) and len(body) <= BODY_BYTES_MAX and can_wait()
+                # The rest of a long stream must not run in the transaction of a receipt.
+                is_whole = keeper.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
+                waits = run(attempt._end_work(response.status_code)) and is_whole and can_wait()
             except BaseException as error:
                 if reply := run(keeper.fail(attempt, error)):
                     return response_of(reply)
@@ -99,7 +110,7 @@ def idempotent(
             if waits:
                 renewing.pop_all()
                 attempt._wait_with(response.status_code, list(response.headers), body)
-                Waiting(onceward, attempt, finish)
+                Waiting(onceward, attempt, response.status_code, finish)
                 return response
             reply = run(finish)
         if reply is None:
@@ -108,6 +119,12 @@ def idempotent(
         return response_of(reply)
 
     return _decorator(around)
+
+
+def _start_sweeps(_: object, **__: object) -> None:
+    """Not before a request: a decorator also runs in commands, and in a server that has yet to fork."""
+    for keeper in list(_keepers):
+        keeper.start_sweep()
 
 
 def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable[[View], View]:
@@ -161,6 +178,7 @@ def _capture(response: Response) -> bytes:
 
 def _body(bytes_max: int) -> Body:
     """Reads the body, and leaves it readable for the view."""
+    was_read = "stream" in vars(request) and not hasattr(request, "_cached_data")
     if body := read_up_to(request.stream, bytes_max + 1):
         request.stream = io.BytesIO(body)
         return body
@@ -168,4 +186,7 @@ def _body(bytes_max: int) -> Body:
     if body := request.get_data():
         return body
     fields = [*request.form.items(multi=True), *request.files.items(multi=True)]
+    # With a length, the core sees that bytes are missing.
+    if was_read and not fields and "transfer-encoding" in request.headers:
+        raise RuntimeError(BODY_IS_GONE)
     return form_parts(fields, lambda file: (file.filename, file.content_type, file.stream)) or b""

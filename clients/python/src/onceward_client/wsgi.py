@@ -82,9 +82,11 @@ class Idempotency:
     ) -> None:
         self.app = app
         self._run = checked(onceward)._connections.run
-        self._keeper = Keeper.of(onceward._nodes, adapted({"account": account, **options}, blocking), _cors_layer(app))
+        given = {"account": account, **options}
+        self._keeper = Keeper.of(onceward._nodes, given, adapted(given, blocking), _cors_layer(app))
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
+        self._keeper.start_sweep()
         expose(environ, ATTEMPT, environ.get(ATTEMPT))
         claim = self._run(self._keeper.claim(request_of(environ)))
         if claim is None:
@@ -92,6 +94,8 @@ class Idempotency:
         if isinstance(claim, Reply):
             return _send_reply(start_response, claim)
         body = _read(environ, self._keeper.max_body_bytes)
+        # The function `fingerprint` may read the body from here.
+        _put_back(environ, body)
         attempt = self._run(self._keeper.begin(claim, body))
         if isinstance(attempt, Reply):
             return _send_reply(start_response, attempt)
@@ -109,8 +113,7 @@ class Idempotency:
         return response
 
     def _handle(self, attempt: Attempt, environ: WSGIEnvironment, body: bytes, response: _Response) -> Reply | None:
-        environ.pop("HTTP_TRANSFER_ENCODING", None)
-        environ.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
+        _put_back(environ, body)
         expose(environ, ATTEMPT, attempt)
         # A retry may come from a client that reads no compressed responses.
         environ["HTTP_ACCEPT_ENCODING"] = "identity"
@@ -182,6 +185,11 @@ def _read(environ: WSGIEnvironment, bytes_max: int) -> bytes:
     # Without a length, only some servers tell where a chunked body ends.
     wanted = int(length) if length.isdecimal() else bytes_max + 1 if environ.get("wsgi.input_terminated") else 0
     return read_up_to(environ["wsgi.input"], wanted)
+
+
+def _put_back(environ: WSGIEnvironment, body: bytes) -> None:
+    environ.pop("HTTP_TRANSFER_ENCODING", None)
+    environ.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
 
 
 def _send_reply(start_response: StartResponse, reply: Reply) -> list[bytes]:

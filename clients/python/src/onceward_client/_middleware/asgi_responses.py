@@ -11,12 +11,11 @@ from .._attempts import BODY_BYTES_MAX
 from .._client import AsyncOnceward
 from .._connections import log
 from .admission import ATTEMPT, COST, Admission
+from .asgi_cleanup import Sequel
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
-from .callers import variable_of_caller
 from .idempotency import Keeper
-from .messages import Headers
-from .threads import pass_queue_while
+from .messages import Headers, Reply
 
 _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
 _BODIES = ("http.response.body", "websocket.http.response.body")
@@ -94,20 +93,21 @@ async def attempted(
     others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
     scope["headers"] = [*others, (b"accept-encoding", b"identity")]
     remove_bypasses(scope)
-    if keeper.database is not None:
-        pass_queue_while(lambda: not attempt._has_ended)
     with attempt:
+        held = HeldResponse(onceward, keeper, attempt, body, receive, send)
         try:
-            yield (held := HeldResponse(onceward, keeper, attempt, body, receive, send))
+            yield held
             await held.finish()
         except BaseException as error:
             if attempt._is_committed():
                 await held.finish()
-            if (reply := await run(keeper.fail(attempt, error))) is None:
+            if (reply := await run(keeper.fail(attempt, error))) is None or held.is_sent:
                 raise
             await send_reply(send, reply)
         # An application that returns without a response has failed, too.
         await run(keeper.fail(attempt))
+    if held.errors_of_tasks:
+        raise held.errors_of_tasks[0]
 
 
 async def to_its_end(handling: Coroutine[Any, Any, None], scope: Scope) -> None:
@@ -130,7 +130,11 @@ def _log_failure(task: asyncio.Task[None]) -> None:
 
 
 class HeldResponse:
-    """Holds a response back until it is stored. Until then, the application does not learn that the client has left."""
+    """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
+
+    It is stored after the application's clean-up, which may commit. If background tasks or a long stream come before that, the
+    client gets it first.
+    """
 
     def __init__(
         self, onceward: AsyncOnceward, keeper: Keeper, attempt: Attempt, body: bytes | None, receive: Receive, send: Send
@@ -142,6 +146,11 @@ class HeldResponse:
         self._body = bytearray()
         self._finished = asyncio.Event()
         self._is_replaced = False
+        self.errors_of_tasks: list[Exception] = []
+
+    @property
+    def is_sent(self) -> bool:
+        return self._finished.is_set()
 
     async def receive(self) -> Message:
         body, self._request_body = self._request_body, None
@@ -162,10 +171,21 @@ class HeldResponse:
         if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
             return
         self._last, status = message, self._start["status"]
-        if self._keeper.database is None or not await self._run(self._attempt._end_work(status, _goes_on(message))):
-            await self.finish()
-        else:
-            self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
+        sequel = Sequel(self._attempt._request.raw, message)
+        if not await self._waits_for(sequel, status):
+            return await self.finish()
+        self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
+        if sequel.is_long:
+            sequel.defer_errors(self.errors_of_tasks)
+            await self._pass_on(message, None)
+
+    async def _waits_for(self, sequel: Sequel, status: int) -> bool:
+        """Whether the attempt ends only when the application returns."""
+        has_receipt = self._keeper.database is not None
+        is_open_ended = sequel.is_long or not sequel.is_known
+        if is_open_ended and not (has_receipt or sequel.has_dependencies):
+            return False
+        return await self._run(self._attempt._end_work(status, is_open_ended))
 
     async def finish(self) -> None:
         """Stores and sends the response, if one waits."""
@@ -173,6 +193,10 @@ class HeldResponse:
         if message is None:
             return
         reply = await self._run(self._keeper.finish(self._attempt, self._start["status"], text(self._start["headers"]), body))
+        if not self.is_sent:
+            await self._pass_on(message, reply)
+
+    async def _pass_on(self, last: Message, reply: Reply | None) -> None:
         self._is_replaced = reply is not None
         # Sending to a client that has left must not stop the handler's background tasks.
         with suppress(OSError):
@@ -180,13 +204,5 @@ class HeldResponse:
                 await send_reply(self._send, reply)
             else:
                 await self._send(self._start)
-                await self._send({**message, "body": body})
+                await self._send({**last, "body": bytes(self._body)})
         self._finished.set()
-
-
-def _goes_on(message: Message) -> bool:
-    """Whether more than the exits of dependencies may follow this message. The response can't wait for that."""
-    response = variable_of_caller("starlette.responses", "self")
-    if response is None or message.get("more_body") or type(response).__name__ == "_StreamingResponse":
-        return True
-    return bool(getattr(response.background, "tasks", response.background))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +10,7 @@ from .._attempts import RENEW_MAX, Held, Stored
 from .._calls import Steps, Unavailable
 from .._connections import log
 from .._errors import Fenced, Refused
-from .._results import plain_json
+from .._messages import add_message
 from ..receipts._receipt import Receipt
 from ..receipts._transaction import is_conflict
 from .messages import Headers, Reply, Request, problem
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
 REDIRECTS = (307, 308)
 
 _RAISED = "a handler was rolled back for an exception: return the %d instead, or call keep() before you raise"
-_NOT_KEPT = "keep() has no effect on a %d, because that status frees the key: set the option frees to a list without it"
 _AGAIN = "send it again with the same Idempotency-Key"
 IN_PROGRESS = problem(
     409, "in_progress", "a request is outstanding for this Idempotency-Key: send yours again to get its answer", 1000
@@ -38,44 +36,36 @@ HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it was
 class Attempt:
     """The attempt that holds the key of a request."""
 
-    #: The layer that has begun it, and the fingerprint of its key.
-    _keeper: Keeper
-    _fingerprint: str
-    #: Whether a layer further inside has taken the request over, and that layer's attempt once it has one.
-    _is_aside = False
-    _inner: Attempt | None = None
-
-    def __init__(self, held: Held, lease: float, request: Request | None = None, frees: Collection[int] = ()) -> None:
+    def __init__(self, held: Held, keeper: Keeper, request: Request) -> None:
         self.account = held.account
         self.key = held.key
         #: The fencing token. It is greater than those of all earlier attempts on this key.
         self.token = held.token
-        self._held, self._request, self._frees = held, request, (*frees, *REDIRECTS)
+        self._held, self._keeper, self._request = held, keeper, request
+        #: Whether this layer, or one further inside, refuses requests without a key.
+        self._requires_key = bool(keeper.required)
         self._messages: list[Any] = []
         #: The response that `_complete` is to store.
         self._stored: Stored | None = None
         self._is_released = self._is_kept = self._has_raised = self._has_raised_response = self._has_ended = False
-        self._stop_renewing = held.nodes.start(held.renew(lease, RENEW_MAX))
+        self._stop_renewing = held.nodes.start(held.renew(keeper.lease, RENEW_MAX))
 
     def publish(self, event_type: str, payload: Any) -> None:
-        """Publishes an event to the account's endpoints, in the same step that stores a response below 500."""
-        if self._inner is not None:
-            return self._inner.publish(event_type, payload)
+        """Publishes an event to the account's endpoints, in the same step that stores a response below 500.
+
+        Raises `TypeError` or `ValueError` for an event that the cluster would refuse.
+        """
         if self._has_ended or self._is_committed():
             raise RuntimeError("the response of this attempt is already stored; publish events before the handler answers")
-        self._messages.append({"eventType": event_type, "payload": plain_json(payload)})
+        add_message(self._messages, event_type, payload)
 
     def release(self) -> None:
         """Says that the handler did nothing. Its response is not stored, and a retry runs it again."""
         self._is_released = True
-        if self._inner is not None:
-            self._inner.release()
 
     def keep(self) -> None:
-        """Says that a 4xx is the outcome, as for a declined card. With a receipt, it is then committed and replayed, too."""
+        """Says that a 4xx is the outcome, as for a declined card. It is then stored and committed, also if `frees` has it."""
         self._is_kept = True
-        if self._inner is not None:
-            self._inner.keep()
 
     def __enter__(self) -> Attempt:
         return self
@@ -83,23 +73,6 @@ class Attempt:
     def __exit__(self, *_: object) -> None:
         """The lease is renewed no longer. If the attempt has not finished, its key follows `on_lease_expiry`."""
         self._stop_renewing()
-
-    def _step_aside(self) -> Steps[None]:
-        """Frees the key for a layer further inside. From now on, this attempt stores nothing."""
-        self._has_ended = self._is_aside = True
-        self._stop_renewing()
-        yield from self._withdraw()
-
-    def _withdraw(self) -> Steps[None]:
-        return self._held.abandon()
-
-    def _forward_to(self, inner: Attempt) -> None:
-        """Code between the two layers may have used this attempt, and may still hold it."""
-        self._inner, inner._messages = inner, self._messages
-        self.account, self.token = inner.account, inner.token
-        inner._is_released = self._is_released
-        if self._is_kept:
-            inner.keep()
 
     def _note_exception(self) -> None:
         error, self._has_raised = sys.exc_info()[1], True
@@ -109,12 +82,12 @@ class Attempt:
         return False
 
     def _is_freed_by(self, status: int) -> bool:
-        return self._is_released or status in self._frees
+        return self._is_released or status in REDIRECTS or (status in self._keeper.frees and not self._is_kept)
 
     def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
-        """The handler has returned. Returns whether its response should wait for the code that cleans up after it."""
+        """The handler has returned. Returns whether the attempt should wait for the code that cleans up after it."""
         yield from ()
-        return False
+        return status < 500
 
     def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
         """This response waits, as `_end_work` has asked."""
@@ -124,16 +97,18 @@ class Attempt:
 
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         self._has_ended, is_freed = True, self._is_freed_by(status)
-        if self._is_kept and status >= 400 and status in self._frees:
-            self._keeper.warnings.once(_NOT_KEPT, status)
-        if self._messages and (is_freed or status >= 500):
-            log.warning("the events of a request that was answered with %d are not published", status)
-            self._messages = []
+        if is_freed or status >= 500:
+            self._drop_messages(status)
         self._stored = None if is_freed else to_stored(status, headers, body)
         if is_freed:
             self._stop_renewing()
             yield from self._free()
         return None
+
+    def _drop_messages(self, status: int) -> None:
+        if self._messages:
+            log.warning("the events of a request that was answered with %d are not published", status)
+            self._messages = []
 
     def _complete(self) -> Steps[Reply | None]:
         try:
@@ -162,10 +137,13 @@ class Attempt:
 
 
 class ReceiptedAttempt(Attempt):
-    """An attempt whose handler runs in the transaction of a receipt."""
+    """An attempt whose handler runs in the transaction of a receipt.
 
-    def __init__(self, held: Held, lease: float, request: Request, frees: Collection[int], receipt: Receipt) -> None:
-        super().__init__(held, lease, request, frees)
+    A success is committed, and a failure is rolled back. A refusal, a 4xx, commits only what the application commits.
+    """
+
+    def __init__(self, held: Held, keeper: Keeper, request: Request, receipt: Receipt) -> None:
+        super().__init__(held, keeper, request)
         self._receipt, self._route = receipt, f"{request.method} {request.path!r}"
 
     def _is_committed(self) -> bool:
@@ -176,21 +154,36 @@ class ReceiptedAttempt(Attempt):
         self._receipt.transaction.keep()
 
     def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
-        transaction = self._receipt.transaction
+        transaction, is_refusal = self._receipt.transaction, self._is_refusal(status)
 
         def end() -> bool:
             # The commit raises such an error again.
             with suppress(Exception):
+                # An exception may yet become a refusal.
+                if is_refusal or (self._has_raised and not self._is_kept):
+                    return transaction.end_refused_work(has_tasks) and is_refusal and self._may_commit_refusal()
                 if has_tasks:
                     transaction.expect_more_work()
                 return transaction.end_work(is_final=self._has_raised or status >= 400) and not has_tasks
             return False
 
-        is_over = self._has_ended or self._receipt.is_committed or self._is_freed_by(status)
+        is_over = self._has_ended or self._receipt.is_committed or status >= 500 or self._is_released
+        is_over |= not is_refusal and super()._is_freed_by(status)
         return not is_over and bool((yield transaction.step(end)))
 
     def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
-        self._receipt.commit_with_application(to_stored(status, headers, body), self._messages)
+        self._receipt.commit_with_application(self._outcome(status, headers, body), self._messages)
+
+    def _is_refusal(self, status: int) -> bool:
+        return 400 <= status < 500 and not (self._is_kept or self._is_released)
+
+    def _may_commit_refusal(self) -> bool:
+        """Where no caller can leave the key out, a handler that commits nothing itself can rely on a rollback."""
+        return not self._requires_key or self._receipt.transaction.has_commits()
+
+    def _outcome(self, status: int, headers: Headers, body: bytes) -> Stored | None:
+        self._receipt.is_refusal = self._is_refusal(status)
+        return None if super()._is_freed_by(status) else to_stored(status, headers, body)
 
     def _is_freed_by(self, status: int) -> bool:
         # Frameworks turn exceptions into responses, and half of the work may be done by then.
@@ -200,15 +193,15 @@ class ReceiptedAttempt(Attempt):
     def _free(self) -> Steps[None]:
         return self._receipt.discard()
 
-    def _withdraw(self) -> Steps[None]:
-        return self._receipt.withdraw()
-
     def _warn_if_unused(self, status: int) -> None:
         # Most handlers that answer 4xx have refused the request before their first statement.
         if not (400 <= status < 500 or super()._is_freed_by(status)):
             self._receipt.warn_if_unused(self._keeper.warnings, self._route)
 
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
+        receipt = self._receipt
+        if self._is_refusal(status) and (receipt.is_committed or (yield receipt.transaction.step(self._has_refusal_to_commit))):
+            return (yield from self._commit_refusal(status, headers, body))
         if self._is_freed_by(status):
             self._warn_if_unused(status)
         yield from super()._prepare(status, headers, body)
@@ -221,13 +214,34 @@ class ReceiptedAttempt(Attempt):
             if self._stored is not None:
                 yield from self._receipt.commit(self._stored, self._messages)
         except Exception as error:
-            if is_conflict(error):
-                return CONFLICT
-            log.error("the commit of the idempotency key %r has failed", self.key, exc_info=error)
-            return COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else HANDLER_FAILED
+            return self._failed_commit(error)
         if self._stored is not None:
             self._warn_if_unused(status)
         return None
+
+    def _has_refusal_to_commit(self) -> bool:
+        return self._may_commit_refusal() and self._receipt.transaction.keeps_refusal()
+
+    def _commit_refusal(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
+        """A refusal is stored with the rows that it has changed, so that a retry doesn't change them again."""
+        self._has_ended = True
+        try:
+            yield from self._receipt.commit(self._outcome(status, headers, body), self._messages)
+        except Exception as error:
+            return self._failed_commit(error) if self._receipt.transaction.has_changed_rows() else None
+        if self._receipt.is_stored:
+            self._stored = self._receipt.response
+        else:
+            self._drop_messages(status)
+            self._stop_renewing()
+            yield from self._held.abandon()
+        return None
+
+    def _failed_commit(self, error: Exception) -> Reply:
+        if is_conflict(error):
+            return CONFLICT
+        log.error("the commit of the idempotency key %r has failed", self.key, exc_info=error)
+        return COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else HANDLER_FAILED
 
     def _complete(self) -> Steps[Reply | None]:
         self._stop_renewing()

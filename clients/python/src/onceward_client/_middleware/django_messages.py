@@ -22,6 +22,9 @@ from .._multipart import Body, form_parts, read_up_to
 from .admission import Admission, WatchedBody
 from .messages import Reply, Request
 
+# A multipart body without a field has only its closing boundary, of up to 70 characters.
+_EMPTY_FORM_BYTES_MAX = 80
+
 
 def request_of(request: HttpRequest) -> Request:
     headers = {name.lower(): value for name, value in request.headers.items()}
@@ -59,11 +62,21 @@ def body_of(given: Any, bytes_max: int) -> Body:
     except RawPostDataException:
         # The check of the CSRF token, for example, has parsed the form.
         if given is not request and not isinstance(given.data, QueryDict):
-            return [json.dumps(given.data, default=str).encode()]
+            return [json.dumps(given.data, default=_text_of).encode()]
         fields = [(name, value) for form in (given.POST, given.FILES) for name, values in form.lists() for value in values]
-        if not fields and request.content_type != "multipart/form-data":
+        length = request.META.get("CONTENT_LENGTH") or _EMPTY_FORM_BYTES_MAX + 1
+        if not fields and (request.content_type != "multipart/form-data" or int(length) > _EMPTY_FORM_BYTES_MAX):
             raise
-        return form_parts(fields, lambda file: (file.name, file.content_type, file))
+        return form_parts(fields, _describe)
+
+
+def _describe(file: Any) -> tuple[Any, Any, Any]:
+    return file.name, file.content_type, file
+
+
+def _text_of(value: object) -> str:
+    """The text of an uploaded file would be only its name."""
+    return str(form_parts([("", value)], _describe) if hasattr(value, "seek") else value)
 
 
 def capture(response: Any) -> bytes:

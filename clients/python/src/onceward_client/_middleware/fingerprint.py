@@ -8,12 +8,18 @@ from datetime import date, time
 from decimal import Decimal
 from functools import partial
 from typing import Any
+from urllib.parse import urlencode
 from uuid import UUID
 
 from .._calls import Steps, Work
 from .._multipart import Body, digest, split
 from .._warnings import Warnings
 from .messages import Request
+
+BODY_IS_GONE = (
+    "the body of this request was read before the idempotency middleware, and not kept, so a retry can't be told from "
+    "another request: read it with a method that keeps it, or behind the middleware"
+)
 
 
 def fingerprint_of(
@@ -23,8 +29,7 @@ def fingerprint_of(
     own = None
     if option is not None:
         try:
-            # Of a form that the framework has parsed, only these parts are left.
-            own = yield Work(partial(option, request, body if isinstance(body, bytes) else b"\n".join(body)))
+            own = yield Work(partial(option, request, _bytes_of(request, body)))
         except Exception as error:
             # A body that can't be parsed should get the handler's own error.
             warnings.once("fingerprint has raised %s, so the query and the body of %r count", type(error).__name__, request.path)
@@ -33,6 +38,15 @@ def fingerprint_of(
     else:
         query, parts = "", [own if isinstance(own, bytes) else json.dumps(_plain(own), sort_keys=True).encode()]
     return digest([part.encode(errors="backslashreplace") for part in (scope, request.method, request.path, query)] + parts)
+
+
+def _bytes_of(request: Request, body: Body) -> bytes:
+    """Of a form that the framework has parsed, only the `form_parts` are left. They hold all of a form without files."""
+    if isinstance(body, bytes):
+        return body
+    if request.headers.get("content-type", "").lower().startswith("application/x-www-form-urlencoded"):
+        return urlencode(list(zip(body[1::3], body[2::3], strict=False))).encode()
+    return b"\n".join(body)
 
 
 def _plain(value: object) -> object:

@@ -35,9 +35,9 @@ def response_of(reply: Reply) -> Response:
 class Waiting:
     """Takes the steps of `finish` when the server asks for the first bytes."""
 
-    def __init__(self, onceward: Onceward, attempt: Attempt, finish: Steps[Reply | None]) -> None:
+    def __init__(self, onceward: Onceward, attempt: Attempt, status: int, finish: Steps[Reply | None]) -> None:
         self._onceward, self._attempt, self._finish, self._context = onceward, attempt, finish, copy_context()
-        self.has_response = False
+        self._status, self.has_response = status, False
         request.environ[_WAITING] = self
         signals.request_finished.connect(_take_response)
         signals.request_tearing_down.connect(_check_request)
@@ -45,7 +45,7 @@ class Waiting:
     def send(self, response: Response, environ: Any, start_response: Any) -> Iterator[bytes]:
         with self._attempt:
             if self._attempt._has_ended:
-                reply = HANDLER_FAILED if not self._attempt._is_freed_by(response.status_code) else None
+                reply = None if self.is_failure(response) else HANDLER_FAILED
             else:
                 reply = self._context.run(self._onceward._connections.run, self._finish)
         if reply is not None:
@@ -54,6 +54,10 @@ class Waiting:
             response = self._context.run(response_of, reply)
             response.headers.extend(cors)
         yield from response(environ, start_response)
+
+    def is_failure(self, response: Response) -> bool:
+        """Whether an error has replaced the view's response."""
+        return response.status_code >= (400 if self._status < 400 else 500)
 
     def fail(self, take: Callable[[Steps[Any]], object]) -> None:
         if not self._attempt._has_ended:
@@ -77,7 +81,7 @@ def _late(kind: type[Response]) -> Any:
 def _take_response(_: object, response: Any, **__: object) -> None:
     if waiting := request.environ.get(_WAITING):
         waiting.has_response, response.__class__ = True, _late(response.__class__)
-        if waiting._attempt._is_freed_by(response.status_code):
+        if waiting.is_failure(response):
             waiting.fail(waiting._onceward._connections.run)
 
 

@@ -5,7 +5,9 @@ An adapter calls `claim`, reads the body, calls `begin`, runs the handler, and c
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, TypedDict
@@ -19,6 +21,7 @@ from .._nodes import Nodes
 from .._transport.exchange import Answer
 from .._warnings import Warnings
 from ..receipts._receipt import Found, Receipt
+from ..receipts._sweeper import sweep_in_background
 from ..receipts._transaction import Transaction, transaction_of
 from ..receipts._versions import check_sqlalchemy
 from . import cors
@@ -26,7 +29,6 @@ from .admission import ATTEMPT, state_of, waive
 from .attempt import IN_PROGRESS, Attempt, ReceiptedAttempt
 from .fingerprint import fingerprint_of
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
-from .nesting import take_over
 from .options import ARGUMENTS, check_flag, check_function, check_header_name, check_names, check_statuses, is_function, is_number
 from .stored import replay
 
@@ -42,6 +44,7 @@ MISMATCH = problem(
     422, "fingerprint_mismatch", "Idempotency-Key is already used: it belongs to a request with another method, path or body"
 )
 INCOMPLETE = invalid("the body of the request is incomplete")
+NO_ACCOUNT = problem(401, "unauthorized", "the request doesn't say who calls")
 
 
 class IdempotencyOptions(TypedDict, total=False):
@@ -66,11 +69,9 @@ class Claim:
     request: Request
     account: str
     key: str
-    #: The attempt of a layer further outside, which this one has abandoned.
-    outer: Attempt | None
 
 
-@dataclass
+@dataclass(eq=False)
 class Keeper:
     nodes: Nodes
     #: The CORS layer that the middleware's own responses would miss.
@@ -88,21 +89,17 @@ class Keeper:
     frees: Collection[int] = (401, 429)
     max_body_bytes: int = 1 << 20
     database: Any = None
-    #: The names of the options that were set.
-    given: Collection[str] = ()
+    #: The options as the application has given them, before an adapter has wrapped their functions.
+    given: Mapping[str, Any] = field(default_factory=dict)
     warnings: Warnings = field(default_factory=Warnings)
+    _sweeping_process = 0
 
     @classmethod
-    def of(cls, nodes: Nodes, options: Mapping[str, Any], layer: cors.Layer | None = None) -> Keeper:
+    def of(cls, nodes: Nodes, given: Mapping[str, Any], options: Mapping[str, Any], layer: cors.Layer | None = None) -> Keeper:
         check_names(options, ["account", *IdempotencyOptions.__annotations__])
         if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
-        if options.get("database") is not None and not options.get("required"):
-            log.warning(
-                "database is set without required=True, so callers choose whether an error rolls a handler's writes back: "
-                "with an Idempotency-Key, a wrong PIN before a 403 is not counted. Call attempt.keep() before such an answer."
-            )
-        return cls(nodes, layer, **options, given=list(options))
+        return cls(nodes, layer, **options, given=given)
 
     def __post_init__(self) -> None:
         check_function("account", self.account)
@@ -128,6 +125,16 @@ class Keeper:
         if not (is_number(self.wait, 0) and is_number(self.max_body_bytes, 0)):
             raise ValueError("wait must be 0 or more seconds, and max_body_bytes 0 or more bytes")
 
+    def start_sweep(self) -> None:
+        """Starts this process's sweep, unless only a request can name the database. The application must be serving."""
+        if self._sweeping_process == os.getpid() or self.database is None or is_function(self.database):
+            return
+        # A session may need a context that only its own application has. Its first receipt then starts the sweep.
+        with suppress(Exception):
+            database = self.database if isinstance(self.database, str) else self.database.session_factory()
+            sweep_in_background(self.nodes, transaction_of(database, self.nodes.is_async))
+            self._sweeping_process = os.getpid()
+
     def claim(self, request: Request) -> Steps[Claim | Reply | None]:
         """Returns `None` for a request that the middleware leaves alone, or to a layer further outside."""
         claim = yield from self._claim(request)
@@ -136,11 +143,7 @@ class Keeper:
     def begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         """`body` may be cut off once it is larger than `max_body_bytes`."""
         attempt = yield from self._begin(claim, body)
-        if isinstance(attempt, Reply):
-            return (yield from self._instead(claim.request, attempt))
-        if claim.outer is not None:
-            claim.outer._forward_to(attempt)
-        return attempt
+        return (yield from self._instead(claim.request, attempt)) if isinstance(attempt, Reply) else attempt
 
     def _instead(self, request: Request, reply: Reply) -> Steps[Reply]:
         """The request gets this reply, and never reaches its handler."""
@@ -148,15 +151,13 @@ class Keeper:
         return cors.readable(reply, request, self.layer)
 
     def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
-        outer = state_of(request).get(ATTEMPT)
-        # A retry meets the outer layer first, so the key that it has read counts.
-        key = request.headers.get((self if outer is None else outer._keeper).key_header.lower())
-        if request.method in SAFE_METHODS or (key is None and not self.required):
+        outer, key = state_of(request).get(ATTEMPT), request.headers.get(self.key_header.lower())
+        if request.method in SAFE_METHODS or (key is None and outer is None and not self.required):
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
             return None
-        if outer is not None and not (yield from take_over(self, outer, request)):
-            return None
+        if outer is not None:
+            return (yield from self._join(outer, request))
         if key is None:
             advice = "send one that is new for each operation, and the same again with each retry"
             return invalid(f"{self.key_header} is missing: {advice}")
@@ -168,11 +169,35 @@ class Keeper:
             return invalid("an Idempotency-Key can't be used with event streams")
         account = name_of((yield Work(partial(self.account, request))), "account")
         if account is None:
-            return problem(401, "unauthorized", "the request doesn't say who calls")
+            return NO_ACCOUNT
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) > self.max_body_bytes:
             return self._too_large()
-        return Claim(request, account, key, outer)
+        return Claim(request, account, key)
+
+    def _join(self, outer: Attempt, request: Request) -> Steps[Reply | None]:
+        """Uses the attempt of a layer further outside. That layer answers the retries, so the two must agree."""
+        own, others = self._compared(), outer._keeper._compared()
+        differences = [name for name in own if own[name] != others[name]]
+        if not differences:
+            account = name_of((yield Work(partial(self.account, request))), "account")
+            if account == outer.account:
+                outer._requires_key |= bool(self.required)
+                return None
+            if account is None:
+                outer.release()
+                return NO_ACCOUNT
+        outer.release()
+        raise RuntimeError(
+            f"{request.method} {request.path!r} is inside another idempotency layer, which differs in "
+            f"{', '.join(differences or ['account'])}: give the outer layer a `when` that leaves this route out"
+        )
+
+    def _compared(self) -> dict[str, Any]:
+        names = ("scope", "lease", "ttl", "wait", "on_lease_expiry", "max_body_bytes")
+        functions = {name: self.given.get(name) for name in ("database", "fingerprint")}
+        plain = {name: getattr(self, name) for name in names}
+        return functions | plain | {"key_header": self.key_header.lower(), "frees": set(self.frees)}
 
     def _begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         request = claim.request
@@ -191,11 +216,8 @@ class Keeper:
             "ttl_ms": int(self.ttl * 1000),
             "on_lease_expiry": self.on_lease_expiry,
         }
-        transaction = yield from self.transaction(request)
+        transaction = yield from self._transaction(request)
         receipt = None if transaction is None else Receipt(transaction, self.scope, begin)
-        if claim.outer is not None and claim.outer.account == claim.account:
-            # A retry meets this record in the outer layer, whose fingerprint may differ, as with another scope.
-            begin["fingerprint"] = claim.outer._fingerprint
         try:
             answer = yield from acquire(self.nodes, begin, self.wait, self.nodes.deadline)
         except Unavailable as error:
@@ -206,20 +228,16 @@ class Keeper:
             return _refusal(answer)
         held = Held(self.nodes, claim.account, claim.key, answer.json()["token"], self.nodes.deadline)
         if receipt is None:
-            return self._own(Attempt(held, self.lease, request, self.frees), begin)
+            return Attempt(held, self, request)
         try:
             found = yield from receipt.open(held)
         except Exception as error:
             return _not_begun(error)
         if found is Found.NOTHING:
-            return self._own(ReceiptedAttempt(held, self.lease, request, self.frees, receipt), begin)
+            return ReceiptedAttempt(held, self, request, receipt)
         return replay(receipt.response) if found is Found.RESPONSE else MISMATCH if found is Found.OTHER_REQUEST else IN_PROGRESS
 
-    def _own(self, attempt: Attempt, begin: dict[str, Any]) -> Attempt:
-        attempt._keeper, attempt._fingerprint = self, begin["fingerprint"]
-        return attempt
-
-    def transaction(self, request: Request) -> Steps[Transaction | None]:
+    def _transaction(self, request: Request) -> Steps[Transaction | None]:
         """The transaction for the request's receipt. It has not begun."""
         if self.database is None:
             return None
@@ -232,7 +250,7 @@ class Keeper:
 
     def prepare(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         """The part of `finish` that may come before the framework's commit. With a reply, the attempt has ended."""
-        return None if attempt._is_aside else (yield from self._readable(attempt, attempt._prepare(status, headers, body)))
+        return self._readable(attempt, attempt._prepare(status, headers, body))
 
     def complete(self, attempt: Attempt) -> Steps[Reply | None]:
         return self._readable(attempt, attempt._complete())
@@ -243,7 +261,7 @@ class Keeper:
 
     def _readable(self, attempt: Attempt, steps: Steps[Reply | None]) -> Steps[Reply | None]:
         reply = yield from steps
-        return (yield from cors.readable(reply, attempt._request, self.layer)) if reply and attempt._request else reply
+        return (yield from cors.readable(reply, attempt._request, self.layer)) if reply else None
 
     def _too_large(self) -> Reply:
         return problem(413, "too_large", f"with an Idempotency-Key, the body may have {self.max_body_bytes} bytes")

@@ -21,6 +21,8 @@ UNKEPT = {
     "x-request-id",
 }
 UNKEPT_PREFIXES = ("onceward-", "ratelimit")
+# JSON has only text. If a header is not UTF-8, the values of all are stored as Latin-1, and this header says so.
+LATIN1 = "onceward-latin1"
 
 
 def to_stored(status: int, headers: Headers, body: bytes) -> Stored:
@@ -28,11 +30,14 @@ def to_stored(status: int, headers: Headers, body: bytes) -> Stored:
     if len(body) > BODY_BYTES_MAX:
         return not_kept(status)
     kept: dict[str, list[str]] = {}
+    for name, value in headers:
+        if _is_kept(name):
+            kept.setdefault(name.lower(), []).append(value)
     try:
-        for name, value in headers:
-            if _is_kept(name):
-                kept.setdefault(name.lower(), []).append(value.encode("latin-1").decode())
-    except UnicodeError:
+        kept = {name: [value.encode("latin-1").decode() for value in values] for name, values in kept.items()}
+    except UnicodeDecodeError:
+        kept[LATIN1] = ["true"]
+    except UnicodeEncodeError:
         return not_kept(status)
     text: str | bytes = body
     with suppress(UnicodeError):
@@ -46,7 +51,7 @@ def replay(stored: Stored) -> Reply:
         detail = "the first request with this Idempotency-Key was answered, and its answer could not be kept"
         return problem(409, "answer_not_kept", detail)
     headers = [
-        (name.lower(), value.encode().decode("latin-1"))
+        (name.lower(), value if LATIN1 in stored["headers"] else value.encode().decode("latin-1"))
         for name, values in stored["headers"].items()
         for value in ([values] if isinstance(values, str) else values)
         # A person may have settled the key with any headers.

@@ -1,33 +1,55 @@
-"""Lets a request whose receipt holds a connection pass the queue for Starlette's threads.
+"""Lets a request that holds a connection of SQLAlchemy pass the queue for Starlette's threads.
 
-Otherwise, all threads may wait for connections whose requests wait for threads. The pool of connections bounds such requests.
+Otherwise, all threads may wait for connections whose requests wait for threads. FastAPI needs one more thread to check the
+response of a `def` handler, while its session is still open. A receipt holds its connection for long, so the pool runs out
+sooner, and requests without a key get stuck in this way too. The pool of connections bounds the requests that pass.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import sys
 from contextvars import ContextVar
+from functools import cache
 from typing import Any
 
 from anyio import to_thread
 
-_has_connection: ContextVar[Callable[[], bool]] = ContextVar("has_connection", default=lambda: False)
+# The pool's records of the connections that the present request holds.
+_held: ContextVar[set[object] | None] = ContextVar("onceward_connections", default=None)
 
 
-def pass_queue_while(has_connection: Callable[[], bool]) -> None:
-    """This holds for the present task, and for those that it starts."""
-    _has_connection.set(has_connection)
+def pass_queue_with_connections() -> None:
+    """This holds for the present request: its task, and the tasks and threads that it starts."""
+    if "sqlalchemy" not in sys.modules:
+        return
+    _watch_pools()
+    _held.set(set())
     limiter = to_thread.current_default_thread_limiter()
     if not hasattr(limiter, "_passed"):
         limiter.__class__ = _passable(type(limiter))
+
+
+@cache
+def _watch_pools() -> None:
+    from sqlalchemy import Pool, event
+
+    @event.listens_for(Pool, "checkout")
+    def take(_: object, record: Any, __: object) -> None:
+        if (held := _held.get()) is not None:
+            held.add(record)
+            record.record_info["onceward"] = held
+
+    @event.listens_for(Pool, "checkin")
+    def give_back(_: object, record: Any) -> None:
+        record.record_info.pop("onceward", set()).discard(record)
 
 
 def _passable(kind: Any) -> Any:
     passed: set[object] = set()
 
     async def acquire(limiter: object) -> None:
-        if _has_connection.get()():
+        if _held.get():
             passed.add(asyncio.current_task())
         else:
             await kind.acquire(limiter)

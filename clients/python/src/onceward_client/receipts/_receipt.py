@@ -22,7 +22,8 @@ from .._connections import log
 from .._errors import Refused
 from .._warnings import Warnings
 from . import _table
-from ._sweep import SWEEP_WITHIN
+from ._fence import Fence
+from ._sweeper import sweep_in_background
 from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
 
 _UNUSED = "%s ran no statement in the transaction of its receipt"
@@ -44,7 +45,14 @@ class Found(Enum):
 class Receipt:
     #: The response that is committed, or was found.
     response: Stored
+    #: Whether the work has ended with a refusal, which is stored only with rows that it has changed.
+    is_refusal = False
+    #: Whether the commit includes the receipt.
+    is_stored = False
     _held: Held
+    _fence: Fence | None = None
+    #: The schema of the table, if this attempt has taken its row.
+    _schema = ""
 
     def __init__(self, transaction: Transaction, scope: str, begin: Mapping[str, Any]) -> None:
         """It must be made before its key is begun, because it counts the age of the lease."""
@@ -61,6 +69,7 @@ class Receipt:
         self._held = held
         try:
             found: Found = yield self.transaction.step(self._take)
+            sweep_in_background(held.nodes, self.transaction, self._schema or self.transaction.schema or None)
             # While this process slept, another may have done the work, and its receipt may have been swept.
             if found is Found.NOTHING and (yield from self._is_lost(after=self._lease)):
                 found = Found.OTHER_ATTEMPT
@@ -71,7 +80,9 @@ class Receipt:
                 yield from self.discard()
                 raise
             found = Found.OTHER_ATTEMPT
-        if found is not Found.NOTHING:
+        if found is Found.NOTHING:
+            self._fence = Fence(self.transaction.database)
+        else:
             yield from self.complete() if found is Found.RESPONSE else self.discard()
         return found
 
@@ -86,7 +97,8 @@ class Receipt:
         transaction.begin()
         # This response stays only if the work gets a commit past its adapter.
         row = self._row | {"response": json.dumps(not_kept(500)), "unsent": None}
-        if transaction.execute(_table.TAKE, **row):
+        if taken := transaction.execute(_table.TAKE, **row):
+            self._schema = taken[0][0]
             transaction.lend(row)
             return Found.NOTHING
         rows = transaction.execute(_table.READ, **self._names)
@@ -97,7 +109,7 @@ class Receipt:
         self.response = json.loads(response)
         return Found.RESPONSE if fingerprint == self._row["fingerprint"] else Found.OTHER_REQUEST
 
-    def commit_with_application(self, response: Stored, messages: list[Any]) -> None:
+    def commit_with_application(self, response: Stored | None, messages: list[Any]) -> None:
         """Lets the application's next commit be the real one, so that the code behind it finds the rows."""
 
         def commit() -> None:
@@ -111,8 +123,8 @@ class Receipt:
 
         self.transaction.on_commit(commit)
 
-    def commit(self, response: Stored, messages: list[Any]) -> Steps[None]:
-        """If it raises, the attempt has ended."""
+    def commit(self, response: Stored | None, messages: list[Any]) -> Steps[None]:
+        """Without a response, the work is committed without a receipt. If it raises, the attempt has ended."""
         if self.is_committed:
             return
         try:
@@ -128,14 +140,19 @@ class Receipt:
             yield from self.discard()
             raise
 
-    def _store(self, response: Stored, messages: list[Any]) -> None:
-        # The ids are random, because a key may be used again after its expiry.
-        self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
-        self.response = response
-        self.transaction.execute(_table.STORE, **self._row, response=json.dumps(response), unsent=self._unsent)
+    def _store(self, response: Stored | None, messages: list[Any]) -> None:
+        if response is None or (self.is_refusal and not self.transaction.has_changed_rows()):
+            self.transaction.execute(_table.GIVE_BACK, **self._names)
+        else:
+            # The ids are random, because a key may be used again after its expiry.
+            self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
+            self.response, self.is_stored = response, True
+            self.transaction.execute(_table.STORE, **self._row, response=json.dumps(response), unsent=self._unsent)
         self._is_committing = True
         self.transaction.commit()
         self.is_committed = True
+        if self._fence:
+            self._fence.is_at_work = False
 
     def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the database may have committed although `commit` has raised this: the connection was lost or ended."""
@@ -143,25 +160,12 @@ class Receipt:
 
     def discard(self) -> Steps[None]:
         """Rolls back and frees the key. That is always safe, because a retry asks the database."""
+        if self._fence and not self.is_committed:
+            self._fence.close()
         try:
             yield self.transaction.step(self.transaction.rollback)
         except Exception as error:
             log.warning("the transaction of the idempotency key %r ended with an error: %s", self._held.key, error)
-        yield from self._held.abandon()
-
-    def withdraw(self) -> Steps[None]:
-        """Commits the writes so far without a receipt, and frees the key."""
-
-        def commit() -> None:
-            self.transaction.take_back()
-            self.transaction.execute(_table.GIVE_BACK, **self._names)
-            self.transaction.commit()
-
-        try:
-            yield self.transaction.step(commit)
-        except Exception:
-            yield from self.discard()
-            raise
         yield from self._held.abandon()
 
     def warn_if_unused(self, warnings: Warnings, route: str | None = None) -> None:
@@ -177,7 +181,8 @@ class Receipt:
 
         Returns false if the cluster has refused the response.
         """
-        messages, nodes = json.loads(self._unsent or "[]"), self._held.nodes
+        unsent = json.loads(self._unsent or "[]")
+        messages = list(unsent)
         try:
             is_kept = yield from self._held.complete(self.response, messages)
         except (Unavailable, Refused) as error:
@@ -185,11 +190,9 @@ class Receipt:
             return True
         try:
             if messages:
-                yield self.transaction.aside(_table.MARK_SENT, **self._names, unsent=self._unsent, left=None)
-            if monotonic() >= nodes.sweep_asked_at + SWEEP_WITHIN:
-                nodes.sweep_asked_at = monotonic()
-                if not (yield self.transaction.aside(_table.IS_SWEPT)):
-                    log.warning("nobody has swept the receipts for ten minutes, so the events of a crashed request are not sent")
+                left = [message for message in unsent if message not in messages]
+                marks = {"unsent": self._unsent, "left": json.dumps(left) if left else None}
+                yield self.transaction.aside(_table.MARK_SENT, **self._names, **marks)
         except Exception as error:
             log.info("the receipt of the idempotency key %r is left to the sweep: %s", self._held.key, error)
         return is_kept

@@ -7,18 +7,16 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
-from .._attempts import create_application
 from .._calls import Steps, problem_of
 from .._connections import log
 from .._errors import Refused
+from .._messages import with_application
 from .._nodes import Call, Nodes
 from . import _table
 from ._transaction import Transaction, transaction_of
 
-# Applications warn if nobody has swept for this many seconds.
-SWEEP_WITHIN = 600
-# A sweep leaves this mark in a table outside of its search path.
-VISITED = "visited"
+# The seconds for which a table says that it has a sweep of its own.
+MARK_TTL = 600
 
 
 @dataclass
@@ -34,14 +32,12 @@ def sweep(nodes: Nodes, database: Any) -> Steps[Swept]:
     for schema, is_own in (yield transaction.aside("{tables}")) or [("", True)]:
         transaction.schema = schema
         # A table that has a sweep of its own may belong to another cluster.
-        if is_own or all(mark == VISITED for (mark,) in (yield transaction.aside(_table.LAST_SWEEP))):
-            yield from _sweep_table(nodes, transaction, "" if is_own else VISITED, swept)
-        elif not (yield transaction.aside(_table.IS_SWEPT)):
-            log.warning("the receipts in %s are left to a sweep of their own, which has not run for ten minutes", schema)
+        if is_own or not (yield transaction.aside(_table.HAS_OWN_SWEEP)):
+            yield from sweep_table(nodes, transaction, swept)
     return swept
 
 
-def _sweep_table(nodes: Nodes, transaction: Transaction, mark: str, swept: Swept) -> Steps[None]:
+def sweep_table(nodes: Nodes, transaction: Transaction, swept: Swept) -> Steps[None]:
     names = nobody = {"scope": "", "account": "", "key": ""}
     while rows := (yield transaction.aside(_table.UNSENT, **names)):
         for scope, account, key, unsent in rows:
@@ -53,16 +49,18 @@ def _sweep_table(nodes: Nodes, transaction: Transaction, mark: str, swept: Swept
                     left.append(message)
             swept.refused += len(left)
             yield transaction.aside(_table.MARK_SENT, **names, unsent=unsent, left=json.dumps(left) if left else None)
-    yield transaction.aside(_table.STORE, **nobody, fingerprint="", response=mark, unsent=None, ttl=SWEEP_WITHIN)
-    while rows := (yield transaction.aside(_table.DELETE)):
-        swept.deleted += len(rows)
+    for schema, has_others in (yield transaction.aside("{visible}")):
+        if has_others and transaction.schema in ("", schema):
+            yield transaction.aside(_table.STORE, **nobody, fingerprint="", response="", unsent=None, ttl=MARK_TTL)
+    # In SQLite, even a DELETE without rows would lock the requests out.
+    if (yield transaction.aside(_table.ANY_EXPIRED)):
+        while rows := (yield transaction.aside(_table.DELETE)):
+            swept.deleted += len(rows)
 
 
 def _publish(nodes: Nodes, account: str, message: dict[str, Any]) -> Steps[bool]:
-    call = Call("POST", f"/api/v1/app/{quote(account, safe='')}/msg", message, (account,))
-    answer = yield from nodes.ask(call)
-    if answer.status_code == 404 and (answer := (yield from create_application(nodes, account))).status_code < 300:
-        answer = yield from nodes.ask(call)
+    (sent,) = with_application(account, [message])
+    answer = yield from nodes.ask(Call("POST", f"/api/v1/app/{quote(account, safe='')}/msg", sent, (account,)))
     # Only this event has its id. A client in another language may have written its numbers differently.
     if answer.status_code == 202 or (answer.status_code == 409 and "eventId" in str(problem_of(answer).get("detail"))):
         return True

@@ -1,7 +1,7 @@
 """The table of receipts and its statements. docs/internals/receipts.md describes them for all clients.
 
 `response` is a stored response, and `unsent` a list of messages, both in JSON. `expires_at` is in seconds, by the clock of the
-database. No account is empty, so the row with empty names can say that somebody sweeps.
+database.
 """
 
 import re
@@ -25,11 +25,16 @@ DIALECTS = {
         "tables": "SELECT CAST(CAST(relnamespace AS regnamespace) AS text), pg_table_is_visible(oid) FROM pg_class "
         "WHERE relname = 'onceward_receipts' AND relpersistence <> 't' AND has_schema_privilege(relnamespace, 'USAGE') "
         "AND relhasindex AND has_table_privilege(oid, 'DELETE') ORDER BY 2 DESC, 1",
+        "visible": "SELECT CAST(CAST(relnamespace AS regnamespace) AS text), (SELECT count(*) > 1 FROM pg_class "
+        "WHERE relname = 'onceward_receipts') FROM pg_class WHERE oid = to_regclass('onceward_receipts')",
+        "schema": "(pg_identify_object(CAST('pg_class' AS regclass), tableoid, 0)).schema",
     },
     "sqlite": {
         "now": "CAST((julianday('now') - 2440587.5) * 86400 AS integer)",
         "lock": "TRUE",
         "tables": "SELECT '', TRUE FROM sqlite_master WHERE name = 'onceward_receipts'",
+        "visible": "SELECT '', FALSE FROM sqlite_master WHERE name = 'onceward_receipts'",
+        "schema": "''",
     },
 }
 
@@ -46,7 +51,7 @@ _INSERT = (
     "SELECT :scope, :account, :key, :fingerprint, :response, :unsent, {now} + :ttl"
 )
 # With the lock, a retry doesn't hold a connection while it waits for a frozen transaction.
-TAKE = _INSERT + " WHERE {lock} ON CONFLICT DO NOTHING RETURNING 1"
+TAKE = _INSERT + " WHERE {lock} ON CONFLICT DO NOTHING RETURNING {schema}"
 GIVE_BACK = f"DELETE FROM onceward_receipts WHERE {_NAMED}"
 READ = f"SELECT fingerprint, response, unsent FROM onceward_receipts WHERE {_NAMED}"
 # Under SERIALIZABLE, an UPDATE would read the index, and conflict with the receipts of other keys.
@@ -55,13 +60,14 @@ STORE = (
     "DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at"
 )
 MARK_SENT = f"UPDATE onceward_receipts SET unsent = :left WHERE {_NAMED} AND unsent = :unsent"
-LAST_SWEEP = "SELECT response FROM onceward_receipts WHERE scope = '' AND account = '' AND key = ''"
-IS_SWEPT = LAST_SWEEP + " AND expires_at > {now}"
+# No account is empty, so the row with empty names can say that a table has a sweep of its own.
+HAS_OWN_SWEEP = "SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND response = ''"
 UNSENT = (
     "SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL "
     "AND (scope, account, key) > (:scope, :account, :key) ORDER BY scope, account, key LIMIT 100"
 )
 _EXPIRED = "FROM onceward_receipts WHERE expires_at < {now} AND unsent IS NULL"
+ANY_EXPIRED = f"SELECT 1 {_EXPIRED} LIMIT 1"
 DELETE = f"DELETE {_EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key {_EXPIRED} LIMIT 1000) RETURNING 1"
 
 

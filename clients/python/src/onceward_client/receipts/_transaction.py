@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 from .._calls import Work
@@ -23,7 +23,7 @@ class OtherAttempt(RuntimeError):
 class Transaction(ABC):
     """One transaction. Its methods block, so they are called within `step`."""
 
-    #: Django's alias, or the session. Two transactions with an equal one would be the same.
+    #: What a fence guards: Django's alias, or a weak reference to the session.
     database: object
     #: The quoted schema of the table. It is empty for the search path.
     schema = ""
@@ -57,6 +57,10 @@ class Transaction(ABC):
     @abstractmethod
     def another(self) -> Transaction: ...
 
+    def for_sweeper(self) -> tuple[Hashable, Transaction] | None:
+        """The database's name, and a transaction that shares no connection with a request. `None` if there can be none."""
+        return None
+
     def lend(self, row: Mapping[str, Any]) -> None:  # noqa: B027
         """The caller's work begins. It must not be able to end the transaction."""
 
@@ -65,6 +69,18 @@ class Transaction(ABC):
 
     def end_work(self, is_final: bool) -> bool:
         """Returns whether code that runs after the work may yet commit or drop some of it. `is_final` commits it now."""
+        return False
+
+    def end_refused_work(self, has_tasks: bool) -> bool:
+        """Like `end_work`, but nothing is committed for the work that the application doesn't commit."""
+        return False
+
+    def keeps_refusal(self) -> bool:
+        """Whether refused work has anything that would be committed without a receipt."""
+        return False
+
+    def has_changed_rows(self) -> bool:
+        """Whether a commit would change rows of the application."""
         return False
 
     def was_used(self) -> bool:

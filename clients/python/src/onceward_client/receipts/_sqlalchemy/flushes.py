@@ -38,7 +38,9 @@ class Flushes:
             self._is_querying = was_querying
 
     def _flush(self, flush: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
-        is_automatic = self._is_querying or sys._getframe(1).f_globals.get("__name__") == _DYNAMIC
+        # An AsyncSession calls this at the bottom of a greenlet's stack.
+        caller = sys._getframe().f_back
+        is_automatic = self._is_querying or (caller is not None and caller.f_globals.get("__name__") == _DYNAMIC)
         if is_automatic:
             self.attributes |= changed_attributes(self._session)
         else:

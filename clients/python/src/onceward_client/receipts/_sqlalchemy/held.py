@@ -13,10 +13,7 @@ from typing import Any, NoReturn, Protocol
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session
 
-from .._transaction import state_of
-from .connection import BUFFERED, Bind, Entry, Options, RealTransaction
-from .flushes import Flushes
-from .statements import (
+from .._statements import (
     LEVELS,
     Change,
     Effect,
@@ -28,6 +25,9 @@ from .statements import (
     normalized,
     savepoint_in,
 )
+from .._transaction import state_of
+from .connection import BUFFERED, Bind, Entry, Options, RealTransaction
+from .flushes import Flushes
 
 # A savepoint that has written has a transaction id of its own, and a lock on that.
 _HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
@@ -67,11 +67,14 @@ class HeldConnection:
         self._session, self._fail, self._claim, self._flushes = session, fail, claim, flushes
         #: Whether the session has committed writes that wait for the receipt.
         self.has_commits = real.is_inner
+        #: Whether those have changed rows. They may only have locked some.
+        self.has_committed_rows = False
         #: Whether a transaction of the session is open on it.
         self.is_active = False
         #: Whether the work has run a statement on it.
         self.was_used = False
         self.is_claimed = self._has_savepoint = self._is_read_only = self._is_ours = self._has_error = self._is_guarded = False
+        self._has_adopted_writes = False
         self._effect = Effect.SETS
         self._change = Change.NONE
         #: The value of `_change` at each savepoint of the work, by name. A rollback to the savepoint restores it.
@@ -91,7 +94,7 @@ class HeldConnection:
             else:
                 has_written = self.real.connection.dialect.name != "sqlite" or self.real.is_begun_in_sqlite()
         if has_written:
-            self._effect = Effect.WRITES
+            self._effect, self._has_adopted_writes = Effect.WRITES, True
 
     def begin(self, bind: Bind, given: Options | None) -> None:
         """Begins a transaction of the session."""
@@ -166,6 +169,8 @@ class HeldConnection:
 
     def commit(self) -> None:
         self.has_commits = self.has_commits or self.has_writes()
+        if self.has_commits and not self.has_committed_rows:
+            self.has_committed_rows = self._has_adopted_writes or self._change >= Change.AUTOFLUSHED or self.has_changed_rows()
         with self.ours():
             self._end_savepoint(commits=True)
             if not self.has_commits:
@@ -213,7 +218,7 @@ class HeldConnection:
 
     def _end_savepoint(self, commits: bool) -> None:
         had_savepoint, self.is_active, self._has_savepoint, self._has_error = self._has_savepoint, False, False, False
-        was_guarded, self._is_guarded = self._is_guarded, False
+        was_guarded, self._is_guarded, self._has_adopted_writes = self._is_guarded, False, False
         if was_guarded and commits and self.real.run(_HAS_GUARD):
             self.real.run("CLOSE onceward")
         if had_savepoint and (commits or self.has_commits or not self.real.connection.invalidated):
@@ -279,7 +284,7 @@ class HeldConnection:
             # The work uses the connection that its session is bound to.
             with self.ours():
                 self.claim()
-            self.has_commits = True
+            self.has_commits = self.has_committed_rows = True
 
     def _lend_driver(self) -> None:
         self._expect(Effect.UNKNOWN)

@@ -11,8 +11,8 @@ from typing import Any
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
-from ..._connections import log
 from .connection import Bind, Options, RealTransaction, binds_of
+from .fences import Strays
 from .flushes import Flushes
 from .held import AUTOCOMMIT, Claim, HeldConnection
 from .leftovers import Leftovers
@@ -27,6 +27,10 @@ _ROLLED_BACK = (
     "session.rollback() in the handler"
 )
 _TAKEN = "with a receipt, a second connection would not see what the session committed: give one database one bind"
+_UNCOVERED = (
+    "the receipt can't cover the writes to {!r}, which a crash would repeat: write to one database through one bind, or do the "
+    "other write in a task with a key of its own"
+)
 
 
 class Loan:
@@ -54,6 +58,10 @@ class Loan:
         self.on_commit: Callable[[], None] | None = None
         #: Whether the work itself has committed a write.
         self.has_own_commits = False
+        #: Whether the work has ended with a refusal, so that nothing is committed for it.
+        self._is_refused = False
+        self._has_committed_for_work = self._has_tasks = False
+        self._strays = Strays(session)
 
     @property
     def is_at_work(self) -> bool:
@@ -111,11 +119,28 @@ class Loan:
             self._commit_session()
         return self._failure is None and (self._is_to_commit() or self._has_changes())
 
+    def end_refused_work(self, has_tasks: bool) -> bool:
+        """Returns whether code that runs after the work may yet commit some of it."""
+        self._is_refused, self._leftovers, self._has_tasks = True, None, has_tasks
+        self._returned = self._returned or copy_context()
+        # Background tasks would not see what the work has committed, or wait for its locks.
+        return self._failure is None and self._has_changes() and not (has_tasks and self.keeps_refusal())
+
+    def keeps_refusal(self) -> bool:
+        # A dependency may end before the status is known.
+        return any(held.has_commits for held in self._held) and (self.has_own_commits or not self._has_committed_for_work)
+
+    def has_committed_rows(self) -> bool:
+        return any(held.has_committed_rows for held in self._held)
+
     def take_back(self, commits_rest: bool) -> None:
         """`commits_rest` also commits what the work has changed since its last commit or rollback."""
         session, self.on_commit = self._session, None
         if self._is_to_commit():
             self._commit_session()
+        elif self._is_refused and not self._has_tasks:
+            if self._failure is None and (not session.is_active or self._has_changes()):
+                session.rollback()
         elif self._failure is None and self._has_changes():
             if not commits_rest:
                 raise RuntimeError(_UNDECIDED)
@@ -133,6 +158,9 @@ class Loan:
                             held.commit()
                 inner.close()
         self._raise_failure()
+        for held in self._held:
+            if held is not self.home and held.has_committed_rows:
+                raise RuntimeError(_UNCOVERED.format(held.real.bind.engine.url))
         with self.home.ours():
             if not self.home.is_claimed:
                 self._prepare_for_receipt()
@@ -140,8 +168,6 @@ class Loan:
 
     def commit(self) -> None:
         others = [held for held in self._held if held is not self.home and held.has_commits]
-        for held in others:
-            log.warning("a receipt doesn't cover the writes to %r, which a crash can repeat", held.real.bind.engine.url)
         for phase in (RealTransaction.prepare, RealTransaction.commit):
             for held in (*others, self.home):
                 with held.ours():
@@ -151,6 +177,7 @@ class Loan:
 
     def rollback(self) -> None:
         was_used = bool(self._undo) or any(held.is_active for held in self._held)
+        self._strays.keep_out()
         try:
             self._return()
         finally:
@@ -176,7 +203,7 @@ class Loan:
 
     def _is_to_commit(self) -> bool:
         is_left = not self._has_ended or (self._block is not None and self._block._trans_subject is not None)
-        return is_left and self._session.in_transaction() and self._failure is None
+        return is_left and self._session.in_transaction() and self._failure is None and not self._is_refused
 
     def _has_changes(self) -> bool:
         return self._has_writes() or self._listeners.has_new_notes()
@@ -203,6 +230,7 @@ class Loan:
     def _end(self, name: str, end: Callable[[], None]) -> None:
         if self._returned is not None and not self._has_ended and self._is_to_commit():
             if name != "rollback":
+                self._has_committed_for_work = True
                 self._commit_session()
             elif self._has_changes() or not self._session.is_active:
                 self._fail(RuntimeError(_ROLLED_BACK))
@@ -233,7 +261,7 @@ class Loan:
             raise
         if self._leftovers and self._leftovers.transaction is root:
             self._leftovers = None
-        self.has_own_commits |= self.is_at_work and self.home.has_commits
+        self.has_own_commits |= self.is_at_work and any(held.has_commits for held in self._held)
         if self.on_commit and self._undo:
             self.on_commit()
 
@@ -245,6 +273,7 @@ class Loan:
 
     def _connect(self, root: Any, bind: Bind, options: Options | None) -> Connection:
         self._raise_failure()
+        self._strays.note_caller()
         if root.is_active and bind not in root._connections:
             held = self._held_of[bind] = self._free_for(bind) or self._hold(RealTransaction(bind), None)
             held.begin(bind, options)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Mapping
+import weakref
+from collections.abc import Callable, Hashable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from contextvars import copy_context
@@ -14,6 +15,7 @@ from typing import Any
 from sqlalchemy import Connection, event, text
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
+from sqlalchemy.pool import NullPool, QueuePool
 
 from ..._calls import Work
 from .. import _table
@@ -89,6 +91,19 @@ class _OwnTransaction(Transaction):
     def another(self) -> Transaction:
         return _OwnTransaction(self._given, self._is_async, self._binds)
 
+    def for_sweeper(self) -> tuple[Hashable, Transaction] | None:
+        engines: list[Any] = [bind.engine for bind in self._binds]
+        # Other pools share one connection. And a test rolls back the transaction that it has around the receipt.
+        if self.is_inner or not all(isinstance(engine.pool, QueuePool | NullPool) for engine in engines):
+            return None
+        # An application may make an engine for each request, and one with a `creator` has no address.
+        names = tuple(engine.url if engine.url.database else engine.pool for engine in engines)
+        if not self._run_sync:
+            return names, _OwnTransaction(Session(), self._is_async, engines)
+        from sqlalchemy.ext.asyncio import AsyncSession
+
+        return names, _OwnTransaction(AsyncSession(), self._is_async, engines)
+
 
 class SessionTransaction(_OwnTransaction):
     _loan: Loan
@@ -98,7 +113,7 @@ class SessionTransaction(_OwnTransaction):
 
     def __init__(self, session: Any, is_async: bool, is_in_request: bool) -> None:
         super().__init__(session, is_async)
-        self.database, self._is_in_request = self._session, is_in_request
+        self.database, self._is_in_request = weakref.ref(self._session), is_in_request
 
     def _is_connected(self) -> bool:
         return self._is_open or bool(getattr(self._session.get_transaction(), "_connections", None))
@@ -106,6 +121,7 @@ class SessionTransaction(_OwnTransaction):
     def begin(self) -> None:
         self._loan, self._is_open = Loan(self._session), True
         self._loan.begin(self._bind(), self)
+        self.is_inner = self._loan.home.real.is_inner
         if self.dialect == "postgresql":
             connection = self._loan.home.real.connection
             translated = (connection.get_execution_options().get("schema_translate_map") or {}).values()
@@ -135,6 +151,15 @@ class SessionTransaction(_OwnTransaction):
 
     def end_work(self, is_final: bool) -> bool:
         return self._loan.end_work(is_final)
+
+    def end_refused_work(self, has_tasks: bool) -> bool:
+        return self._loan.end_refused_work(has_tasks)
+
+    def keeps_refusal(self) -> bool:
+        return self._loan.keeps_refusal()
+
+    def has_changed_rows(self) -> bool:
+        return self._loan.has_committed_rows()
 
     def was_used(self) -> bool:
         return self._loan.was_used()
