@@ -115,10 +115,6 @@ def _abandon_by_id(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
     yield from nodes.ask(Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), BACKGROUND_MAX)
 
 
-def create_application(nodes: Nodes, account: str, deadline: float | None = None) -> Steps[Answer]:
-    return nodes.ask(Call("POST", "/api/v1/app?get_if_exists=true", {"name": account, "uid": account}), deadline)
-
-
 def lease_expiry(given: str | None, has_receipt: bool) -> str:
     """Checks the option `on_lease_expiry`, and returns its value."""
     if given not in (None, "hold", "takeover"):
