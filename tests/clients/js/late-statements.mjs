@@ -94,6 +94,32 @@ for (const [kind, writersOf] of Object.entries(WRITERS)) {
   }
 }
 
+test("Prisma's extensions, fluent calls and lazy operations work in a receipt", async () => {
+  const [{ db }, ref] = [await orms.prisma(), randomUUID()];
+  const extended = db.$extends({
+    client: {
+      countPayments() {
+        return this.payments.count({ where: { ref } });
+      },
+    },
+    model: {
+      payments: {
+        pay() {
+          return this.create({ data: { ref, lines: { create: { ref } } } });
+        },
+      },
+    },
+    query: { payments: { count: async ({ args, query }) => 10 * (await query(args)) } },
+  });
+  const database = (work) => extended.$transaction((tx) => work(tx, (...query) => tx.$queryRaw(...query)), { maxWait: 30_000, timeout: 600_000 });
+  const seen = await CALLERS.once(database, ref, async (tx) => {
+    void tx.payments.pay();
+    const { id } = await tx.payments.pay();
+    return [await tx.countPayments(), (await tx.payments.findUnique({ where: { id } }).lines()).length, await tx.$queryRaw`SELECT ${1}::int AS one`, await db.payments.count({ where: { ref } })];
+  });
+  assert.deepEqual(seen, [10, 1, [{ one: 1 }], 0]);
+});
+
 test("TypeORM's subscribers may use the connection before and after the commit", async () => {
   const [{ database }, ref] = [await orms.typeorm(), randomUUID()];
   let runner;
