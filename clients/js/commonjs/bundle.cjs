@@ -3101,16 +3101,15 @@ var HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it
 var BODY_BYTES_MAX = 256 << 10;
 var UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 var UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
-var IN_BASE64 = "onceward-headers-in-base64";
+var LATIN1 = "onceward-latin1";
 var isKept = /* @__PURE__ */ __name((name) => !UNKEPT.includes(name) && !UNKEPT_PREFIXES.some((prefix) => name.startsWith(prefix)), "isKept");
-var isText = /* @__PURE__ */ __name((value) => /^[\t\P{Cc}]*$/u.test(textOf(fromLatin1(value)) ?? "\0"), "isText");
 function toStored(status, headers, body) {
   if (body === void 0) return notKept(status);
   const kept = /* @__PURE__ */ new Map();
   const own = headers.filter(([name]) => isKept(name));
-  const inBase64 = new Set(own.filter(([, value]) => !isText(value)).map(([name]) => name));
-  for (const [name, value] of own) kept.set(name, [...kept.get(name) ?? [], inBase64.has(name) ? btoa(value) : String(textOf(fromLatin1(value)))]);
-  if (inBase64.size > 0) kept.set(IN_BASE64, [[...inBase64].join()]);
+  const inLatin1 = new Set(own.filter(([, value]) => textOf(fromLatin1(value)) === void 0).map(([name]) => name));
+  for (const [name, value] of own) kept.set(name, [...kept.get(name) ?? [], inLatin1.has(name) ? value : String(textOf(fromLatin1(value)))]);
+  if (inLatin1.size > 0) kept.set(LATIN1, [[...inLatin1].join()]);
   const text = textOf(body);
   const encoded = text === void 0 ? { body: toBase64(body), body_encoding: "base64" } : { body: text };
   return { status, headers: Object.fromEntries(kept), ...encoded };
@@ -3122,11 +3121,11 @@ function replay({ status, headers: stored, body = "", body_encoding: encoding },
   }
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
   const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
-  const inBase64 = String(stored[IN_BASE64] ?? "").split(",");
+  const inLatin1 = String(stored[LATIN1] ?? "").split(",");
   for (const [spelled, values2] of Object.entries(stored)) {
     const name = spelled.toLowerCase();
     if (!isKept(name) || name === "cache-control" || name.startsWith("access-control-") && !isForOrigin) continue;
-    for (const value of [values2].flat()) headers.push([name, inBase64.includes(name) ? atob(value) : toLatin1(utf8(value))]);
+    for (const value of [values2].flat()) headers.push([name, inLatin1.includes(name) ? value : toLatin1(utf8(value))]);
   }
   return new Reply(status, headers, encoding === "base64" ? fromBase64(body) : utf8(body));
 }

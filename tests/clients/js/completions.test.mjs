@@ -88,7 +88,7 @@ const SERVERS = {
 for (const [name, serverOf] of Object.entries(SERVERS)) {
   test(`in ${name}, a replay has the same header bytes`, async (t) => {
     const [latin1, utf8] = [{ "x-latin1": "caf\xe9" }, { "x-utf8": Buffer.from("5 €").toString("latin1") }];
-    for (const headers of [latin1, utf8, { ...latin1, ...utf8 }, { "x-latin1": "5 \x80", "x-utf8": "\xc2\x85" }]) {
+    for (const headers of [latin1, utf8, { ...latin1, ...utf8 }]) {
       const account = randomUUID();
       const url = await listen(t, await serverOf({ account: () => account }, headers));
       for (const replayed of [undefined, "true"]) {

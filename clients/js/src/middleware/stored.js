@@ -12,14 +12,11 @@ export const BODY_BYTES_MAX = 256 << 10;
 /** These headers are for one client, one connection or one moment. */
 const UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 const UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
-/** A node stores only text without control characters. This header names those whose values are stored in base64 instead. */
-const IN_BASE64 = "onceward-headers-in-base64";
+/** JSON has only text. The values of a header that is not UTF-8 are stored as Latin-1, and this header lists such names. */
+const LATIN1 = "onceward-latin1";
 
 /** @type {(name: string) => boolean} */
 const isKept = (name) => !UNKEPT.includes(name) && !UNKEPT_PREFIXES.some((prefix) => name.startsWith(prefix));
-
-/** @type {(value: string) => boolean} */
-const isText = (value) => /^[\t\P{Cc}]*$/u.test(textOf(fromLatin1(value)) ?? "\0");
 
 /**
  * @param {number} status
@@ -32,9 +29,9 @@ export function toStored(status, headers, body) {
   /** @type {Map<string, string[]>} */
   const kept = new Map();
   const own = headers.filter(([name]) => isKept(name));
-  const inBase64 = new Set(own.filter(([, value]) => !isText(value)).map(([name]) => name));
-  for (const [name, value] of own) kept.set(name, [...(kept.get(name) ?? []), inBase64.has(name) ? btoa(value) : String(textOf(fromLatin1(value)))]);
-  if (inBase64.size > 0) kept.set(IN_BASE64, [[...inBase64].join()]);
+  const inLatin1 = new Set(own.filter(([, value]) => textOf(fromLatin1(value)) === undefined).map(([name]) => name));
+  for (const [name, value] of own) kept.set(name, [...(kept.get(name) ?? []), inLatin1.has(name) ? value : String(textOf(fromLatin1(value)))]);
+  if (inLatin1.size > 0) kept.set(LATIN1, [[...inLatin1].join()]);
   const text = textOf(body);
   const encoded = text === undefined ? { body: toBase64(body), body_encoding: "base64" } : { body: text };
   return { status, headers: Object.fromEntries(kept), ...encoded };
@@ -53,12 +50,12 @@ export function replay({ status, headers: stored, body = "", body_encoding: enco
   /** @type {HeaderList} */
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
   const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
-  const inBase64 = String(stored[IN_BASE64] ?? "").split(",");
+  const inLatin1 = String(stored[LATIN1] ?? "").split(",");
   for (const [spelled, values] of Object.entries(stored)) {
     // A person may have settled the key with any headers.
     const name = spelled.toLowerCase();
     if (!isKept(name) || name === "cache-control" || (name.startsWith("access-control-") && !isForOrigin)) continue;
-    for (const value of [values].flat()) headers.push([name, inBase64.includes(name) ? atob(value) : toLatin1(utf8(value))]);
+    for (const value of [values].flat()) headers.push([name, inLatin1.includes(name) ? value : toLatin1(utf8(value))]);
   }
   return new Reply(status, headers, encoding === "base64" ? fromBase64(body) : utf8(body));
 }
