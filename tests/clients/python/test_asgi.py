@@ -5,9 +5,10 @@ import itertools
 import socket
 import threading
 from typing import Annotated
+from urllib.parse import parse_qs
 
 import pytest
-from fastapi import Depends, FastAPI, Header, HTTPException, Request, UploadFile, WebSocket
+from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, Form, Header, HTTPException, Request, UploadFile, WebSocket
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import FileResponse, Response, StreamingResponse
@@ -213,3 +214,90 @@ def test_a_dependency_runs_one_route_once_for_each_key_of_the_authenticated_user
     assert [post("/form", "f", files={"file": b"abc"}) for _ in range(2)] == [(200, [5, 3])] * 2
     assert [post("/raw", "r", content=b"abcd") for _ in range(2)] == [(200, [6, 4])] * 2
     assert [post("/form", "f", files={"file": b"abd"})[0], post("/raw", "r", content=b"abce")[0]] == [422, 422]
+
+
+@pytest.fixture(params=["dependency", "middleware", "middleware around another"])
+def keyed_router(request, app, routes, fake_async):
+    """A router whose routes have idempotency keys. The test includes it."""
+    if request.param == "dependency":
+        return APIRouter(dependencies=[Depends(routes.idempotent(account=ann, wait=100))])
+    if request.param == "middleware around another":
+        app.middleware("http")(lambda request, call_next: call_next(request))
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann, wait=100)
+    return APIRouter()
+
+
+def post_key(http, key):
+    return http.post("/", headers={"idempotency-key": key, "connection": "close"}).status_code
+
+
+@under_uvicorn
+@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task"])
+def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, serve, kind):
+    rows, has_response = [], threading.Semaphore(0)
+
+    def session(idempotency_key: Annotated[str, Header()]):
+        yield
+        assert idempotency_key == "good", "the commit fails"
+        rows.append(idempotency_key)
+
+    def task():
+        assert has_response.acquire(timeout=100) and kind == "task"
+
+    @keyed_router.post("/", status_code=201)
+    def pay(request: Request, tasks: BackgroundTasks):
+        request.state.onceward.publish("paid", {"key": request.state.onceward.key})
+        if "task" in kind:
+            tasks.add_task(task)
+        return StreamingResponse(iter([b"a" * (300_000 if "long" in kind else 1), b"b"]), 201) if "stream" in kind else "paid"
+
+    app.include_router(keyed_router, dependencies=[Depends(session)])
+    http, statuses = serve(app), []
+    for key in "bad", "good":
+        statuses.append(post_key(http, key))
+        has_response.release()
+        statuses.append(post_key(http, key))
+    # Without a key too, such a response leaves before the commit.
+    assert statuses == [500 if kind in ("plain", "stream") else 201, 500, 201, 409 if "long" in kind else 201]
+    assert (rows, cluster.messages) == (["good"], {"ann": [("paid", {"key": "good"})]})
+
+
+@under_uvicorn
+def test_without_a_clean_up_a_background_task_delays_nothing(app, keyed_router, serve):
+    is_over = threading.Event()
+
+    @keyed_router.post("/")
+    def pay(tasks: BackgroundTasks):
+        tasks.add_task(is_over.wait, 200)
+
+    app.include_router(keyed_router)
+    http = serve(app)
+    statuses = [post_key(http, "k"), post_key(http, "k")]
+    is_over.set()
+    assert statuses == [200, 200]
+
+
+@under_uvicorn
+def test_different_bodies_are_never_equal_because_of_who_has_read_them(app, routes, serve):
+    async def drain(request: Request):
+        return [chunk async for chunk in request.stream()]
+
+    async def parsed(request, _):
+        return await request.json()
+
+    app.post("/drained", dependencies=[Depends(drain), Depends(routes.idempotent(account=ann))])(lambda: "paid")
+    app.post("/json", dependencies=[Depends(routes.idempotent(account=ann, fingerprint=parsed))])(lambda: "paid")
+
+    @app.post("/form", dependencies=[Depends(routes.idempotent(account=ann, fingerprint=lambda _, b: parse_qs(b.decode())))])
+    def form(amount: Annotated[int, Form()]):
+        return amount
+
+    http = serve(app)
+
+    def statuses(path, body):
+        headers = {"idempotency-key": path, "connection": "close"}
+        return [http.post(path, headers=headers, **body(amount)).status_code for amount in (5, 5, 500)]
+
+    assert statuses("/drained", lambda amount: {"content": iter([b"%d" % amount])}) == [500] * 3
+    assert statuses("/form", lambda amount: {"data": {"amount": amount}}) == [200, 200, 422]
+    assert statuses("/json", lambda amount: {"json": {"amount": amount}}) == [200, 200, 422]

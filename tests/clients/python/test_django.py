@@ -53,6 +53,10 @@ def read_form(get_response):
     return lambda request: (request.POST, get_response(request))[1]
 
 
+def read_stream(get_response):
+    return lambda request: (request.read(), get_response(request))[1]
+
+
 @pytest.fixture(params=["wsgi", "asgi"])
 def site(request, cluster, ending):
     """Returns a function that sends requests to a site with these views and settings."""
@@ -228,10 +232,41 @@ def test_a_rate_beside_a_policy_warns_once_at_setup(site, decorators, caplog):
     assert caplog.text.count("share their buckets") == 1
 
 
-def test_a_decorator_above_the_route_of_ninja_warns(decorators, caplog):
+def test_a_decorator_above_the_route_of_ninja_raises(decorators):
     from ninja import Router
 
     Router().post("/")(decorators.limit("1/s")(lambda request: None))
-    assert not caplog.text
-    decorators.limit("1/s")(Router().post("/")(lambda request: None))
-    assert "put it below" in caplog.text
+    with pytest.raises(TypeError, match="put it below"):
+        decorators.limit("1/s")(Router().post("/")(lambda request: None))
+
+
+def test_an_upload_that_was_read_and_not_kept_is_refused(site):
+    ran = []
+    send = site({"": ran.append}, MIDDLEWARE=[f"{__name__}.read_stream", KEYS], ONCEWARD_IDEMPOTENCY={"account": ann})
+    assert (send("POST", "/", headers=KEYED, files={"file": b"a"}).status_code, ran) == (500, [])
+    send = site({"": lambda _: HttpResponse()}, MIDDLEWARE=[f"{__name__}.read_form", KEYS])
+    empty = {"headers": KEYED | {"content-type": "multipart/form-data; boundary=b"}, "content": b"--b--\r\n"}
+    assert send("POST", "/", **empty).status_code == 200
+
+
+def test_the_content_of_a_raw_upload_counts_in_rest_framework(site, decorators):
+    from rest_framework.parsers import FileUploadParser
+    from rest_framework.views import APIView
+
+    class Upload(APIView):
+        parser_classes = (FileUploadParser,)
+        post = decorators.idempotent(account=ann)(lambda *_: HttpResponse())
+
+        def check_permissions(self, request):
+            return request.data
+
+    send, headers = site({"": Upload.as_view()}), KEYED | {"content-disposition": "attachment; filename=a", "content-type": "a/b"}
+    assert [send("POST", "/", headers=headers, content=content).status_code for content in "aab"] == [200, 200, 422]
+
+
+@pytest.mark.parametrize("value", [b"caf\xe9", "café €".encode()])
+def test_a_replay_has_the_same_header_bytes(site, decorators, value):
+    view = decorators.idempotent(account=ann)(lambda _: HttpResponse(headers={"x-name": value.decode("latin-1")}))
+    site({"": view})
+    answers = [django.test.Client().post("/", headers=KEYED) for _ in range(2)]
+    assert [answer["x-name"].encode("latin-1") for answer in answers] == [value] * 2

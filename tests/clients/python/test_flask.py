@@ -7,7 +7,7 @@ from wsgiref.util import setup_testing_defaults
 from wsgiref.validate import validator
 
 import pytest
-from flask import Flask, abort, g, request, send_file
+from flask import Flask, Request, abort, g, request, send_file
 from flask_cors import CORS, cross_origin
 from mock_node import wait_until
 
@@ -165,3 +165,74 @@ def test_a_rate_beside_a_policy_warns_that_routes_share_it(app, decorators, capl
     app.get("/")(decorators.limit(client, ["2/day", "trial"], key=ann, **options)(lambda: "ok"))
     assert [app.test_client().get("/").status_code for _ in range(3)] == [200, 200, 429]
     assert caplog.text.count("share their buckets") == warnings
+
+
+@pytest.mark.parametrize("layer", ["decorator", "middleware"])
+@pytest.mark.parametrize("commit", ["after_request", "replaces", "teardown_request", "teardown_appcontext"])
+def test_nothing_is_stored_before_the_clean_up(app, cluster, fake, decorators, layer, commit):
+    failing = {"bad"}
+
+    def pay():
+        request.environ["onceward.attempt"].publish("paid", {"key": g.setdefault("key", request.headers["idempotency-key"])})
+        return "paid", 201
+
+    def clean_up(response):
+        if g.get("key") in failing:
+            failing.clear()
+            if commit == "replaces":
+                return app.response_class(status=503)
+            raise RuntimeError("the commit fails")
+        return response
+
+    def status(key):
+        try:
+            return app.test_client().post("/", headers={"idempotency-key": key}).status_code
+        except RuntimeError:
+            return 500
+
+    getattr(app, commit, app.after_request)(clean_up)
+    app.post("/")(decorators.idempotent(fake, account=ann)(pay) if layer == "decorator" else pay)
+    if layer == "middleware":
+        app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
+    assert [status(key) // 100 for key in ("bad", "bad", "good", "good")] == [5, 5, 2, 2]
+    assert cluster.messages == {"ann": [("paid", {"key": "good"})]}
+
+
+@pytest.mark.parametrize("values", [[b"caf\xe9"], ["café €".encode()], [b"\xff", "é".encode()]])
+def test_a_replay_has_the_same_header_bytes(app, onceward, account, values):
+    app.post("/")(lambda: ("paid", [("x-name", value.decode("latin-1")) for value in values]))
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, onceward, account=lambda _: account)
+    for _ in range(2):
+        headers = app.test_client().post("/", headers=KEYED).headers
+        assert [value.encode("latin-1") for value in headers.getlist("x-name")] == values and "onceward" not in str(headers)
+
+
+def test_publish_raises_in_the_handler_and_the_other_events_are_stored(app, cluster, fake, decorators):
+    @app.post("/")
+    @decorators.idempotent(fake, account=ann)
+    def pay():
+        request.environ["onceward.attempt"].publish("paid", payload := {"n": 1})
+        with pytest.raises(TypeError, match="JSON object"):
+            request.environ["onceward.attempt"].publish("paid", [payload.pop("n")])
+        return "paid"
+
+    assert (app.test_client().post("/", headers=KEYED).text, cluster.messages) == ("paid", {"ann": [("paid", {"n": 1})]})
+
+
+def test_a_chunked_body_that_was_read_and_not_kept_is_refused(app, fake, decorators):
+    app.before_request(lambda: setattr(g, "order", request.get_json(cache=False)))
+    app.post("/")(decorators.idempotent(fake, account=ann)(lambda: g.order))
+    chunked = {"headers": KEYED | {"transfer-encoding": "chunked"}, "environ_overrides": {"wsgi.input_terminated": True}}
+    assert app.test_client().post("/", json={"amount": 5}, **chunked).status_code == 500
+    assert fake.once("ann", "k", lambda: "free") == "free"
+
+
+def test_fingerprint_can_read_the_body_from_the_environ(app, fake):
+    def form(head, _):
+        return Request(head.raw, populate_request=False).form
+
+    app.post("/")(lambda: request.form["amount"])
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann, fingerprint=form)
+    chunked = {"headers": KEYED | {"transfer-encoding": "chunked"}, "environ_overrides": {"wsgi.input_terminated": True}}
+    answers = [app.test_client().post("/", data={"amount": amount}, **chunked) for amount in (5, 5, 500)]
+    assert [answers[0].text, answers[1].text, answers[2].status_code] == ["5", "5", 422]

@@ -68,7 +68,7 @@ def test_the_middleware_takes_the_rates_that_a_node_takes(onceward, account):
 
     def takes(use, error):
         try:
-            return bool(use())
+            return use() is not None
         except error:
             return False
 

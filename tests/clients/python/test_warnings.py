@@ -1,7 +1,6 @@
-"""Options that would silently do nothing: they take effect, or a warning names the remedy."""
+"""Options that would silently do nothing: they take effect, raise an error, or cause a warning if they are harmless."""
 
 import asyncio
-import re
 from collections.abc import Callable, Iterator
 from functools import wraps
 from pathlib import Path
@@ -18,7 +17,6 @@ import onceward_client
 from onceward_client import AsyncOnceward, Onceward, asgi, receipts, wsgi
 from onceward_client.fastapi import Routes
 from onceward_client.flask import idempotent, limit
-from onceward_client.testing import FakeCluster
 
 Logged = Callable[[], list[str]]
 
@@ -37,6 +35,10 @@ def post(app: Any, key: str = "k", path: str = "/", address: str = "192.0.2.1") 
     return httpx.Client(transport=transport).post(f"http://app{path}", headers={"idempotency-key": key} if key else {})
 
 
+def post_raising(app: Any, key: str) -> httpx.Response:
+    return httpx.Client(transport=httpx.WSGITransport(app)).post("http://app/", headers={"idempotency-key": key} if key else {})
+
+
 def post_async(app: Any, key: str = "k") -> httpx.Response:
     http = httpx.AsyncClient(transport=httpx.ASGITransport(app))
     return asyncio.run(http.post("http://app/", headers={"idempotency-key": key} if key else {}))
@@ -44,9 +46,8 @@ def post_async(app: Any, key: str = "k") -> httpx.Response:
 
 @pytest.fixture
 def logged(caplog: pytest.LogCaptureFixture) -> Logged:
-    """The client's warnings, apart from those about the fake cluster and the sweep."""
-    others = re.compile("a real node|swept")
-    return lambda: [line for name, _, line in caplog.record_tuples if name == "onceward" and not others.search(line)]
+    """The client's warnings, apart from those about the fake cluster."""
+    return lambda: [line for name, _, line in caplog.record_tuples if name == "onceward" and "a real node" not in line]
 
 
 @pytest.fixture
@@ -59,64 +60,53 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
 
 @pytest.fixture(params=["wsgi", "flask", "asgi", "fastapi"])
 def nested(request: pytest.FixtureRequest, fake: Onceward, fake_async: AsyncOnceward) -> Any:
-    """Puts a layer with these options inside one with a `ttl` of a minute, and returns a function that sends a key."""
+    """Puts a layer with these options inside one with the default options, and returns a function that sends a key."""
 
     def start(**options: Any) -> Callable[[str], httpx.Response]:
         options, flask, fastapi = {"account": ann} | options, Flask("app"), FastAPI()
+        flask.testing = True
         flask.post("/")(idempotent(fake, **options)(lambda: "ok"))
         (routes := Routes(fake_async)).install(fastapi)
         fastapi.post("/", dependencies=[Depends(routes.idempotent(**options))] * (request.param == "fastapi"))(lambda: "ok")
         if request.param in ("wsgi", "flask"):
             inner = flask if request.param == "flask" else wsgi.Idempotency(ok, fake, **options)
-            return lambda key: post(wsgi.Idempotency(inner, fake, account=ann, ttl=60), key)
+            return lambda key: post_raising(wsgi.Idempotency(inner, fake, account=ann), key)
         inner = fastapi if request.param == "fastapi" else asgi.Idempotency(fastapi, fake_async, **options)
-        return lambda key: post_async(asgi.Idempotency(inner, fake_async, account=ann, ttl=60), key)
+        return lambda key: post_async(asgi.Idempotency(inner, fake_async, account=ann), key)
 
     return start
 
 
-IGNORED = {"scope": "a", "lease": 9, "ttl": 86_400, "wait": 1, "on_lease_expiry": "takeover", "frees": [], "max_body_bytes": 9}
+OTHERS = {"scope": "a", "lease": 9, "ttl": 60, "wait": 1, "on_lease_expiry": "takeover", "frees": [], "max_body_bytes": 9}
+OTHERS |= {"account": lambda _: "bob", "key_header": "X-Key", "fingerprint": lambda *_: 1, "database": lambda _: Session()}
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_an_inner_layer_that_differs_frees_the_key_and_fails(nested: Any, fake: Onceward, name: str) -> None:
+    send = nested(**{name: OTHERS[name]})
+    for _ in range(2):
+        with pytest.raises(RuntimeError, match=f"differs in {name}.*`when`"):
+            send("a")
+    assert fake.once("ann", "a", lambda: "free") == "free"
+
+
+def test_an_inner_layer_without_an_account_frees_the_key(nested: Any, fake: Onceward) -> None:
+    assert (nested(account=lambda _: None)("a").status_code, fake.once("ann", "a", lambda: "free")) == (401, "free")
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [*IGNORED.items(), ("account", lambda _: "bob"), ("account", lambda request: request.missing)]
-)
-def test_an_inner_layer_names_its_ignored_option_once(nested: Any, logged: Logged, name: str, value: Any) -> None:
-    send = nested(**{name: value})
-    assert [send(key).headers.get("idempotent-replayed") for key in "aab"] == [None, "true", None]
-    (warning,) = logged()
-    assert f"ignored: {name}." in warning and "`when`" in warning
-
-
-@pytest.mark.parametrize(
-    "options", [{}, {"ttl": 60, "frees": [429, 401]}, {"required": True}, {"when": lambda _: False, "ttl": 9}]
+    "options",
+    [
+        {"account": lambda _: "ann"},
+        {"ttl": 86_400, "frees": [429, 401], "key_header": "idempotency-key"},
+        {"required": True},
+        {"when": lambda _: False, "ttl": 9},
+    ],
 )
 def test_an_inner_layer_that_loses_nothing_is_silent(nested: Any, logged: Logged, options: dict[str, Any]) -> None:
     send = nested(**options)
     assert (send("a").status_code, send("").status_code, logged()) == (200, 400 if "required" in options else 200, [])
-
-
-def test_code_that_holds_the_outer_attempt_reaches_the_inner_one(fake: Onceward, cluster: FakeCluster, engine: Engine) -> None:
-    app, session, outer = Flask("app"), scoped_session(sessionmaker(engine)), []
-    app.before_request(lambda: outer.append(request.environ["onceward.attempt"]) or outer[-1].publish("seen", 1))
-
-    @app.post("/")
-    @idempotent(fake, account=lambda _: "bob", database=session, required=True)
-    def decline() -> tuple[str, int]:
-        outer[-1].publish("declined", 2)
-        outer[-1].keep()
-        return "declined", 402
-
-    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
-    assert [post(app).headers.get("idempotent-replayed") for _ in range(2)] == [None, "true"]
-    assert cluster.messages == {"bob": [("seen", 1), ("declined", 2)]}
-
-
-def test_an_inner_receipt_warns_of_what_the_outer_layer_still_does(fake: Onceward, engine: Engine, logged: Logged) -> None:
-    app = Flask("app")
-    app.post("/")(idempotent(fake, account=ann, database=scoped_session(sessionmaker(engine)), required=True)(lambda: "ok"))
-    post(wsgi.Idempotency(app, fake, account=ann))
-    assert re.search("stores errors.*hide a committed receipt.*max_body_bytes.*`when`", logged()[0])
+    assert send("a").headers["idempotent-replayed"] == "true"
 
 
 @pytest.mark.parametrize(("status", "count"), [(201, 1), (503, 1), (None, 1), (303, 1), (307, 0), (404, 0)])
@@ -174,12 +164,11 @@ def test_work_that_misses_the_session_of_once_causes_one_warning(fake: Onceward,
     assert "'a' ran no statement" in warning
 
 
-@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"frees": [429]}, 0)])
-def test_keep_warns_of_a_status_that_frees_the_key(fake: Onceward, logged: Logged, options: dict[str, Any], count: int) -> None:
+@pytest.mark.parametrize(("status", "replayed"), [(401, "true"), (429, "true"), (307, None)])
+def test_keep_wins_over_frees(fake: Onceward, logged: Logged, status: int, replayed: str | None) -> None:
     app = Flask("app")
-    app.post("/")(idempotent(fake, account=ann, **options)(lambda: request.environ["onceward.attempt"].keep() or ("", 401)))
-    assert [post(app, key).status_code for key in "ab"] == [401, 401]
-    assert ["frees" in warning for warning in logged()] == [True] * count
+    app.post("/")(idempotent(fake, account=ann)(lambda: request.environ["onceward.attempt"].keep() or ("", status)))
+    assert ([post(app).headers.get("idempotent-replayed") for _ in range(2)], logged()) == ([None, replayed], [])
 
 
 @pytest.mark.parametrize(
@@ -224,17 +213,16 @@ def test_address_key_names_the_bucket_of_a_client(fake: Onceward) -> None:
 
 
 @pytest.mark.parametrize("keyed", [False, True])
-def test_a_decorator_above_the_route_of_flask_causes_one_warning(fake: Onceward, logged: Logged, keyed: bool) -> None:
+def test_a_decorator_above_the_route_of_flask_fails(fake: Onceward, caplog: pytest.LogCaptureFixture, keyed: bool) -> None:
     app, ours = Flask("app"), idempotent(fake, account=ann) if keyed else limit(fake, "9/s")
     app.post("/below", endpoint="below")(ours(shared := lambda: "ok"))
     app.post("/bare", endpoint="bare")(shared)
     ours(app.post("/above", endpoint="above")(lambda: "ok"))
-    assert {post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"] * 2} == {200}
-    (warning,) = logged()
-    assert "the view above runs without" in warning
+    assert [post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"] * 2] == [200, 200, 500] * 2
+    assert "the view above would run without" in caplog.text
 
 
-def test_another_decorator_does_not_hide_the_order_in_flask(fake: Onceward, logged: Logged) -> None:
+def test_another_decorator_does_not_hide_the_order_in_flask(fake: Onceward, caplog: pytest.LogCaptureFixture) -> None:
     def login_required(view: Any) -> Any:
         return wraps(view)(lambda: view())
 
@@ -242,6 +230,5 @@ def test_another_decorator_does_not_hide_the_order_in_flask(fake: Onceward, logg
     app.post("/below", endpoint="below")(ours(login_required(shared := lambda: "ok")))
     app.post("/bare", endpoint="bare")(shared)
     ours(login_required(app.post("/above", endpoint="above")(lambda: "ok")))
-    assert {post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"]} == {200}
-    (warning,) = logged()
-    assert "the view above runs without" in warning
+    assert [post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"]] == [200, 200, 500]
+    assert "the view above would run without" in caplog.text

@@ -62,7 +62,6 @@ def forget(ref):
 @among(ALL)
 def test_the_receipt_answers_if_the_cluster_has_lost_the_key(app, ref):
     assert_paid_once(app, ref)
-    assert "nobody has swept" in app.log.read_text()
     forget(ref)
     assert app.retry("other", user=ref, key=ref).status_code == 422
     assert app.retry(ref, key=f'"{ref}"').headers["idempotent-replayed"] == "true"
@@ -80,7 +79,9 @@ def test_a_flood_of_copies_pays_once_for_each_key(app):
 
 @among(ALL)
 def test_after_a_failure_the_retry_pays(app):
-    failures = [({"then": "raise"}, 500), ({"then": "refuse"}, 404), ({"status": 402}, 402), ({"status": 502}, 502)]
+    failures = [({"then": "raise"}, 500), ({"status": 502}, 502), ({"event": "no event type!"}, 500)]
+    # Only these require a key.
+    failures += [({"then": "refuse"}, 404), ({"status": 402}, 402)] if app.kind in ("express", "golang") else []
     failures += [({"then": "break off"}, None) if app.kind in ("express", "golang") else ({"then": "redirect"}, 303)]
     failures += [({"then": "raise", "path": "wide"} if "django" in app.kind else {"then": "commit"}, 500)]
     failures += [({"path": "two-sessions"}, 500)] if "fastapi" in app.kind else []
@@ -96,9 +97,20 @@ def test_after_a_failure_the_retry_pays(app):
 
 
 @among(ALL)
-def test_a_kept_refusal_is_committed(app, ref):
-    app.retry(ref, status=402, then="keep")
+@pytest.mark.parametrize("status", [402, 401])
+def test_a_kept_refusal_is_committed(app, ref, status):
+    app.retry(ref, status=status, then="keep")
+    assert_paid_once(app, ref, status=status)
+
+
+@among([kind for kind in ALL if kind not in ("express", "golang")])
+def test_a_refusal_leaves_its_rows_once_unless_its_status_frees_the_key(app):
+    app.retry(ref := name(), status=402)
     assert_paid_once(app, ref, status=402)
+    for orders, status, rows in ({"then": "refuse"}, 404, int(app.kind != "django-atomic")), ({"status": 401}, 401, 3):
+        ref = name()
+        assert [app.retry(ref, **orders).status_code for _ in range(3)] == [status] * 3
+        assert len(app.database.payments(ref)) == rows
 
 
 @among(ALL)
@@ -112,7 +124,6 @@ def test_after_a_kill_before_the_commit_the_retry_pays(app, ref):
 @among(ON_POSTGRES)
 def test_after_a_kill_behind_the_commit_the_event_comes_with_a_retry_or_without(app):
     retried, left = name(), name()
-    app.sweep()
     with app.database.connect() as holder:
         holder.execute("SELECT pg_advisory_lock(1)")
         answers = [threads.submit(app.pay, ref, sql=at_commit(WAIT)) for ref in (retried, left)]
@@ -120,8 +131,7 @@ def test_after_a_kill_behind_the_commit_the_event_comes_with_a_retry_or_without(
         app.restart()
     assert [answer.result() for answer in answers] == [None, None]
     assert_paid_once(app, retried)
-    assert until(lambda: app.database.payments(left)) and messages(left) == []
-    assert (app.sweep()["published"], messages(left)) == (1, app.database.payments(left))
+    assert until(lambda: messages(left)) == app.database.payments(left)
     assert_paid_once(app, left)
 
 
@@ -146,7 +156,8 @@ def test_an_attempt_that_has_lost_its_key_before_its_receipt_does_nothing(app, r
     with app.database.connect() as holder, holder.transaction():
         holder.execute("LOCK onceward_receipts")
         first = threads.submit(app.pay, ref)
-        until(app.database.has_waiter)
+        # The sweep may wait for the table, too.
+        until(lambda: app.database.has_waiter() and record(ref, ref).get("code") != "not_found")
         forget(ref)
         holder.execute("SELECT pg_sleep(2)")
     assert first.result().status_code == 409
@@ -156,7 +167,8 @@ def test_an_attempt_that_has_lost_its_key_before_its_receipt_does_nothing(app, r
 @among(ALL)
 def test_the_sweep_deletes_what_has_expired_and_a_refused_event_blocks_no_other(app, ref):
     refused = "a" + name()
-    assert app.retry(refused, path="brief", event="no event type!").status_code == 201
+    wrong = '[{"eventType": "no event type!", "eventId": "1", "payload": {}}]'
+    app.database.rows(f"INSERT INTO onceward_receipts VALUES ('', '{refused}', 'k', '', '{{}}', '{wrong}', 0)")
     assert_paid_once(app, ref, path="brief")
     until(lambda: app.sweep() and not app.database.rows(f"SELECT 1 FROM onceward_receipts WHERE key = '{ref}'"))
     until(lambda: record(ref, ref).get("code") == "not_found")

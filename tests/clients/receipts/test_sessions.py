@@ -1,25 +1,28 @@
 """A handler that succeeds leaves the same rows and gives the same response with a key as without.
 
 The exception is a handler that loses rows without a key, because nothing commits them. A receipt commits them or refuses it.
+A handler that responds with a 4xx leaves the same rows without exception, unless a key is required.
 """
 
 import asyncio
 import os
 import random
+import threading
 from collections import Counter, deque
 from contextlib import closing, suppress
 from itertools import product
 
+import anyio
 import flask
 import httpx
 import pytest
 from fastapi import Depends, FastAPI, HTTPException
-from kit import messages, name, onceward
+from kit import messages, name, onceward, until
 from pydantic import BaseModel
 from sqlalchemy import create_engine, event, func, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session, scoped_session, selectinload
-from wallets import KINDS, RECEIPTS, Base, Debit, Note, Shop, Tag, Wallet
+from wallets import KINDS, RECEIPTS, Base, Debit, Note, Refusal, Shop, Tag, Wallet
 
 from onceward_client.fastapi import Routes
 from onceward_client.receipts._sqlalchemy.leftovers import _warn_once
@@ -32,6 +35,12 @@ NOTE = """CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     INSERT INTO changes VALUES (CASE WHEN current_query() LIKE 'SELECT%' THEN 'SELECT' ELSE TG_OP END); RETURN NULL;
 END $$"""
 pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
+
+
+@pytest.fixture(autouse=True)
+def no_sweep(monkeypatch):
+    """It would borrow connections while these tests count them."""
+    monkeypatch.setattr("onceward_client.receipts._receipt.sweep_in_background", lambda *_: None, raising=False)
 
 
 @pytest.fixture(scope="module")
@@ -198,6 +207,69 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
             assert is_refused or (keyed == plain and not shop.loses_rows), story
             equal += keyed == plain
     assert equal >= SEEDS // 4
+
+
+OF_REQUESTS = [kind for kind in KINDS if "once" not in kind]
+
+
+def refusing(steps, refusal, runs=None):
+    def handler(call):
+        if runs is not None:
+            runs.append(1)
+        for step in steps:
+            (STEPS | OF_POSTGRESQL)[step](call)
+        return refusal
+
+    return handler
+
+
+@pytest.mark.parametrize(
+    ("shop", "kind"),
+    [*(("postgresql", kind) for kind in OF_REQUESTS), ("sqlite", "async commits"), ("sqlite", "flask closes")],
+    indirect=["shop"],
+)
+def test_generated_refusals_leave_the_same_rows(shop, kind, caplog):
+    names, equal = [*STEPS, *(OF_POSTGRESQL if shop.engine.name == "postgresql" else ()), *["add", "commit"] * 4], 0
+    for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+        draw, runs = random.Random(f"refusal {kind} {seed}"), []
+        steps, before = draw.choices(names, k=draw.randint(1, 7)), draw.choice([None, None, "get", "update", "add"])
+        refusal = Refusal(draw.choice([401, 403]), is_raised=draw.random() < 0.5)
+        shop.options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.7}
+        shop.prepare, shop.error = lambda call, before=before: before and STEPS[before](call), None
+        caplog.clear()
+        plain, keyed = (shop.outcome(kind, refusing(steps, refusal), is_keyed) for is_keyed in (False, True))
+        story = f"seed {seed}: {shop.options}, before {before}, {steps}, {refusal}: {shop.error!r}"
+        excuses = [advice for cause, advice in REFUSALS.items() if cause in steps]
+        if plain[0] == 500 or (keyed == (500, None, UNTOUCHED) and any(one in f"{caplog.text}{shop.error}" for one in excuses)):
+            continue
+        assert keyed == plain, story
+        equal += 1
+        # A background task that commits by itself has no receipt.
+        if (keyed[2] != UNTOUCHED or refusal.status == 401) and "later" not in steps:
+            shop.outcome(kind, refusing([], refusal, runs), is_retry=True)
+            assert len(runs) == (refusal.status == 401), story
+    assert equal >= SEEDS // 4
+
+
+@pytest.mark.parametrize("is_raised", [False, True])
+@pytest.mark.parametrize("kind", OF_REQUESTS)
+def test_a_required_key_keeps_only_the_refusal_of_a_handler_that_commits(shop, kind, is_raised):
+    for steps, debits in (["add", "flush"], []), (["add", "commit"], [30]):
+        handler = refusing(steps, Refusal(403, is_raised))
+        for is_retry in False, True:
+            assert shop.outcome(f"{kind} required", handler, is_retry=is_retry) == (403, None, ("4242", 100, debits))
+
+
+@pytest.mark.parametrize("kind", ["fastapi commits", "early closes", "flask tears"])
+def test_a_refusal_that_has_changed_no_row_frees_its_key(shop, kind):
+    def handler(call):
+        STEPS["refresh"](call)
+        call.sql("UPDATE wallets SET balance = balance - 500 WHERE id = :ref AND balance >= 500")
+        call.session.commit()
+        return Refusal(402, is_raised=False)
+
+    assert shop.outcome(kind, handler) == (402, None, UNTOUCHED)
+    assert shop.outcome(kind, STEPS["add"], is_retry=True) == (200, 30, ("4242", 100, [30]))
 
 
 @pytest.mark.parametrize(
@@ -392,9 +464,9 @@ def test_a_removed_session_stays_in_the_receipt(shop):
         shop.scoped.remove()
         shop.scoped.add(Debit(wallet=call.ref, amount=1))
         shop.scoped.commit()
-        flask.abort(403 + len(shop.scoped.info))
+        flask.abort(502 + len(shop.scoped.info))
 
-    assert shop.outcome("flask closes", handler) == (403, None, UNTOUCHED)
+    assert shop.outcome("flask closes", handler) == (502, None, UNTOUCHED)
 
 
 def test_a_removed_session_outlasts_its_receipt_only_if_it_is_used_again(shop):
@@ -415,11 +487,12 @@ def test_a_raised_redirect_never_hides_a_lost_commit(shop, caplog):
     assert shop.outcome("fastapi closes", handler) == (500, None, UNTOUCHED) and "return the 303" in caplog.text
 
 
-@pytest.mark.parametrize("steps", ["get, add, commit, count, commit", "add, commit, get, count"])
-def test_a_bind_sees_what_it_has_committed(shop, steps):
+def test_a_bind_sees_what_it_has_committed_if_the_receipt_covers_it(shop, caplog):
     shop.options = {"binds": {Wallet: shop.engine, Debit: shop.engine.execution_options(schema_translate_map={None: "public"})}}
-    plain, keyed = compare(shop, "flask closes", steps.split(", "))
+    plain, keyed = compare(shop, "flask closes", ["add", "commit", "get", "count"])
     assert keyed == plain and plain[0] == 200
+    assert compare(shop, "flask closes", ["get", "add", "commit", "count", "commit"])[1][:3] == (500, None, UNTOUCHED)
+    assert "can't cover" in caplog.text
 
 
 def test_listeners_send_the_same_tasks_or_none(shop):
@@ -487,6 +560,24 @@ def test_more_requests_than_threads_and_connections_all_succeed(shop):
     assert shop.loop.run_until_complete(flood()) == [(200, None)] * 160
 
 
+def test_a_request_without_a_key_that_holds_a_connection_waits_for_no_thread(shop):
+    def handler(call):
+        call.pay(1)
+        call.session.flush()
+        # No connection comes back until the pool is empty and all threads are taken.
+        is_jammed.wait()
+
+    async def flood():
+        limiter = anyio.to_thread.current_default_thread_limiter()
+        posts = [asyncio.ensure_future(shop.post("fastapi commits", ref, number % 3 == 0)) for number, ref in enumerate(refs)]
+        await asyncio.to_thread(until, lambda: shop.engine.pool.checkedout() == 15 and not limiter.available_tokens)
+        is_jammed.set()
+        return await asyncio.gather(*posts)
+
+    shop.handler, refs, is_jammed = handler, [shop.new_wallet() for _ in range(160)], threading.Event()
+    assert shop.loop.run_until_complete(flood()) == [(200, None)] * 160
+
+
 @pytest.mark.parametrize("way", ["translated", "search path", "listener", "binds"])
 def test_a_tenant_has_its_rows_and_its_events(postgres, way):
     def handler(call):
@@ -508,12 +599,12 @@ def test_a_tenant_has_its_rows_and_its_events(postgres, way):
         assert (onceward.sweep(Session(shop.engine)).published, messages(shop.ref)) == (1, [{"n": 1}])
 
 
-@pytest.mark.parametrize("fails", [False, True])
-def test_a_second_database_commits_with_the_receipt(shop, fails):
+def test_a_second_database_is_only_read(shop):
     shop.options = {"bind": create_engine("sqlite://"), "binds": {Base: shop.engine}}
     RECEIPTS.create(shop.options["bind"])
-    outcome = shop.outcome("once closes", lambda call: [call.pay(1), call.session.commit()] and 1 // (not fails))
-    assert outcome == ((500, None, UNTOUCHED) if fails else (200, 1, ("4242", 100, [1])))
+    assert shop.outcome("once closes", lambda call: [call.wallet().balance, call.session.commit()][0]) == (200, 100, UNTOUCHED)
+    assert shop.outcome("once closes", lambda call: call.pay(1) and call.session.commit()) == (500, None, UNTOUCHED)
+    assert "can't cover" in str(shop.error)
 
 
 @pytest.mark.parametrize("mode", ["create_savepoint", "conditional_savepoint"])

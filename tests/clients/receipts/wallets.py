@@ -3,10 +3,11 @@
 import asyncio
 import os
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 
 import flask
 import httpx
-from fastapi import BackgroundTasks, Depends, FastAPI, Request
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request, Response
 from kit import name, onceward
 from sqlalchemy import Column, ForeignKey, Table, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -60,6 +61,14 @@ Table("wallet_tags", Base.metadata, Column("wallet", ForeignKey("wallets.id")), 
 RECEIPTS = receipts.table(Base.metadata)
 
 
+@dataclass
+class Refusal:
+    """A handler returns this to respond with the status, or to raise its framework's exception for it."""
+
+    status: int
+    is_raised: bool
+
+
 class Call:
     """What a handler gets."""
 
@@ -110,9 +119,9 @@ class Shop:
             wallet = session.get(Wallet, ref)
             return wallet.card, wallet.balance, sorted(debit.amount for debit in wallet.debits)
 
-    def outcome(self, kind, handler, is_keyed=True):
+    def outcome(self, kind, handler, is_keyed=True, is_retry=False):
         """Returns the status, the body of a success, and the rows."""
-        self.handler, self.ref = handler, self.new_wallet()
+        self.handler, self.ref = handler, self.ref if is_retry else self.new_wallet()
         if kind.startswith("once"):
             status, body = self._once(is_keyed)
         elif kind.startswith("flask"):
@@ -135,9 +144,10 @@ class Shop:
             return 500, None
 
     def _app(self, kind):
-        framework, end = kind.split()
+        framework, end, *more = kind.split()
+        keyed = KEYED | {"required": "required" in more}
         if kind not in self._apps:
-            self._apps[kind] = self._flask(end) if framework == "flask" else self._fastapi(framework, end)
+            self._apps[kind] = self._flask(end, keyed) if framework == "flask" else self._fastapi(framework, end, keyed)
         return self._apps[kind]
 
     def _session(self):
@@ -154,14 +164,19 @@ class Shop:
             self.error = error
             return 500, None
 
-    def _flask(self, end):
+    def _flask(self, end, options):
         app, scoped = flask.Flask(__name__), self.scoped
 
         def call():
             return Call(scoped(), flask.request.headers["x-user"], flask.request.environ.get("onceward.attempt"), None)
 
+        def pay():
+            if isinstance(said := self.handler(call()), Refusal):
+                return flask.abort(said.status) if said.is_raised else ("", said.status)
+            return {"said": said}
+
         app.before_request(lambda: self.prepare(call()) and None)
-        app.post("/")(idempotent(onceward, **KEYED, database=lambda _: scoped())(lambda: {"said": self.handler(call())}))
+        app.post("/")(idempotent(onceward, **options, database=lambda _: scoped())(pay))
         if end == "commits":
             app.after_request(lambda response: (response.status_code < 400 and scoped.commit()) or response)
         if end == "catches":
@@ -183,7 +198,7 @@ class Shop:
 
         return app
 
-    def _fastapi(self, framework, end):
+    def _fastapi(self, framework, end, options):
         def blocking(request: Request):
             with self._session() as session, session.begin() if end == "begins" else nullcontext():
                 self.prepare(Call(session, request.headers["x-user"], None, None))
@@ -203,11 +218,14 @@ class Shop:
         app, routes = FastAPI(), Routes(self.client)
         routes.install(app)
         database = Depends(asynchronous if framework == "async" else blocking, scope="function" if framework == "early" else None)
-        keyed = Depends(routes.idempotent(**KEYED, database=database))
+        keyed = Depends(routes.idempotent(**options, database=database))
 
         def pay(request: Request, tasks: BackgroundTasks, session=database, attempt=keyed) -> dict:
             later = tasks.add_task if framework == "fastapi" else None
-            return {"said": self.handler(Call(session, request.headers["x-user"], attempt, later))}
+            said = self.handler(Call(session, request.headers["x-user"], attempt, later))
+            if isinstance(said, Refusal) and said.is_raised:
+                raise HTTPException(said.status)
+            return Response(status_code=said.status) if isinstance(said, Refusal) else {"said": said}
 
         async def pay_async(request: Request, session=database, attempt=keyed):
             return await session.run_sync(lambda inner: pay(request, None, inner, attempt))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import unittest
+from contextlib import suppress
+from itertools import product
 from unittest.mock import Mock
 
 from till_django import Payment, urlpatterns
@@ -14,7 +16,7 @@ from django.core import serializers
 from django.core.exceptions import PermissionDenied
 from django.core.files.base import ContentFile
 from django.core.management import call_command
-from django.db import transaction
+from django.db import DatabaseError, connection, transaction
 from django.db.models.signals import post_delete
 from django.http import HttpRequest, HttpResponse
 from django.test import TransactionTestCase
@@ -24,7 +26,7 @@ from ninja import NinjaAPI, Router, Schema, Status
 from ninja.errors import HttpError
 from ninja.testing import TestClient
 from rest_framework.decorators import api_view
-from rest_framework.exceptions import ValidationError
+from rest_framework.exceptions import APIException, ValidationError
 
 from onceward_client.django import idempotent, limit
 from onceward_client.receipts.models import Receipt
@@ -62,11 +64,57 @@ for number, ours in enumerate([limit("9/s"), idempotent(account=lambda _: "ann")
     api.post(f"/atomic{number}")(transaction.atomic(ours(declining(HttpError(403, "declined")))))
     urlpatterns += [path(f"atomic{number}", transaction.atomic(require_POST(ours(declining(PermissionDenied)))))]
 urlpatterns += [
-    path("ninja/", api.urls),
     path("decline", keyed(declining(PermissionDenied))),
     path("inside", api_view(["POST"])(keyed(declining(ValidationError)))),
     path("outside", keyed(api_view(["POST"])(declining(ValidationError)))),
 ]
+
+
+def counting(refuse):
+    def view(request):
+        Payment.objects.create(ref="wrong pin")
+        return refuse(int(request.GET["status"]))
+
+    return view
+
+
+def raising(make):
+    def refuse(status):
+        raise make(status)
+
+    return refuse
+
+
+def writing(request):
+    with suppress(ZeroDivisionError, DatabaseError):
+        match request.GET["how"]:
+            case "plain":
+                Payment.objects.create(ref="1")
+            case "get_or_create":
+                Payment.objects.get_or_create(ref="1")
+            case "no row":
+                Payment.objects.filter(ref="none").update(amount=1)
+            case "failed statement":
+                Payment.objects.create(amount=1 << 40)
+            case "failed cursor":
+                connection.cursor().execute("SELECT 1 / 0")
+            case how:
+                with transaction.atomic():
+                    Payment.objects.create(ref="1").pk // (how == "block")
+    return HttpResponse(status=403)
+
+
+optional, REFUSING = idempotent(account=lambda _: "ann", database="default"), ["/ninja/refuse"]
+api.post("/refuse")(optional(counting(raising(lambda status: HttpError(status, "wrong")))))
+RETURNS, RAISES = counting(lambda status: HttpResponse(status=status)), counting(raising(lambda _: PermissionDenied))
+IN_REST = counting(raising(lambda status: type("Refused", (APIException,), {"status_code": status})))
+for view, around in product([RETURNS, RAISES, IN_REST], [lambda view: view, transaction.non_atomic_requests, transaction.atomic]):
+    views = [api_view(["POST"])(optional(view)), optional(api_view(["POST"])(view))] if view is IN_REST else [optional(view)]
+    for one in views:
+        REFUSING.append(f"/refuse{len(REFUSING)}")
+        urlpatterns.append(path(REFUSING[-1][1:], around(one)))
+urlpatterns += [path("ninja/", api.urls), path("required", transaction.non_atomic_requests(keyed(writing)))]
+urlpatterns += [path("optional", transaction.non_atomic_requests(optional(writing)))]
 
 
 class MockingClient(TestClient):
@@ -159,10 +207,25 @@ class Cases(TransactionTestCase):
             self.assertEqual((answer.status_code, answer.json(), answer["location"]), (201, {"ref": "1"}, "/1"))
             self.assertEqual(Payment.objects.count(), payments)
 
-    def test_an_optional_key_causes_a_warning(self):
-        with self.assertLogs("onceward") as logs:
-            idempotent(account=str, database="default")
-        self.assertIn("keep()", logs.output[0])
+    def test_a_refusal_leaves_the_rows_that_it_leaves_without_a_key(self):
+        for number, url in enumerate(REFUSING):
+            for status in 403, 401:
+                counts = []
+                for key in None, f"{number} {status}":
+                    statuses = {self.post(f"{url}?status={status}", key).status_code for _ in range(2 if key else 1)}
+                    counts.append((statuses, Payment.objects.all().delete()[0]))
+                (statuses, rows), keyed = counts
+                self.assertEqual(keyed, (statuses, rows * (2 if statuses == {401} else 1)), url)
+
+    def test_a_required_key_keeps_only_what_the_view_commits_itself(self):
+        for how, rows in {"plain": 0, "get_or_create": 0, "failed block": 0, "block": 1}.items():
+            statuses = [self.post(f"/required?how={how}", how).status_code for _ in range(2)]
+            self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], rows), how)
+
+    def test_a_refusal_that_has_changed_no_row_frees_its_key(self):
+        for how in "no row", "failed block", "failed statement", "failed cursor":
+            answers = [self.post(f"/optional?how={how}", how) for _ in range(2)]
+            self.assertEqual([(one.status_code, one.get("idempotent-replayed")) for one in answers], [(403, None)] * 2, how)
 
 
 unittest.main()

@@ -18,6 +18,7 @@ from onceward_client.django import idempotent
 url = urlsplit(till.DATABASE)
 database = {"ENGINE": "django.db.backends." + url.scheme.replace("sqlite", "sqlite3"), "NAME": url.path[1:]}
 database |= {"HOST": url.hostname, "PORT": url.port, "USER": url.username, "ATOMIC_REQUESTS": till.KIND == "django-atomic"}
+KEYS = "onceward_client.django.Idempotency"
 LOGIN = ["django.contrib.sessions.middleware.SessionMiddleware", "django.contrib.auth.middleware.AuthenticationMiddleware"]
 settings.configure(
     ROOT_URLCONF=__name__,
@@ -25,7 +26,7 @@ settings.configure(
     SECRET_KEY="only for this test",
     DATABASES={"default": database},
     INSTALLED_APPS=["onceward_client.receipts", "django.contrib.auth", "django.contrib.contenttypes"],
-    MIDDLEWARE=[*LOGIN, f"{__name__}.Errors", "onceward_client.django.Idempotency"],
+    MIDDLEWARE=[*LOGIN, f"{__name__}.Errors", *([] if "WITHOUT_MIDDLEWARE" in os.environ else [KEYS])],
     SESSION_ENGINE="django.contrib.sessions.backends.signed_cookies",
     PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
     TEMPLATES=[

@@ -45,7 +45,7 @@ def add(path, dependency, **options):
 
 add("/pay", late, database=late)
 add("/brief", brief := early if is_async else late, database=brief, ttl=1)
-add("/plain", early)
+add("/plain", late)
 add("/two-sessions", early, database=late)
 
 

@@ -1,0 +1,132 @@
+"""What a failed handler has left running commits nothing, because the retry repeats it."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+import httpx
+import pytest
+from fastapi import Depends, FastAPI, HTTPException
+from kit import onceward
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
+from wallets import Debit, Shop
+
+from onceward_client.fastapi import Routes
+
+
+@pytest.fixture(scope="module")
+def shop(postgres: Callable[..., Any]) -> Iterator[Shop]:
+    with closing(Shop(postgres("flask").url)) as shop:
+        yield shop
+
+
+@pytest.mark.parametrize("status", [402, 502])
+def test_a_task_of_gather_commits_nothing_behind_the_rollback(shop: Shop, status: int) -> None:
+    ref, has_begun, has_response, tasks = shop.new_wallet(), asyncio.Event(), asyncio.Event(), []
+
+    async def opened() -> Any:
+        async with AsyncSession(shop._async) as session:
+            yield session
+
+    async def book(session: AsyncSession) -> None:
+        session.add(Debit(wallet=ref, amount=1))
+        await session.flush()
+        has_begun.set()
+        await has_response.wait()
+        session.add(Debit(wallet=ref, amount=2))
+        await session.commit()
+
+    async def check() -> None:
+        await has_begun.wait()
+        raise HTTPException(status)
+
+    app, routes, database = FastAPI(), Routes(shop.client), Depends(opened)
+    routes.install(app)
+
+    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref, database=database))])
+    async def pay(session: Any = database) -> None:
+        tasks.append(asyncio.create_task(book(session)))
+        await asyncio.gather(*tasks, check())
+
+    async def send() -> None:
+        http = httpx.AsyncClient(transport=httpx.ASGITransport(app))
+        assert (await http.post("http://app/", headers={"idempotency-key": "k"})).status_code == status
+        has_response.set()
+        with pytest.raises(RuntimeError, match="wait for each"):
+            await tasks[0]
+
+    shop.loop.run_until_complete(send())
+    assert shop.rows(ref)[2] == []
+
+
+def test_a_thread_commits_nothing_behind_the_rollback_but_the_caller_goes_on(shop: Shop) -> None:
+    ref, has_begun, has_failed, futures = shop.new_wallet(), threading.Event(), threading.Event(), []
+
+    def pay(amount: int) -> None:
+        session.add(Debit(wallet=ref, amount=amount))
+        session.commit()
+
+    def book() -> None:
+        pay(1)
+        has_begun.set()
+        has_failed.wait()
+        pay(2)
+
+    def work() -> float:
+        futures.append(threads.submit(book))
+        return has_begun.wait() / 0
+
+    with Session(shop.engine) as session, ThreadPoolExecutor(1) as threads:
+        with pytest.raises(ZeroDivisionError):
+            onceward.once(ref, "k", work, database=session)
+        has_failed.set()
+        assert "wait for each" in str(futures[0].exception())
+        pay(3)
+        onceward.once(ref, "k", lambda: threads.submit(pay, 4).result(), database=session)
+    assert shop.rows(ref)[2] == [3, 4]
+
+
+IN_DJANGO = """
+import asyncio, httpx, till, uuid
+from till_django import Payment, app, idempotent, path, urlpatterns
+
+has_begun, has_response, tasks = asyncio.Event(), asyncio.Event(), []
+
+async def book():
+    await Payment.objects.acreate(ref="first")
+    has_begun.set()
+    await has_response.wait()
+    await Payment.objects.acreate(ref="second")
+
+async def check():
+    await has_begun.wait()
+    raise ValueError
+
+async def pay(request):
+    tasks.append(asyncio.create_task(book()))
+    await asyncio.gather(*tasks, check())
+
+async def main():
+    http, headers = httpx.AsyncClient(transport=httpx.ASGITransport(app)), {"x-user": uuid.uuid4().hex, "idempotency-key": "k"}
+    print((await http.post("http://app/gather", headers=headers)).status_code)
+    has_response.set()
+    print(*await asyncio.gather(*tasks, return_exceptions=True))
+    print((await http.post("http://app/pay?ref=retry", headers=headers)).status_code)
+
+urlpatterns.append(path("gather", idempotent(**till.KEYED, database="default")(pay)))
+asyncio.run(main())
+"""
+
+
+def test_a_task_of_an_async_view_commits_nothing_behind_the_rollback(postgres: Callable[..., Any]) -> None:
+    database = postgres("django")
+    said = subprocess.check_output([sys.executable, "-c", IN_DJANGO], **database.options("django-async"))
+    first, error, retry = said.splitlines()
+    assert (first, retry, database.rows("SELECT ref FROM payments")) == (b"500", b"201", [("retry",)])
+    assert b"wait for each" in error
