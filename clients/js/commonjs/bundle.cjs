@@ -2073,7 +2073,7 @@ var Held = class {
     return persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs), this.#deadlineMs);
   }
   /**
-   * Leaves out the messages that a node's error names, and a response that is too large. Any other refusal is thrown.
+   * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
    * @param {Stored} response
    * @param {Message[]} all
    * @param {number} deadlineMs
@@ -2090,7 +2090,7 @@ var Held = class {
       if (named.length > 0) {
         for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
         messages = messages.filter((message) => !named.includes(message));
-      } else if (isKept2 && (fields.some((field) => field.startsWith("response")) || answer2.status === 413 && answer2.isFromNode)) {
+      } else if (isKept2 && [400, 413].includes(answer2.status) && answer2.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         response = notKept(response.status);
         isKept2 = false;

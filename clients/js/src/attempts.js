@@ -214,7 +214,7 @@ export class Held {
   }
 
   /**
-   * Leaves out the messages that a node's error names, and a response that is too large. Any other refusal is thrown.
+   * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
    * @param {Stored} response
    * @param {Message[]} all
    * @param {number} deadlineMs
@@ -231,7 +231,7 @@ export class Held {
       if (named.length > 0) {
         for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
         messages = messages.filter((message) => !named.includes(message));
-      } else if (isKept && (fields.some((field) => field.startsWith("response")) || (answer.status === 413 && answer.isFromNode))) {
+      } else if (isKept && [400, 413].includes(answer.status) && answer.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         response = notKept(response.status);
         isKept = false;
