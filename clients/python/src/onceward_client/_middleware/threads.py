@@ -24,7 +24,8 @@ def pass_queue_with_connections() -> None:
     if "sqlalchemy" not in sys.modules:
         return
     _watch_pools()
-    _held.set(set())
+    # A layer further outside may have a receipt already.
+    _held.set(_held.get() or set())
     limiter = to_thread.current_default_thread_limiter()
     if not hasattr(limiter, "_passed"):
         limiter.__class__ = _passable(type(limiter))
