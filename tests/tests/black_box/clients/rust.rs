@@ -23,7 +23,7 @@ use futures::future::join_all;
 use http_body_util::Full;
 use onceward_client::{
     Limit, OnceError, OnceOptions, Onceward, Outcome, Webhook, WebhookError,
-    middleware::{Idempotency, RateLimit},
+    middleware::{Attempt, Idempotency, RateLimit},
     send_once,
 };
 use onceward_tests::{client::ApiClient, cluster::Cluster};
@@ -321,6 +321,44 @@ async fn dropped_once_future_leaves_no_key_in_progress() {
         let state =
             async || cluster.api(2).get(&format!("/v1/idempotency/ann/{operation}")).await.json()["state"].take();
         eventually(&format!("the key is {left}"), async || (state().await == left).then_some(())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn publish_in_a_rust_handler_accepts_what_a_node_accepts() {
+    let cluster = Cluster::builder().start().await;
+    let (node, onceward) = (cluster.api(1), Onceward::new(urls(&cluster)).unwrap().with_deadline(DEADLINE));
+    let event = |event_type: &str, payload: Value| json!({ "eventType": event_type, "payload": payload });
+    let nested = |depth| event("paid", json!({ "[{": (2..depth).fold(json!([]), |inner, _| json!([inner])) }));
+    let sized = |bytes: usize| event("paid", json!({ "a": "x".repeat(bytes - r#"{"a":""}"#.len()) }));
+    let mut cases = vec![vec![sized(8); 16], vec![sized(8); 17], vec![sized(1 << 19); 2]];
+    cases.extend([vec![sized(1 << 19), sized((1 << 19) + 1)], vec![sized(8), event("paid", json!([]))]]);
+    cases.extend([128, 129].map(|depth| vec![nested(depth)]));
+    let types = ["", "no type", "é", "A-z_0.9", &"a".repeat(256), &"a".repeat(257)];
+    cases.extend(types.map(|event_type| vec![event(event_type, json!({}))]));
+    node.create_app("direct").await;
+    for (number, events) in cases.into_iter().enumerate() {
+        let (key, account) = (number.to_string(), format!("account-{number}"));
+        let call = async |operation: &str, mut body: Value| {
+            (body["account"], body["key"]) = ("direct".into(), key.as_str().into());
+            onceward.request(reqwest::Method::POST, &format!("/v1/idempotency/{operation}"), Some(&body)).await.unwrap()
+        };
+        let token = call("begin", json!({ "fingerprint": "-" })).await.parse::<Value>().unwrap()["token"].take();
+        let direct =
+            call("complete", json!({ "token": token, "response": { "status": 200 }, "messages": events })).await;
+        let expected = if direct.status == 200 { (200, events.len()) } else { (500, 0) };
+
+        let careless = async move |Extension(attempt): Extension<Attempt>| {
+            for event in events {
+                let _ = attempt.publish(event["eventType"].as_str().unwrap(), &event["payload"]);
+            }
+        };
+        let messages = format!("/api/v1/app/{account}/msg?with_content=false");
+        let layer = Idempotency::new(&onceward, move |_| Some(account.clone()));
+        let url = serve(Router::new().fallback(careless).layer(layer)).await;
+        let status = http().post(url).header("idempotency-key", key).send().await.unwrap().status().as_u16();
+        let published = node.get(&messages).await.json()["data"].as_array().map_or(0, Vec::len);
+        assert_eq!((status, published), expected, "case {number}: {}", direct.body);
     }
 }
 
