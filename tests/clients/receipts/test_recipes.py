@@ -222,7 +222,8 @@ def test_a_bullmq_job_whose_worker_is_killed(postgres, queue, started, moment):
 FOR_THE_APP = {
     "alone": "",
     "behind the README's line": re.search(r"app.use\(idempotency.*", (HERE.parents[2] / "clients/js/README.md").read_text())[0],
-    "left out by when": recipe("With middleware for the whole app", page="receipts"),
+    "left out by when": """app.use(idempotency(onceward, {
+        account: (request) => request.user?.id, when: (request) => request.path !== "/payments" }));""",
 }
 
 
@@ -242,8 +243,10 @@ def test_a_payment_in_express(postgres, setup, capfd):
           process.exit();
         }});"""  # noqa: E501
     said = subprocess.check_output(["node", "--input-type=module", "--eval", code], **database.options("express"))
-    assert (said, database.rows("SELECT amount FROM payments"), messages(user)) == (b"201\n201\n400\n", [(4,)], [{"id": 1}])
-    assert capfd.readouterr().err.count("two layers") == ("README" in setup)
+    has_two_layers = "README" in setup
+    expected = (b"500\n500\n400\n", [], []) if has_two_layers else (b"201\n201\n400\n", [(4,)], [{"id": 1}])
+    assert (said, database.rows("SELECT amount FROM payments"), messages(user)) == expected
+    assert ("give the outer layer a when" in capfd.readouterr().err) == has_two_layers
 
 
 def test_workers_take_turns():
