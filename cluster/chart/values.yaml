@@ -67,8 +67,9 @@ restore:
   backup: ""
   # The id of the cluster, in quotes, if the place has backups of several.
   clusterId: ""
-  # Idempotency keys that the backup doesn't know are indeterminate, until you end that.
-  doubtUnknownKeys: false
+  # Idempotency keys that the backup doesn't know are indeterminate, until you end that. With false, for drills, they
+  # run again.
+  doubtUnknownKeys: true
 
 # Gates listen on port 8000. Name their upstreams in `settings`.
 gates:

@@ -79,8 +79,8 @@ spec:
             {{- if .clusterId }}
             - {{ printf "--cluster-id=%s" .clusterId | quote }}
             {{- end }}
-            {{- if .doubtUnknownKeys }}
-            - --doubt-unknown-keys
+            {{- if eq (toString .doubtUnknownKeys) "false" }}
+            - --doubt-unknown-keys=false
             {{- end }}
           {{- end }}
           {{- end }}

@@ -118,7 +118,8 @@ fn recover(mut old: Cluster, id: &str, options: &[&str]) -> (Cluster, String) {
     let mut new = Cluster::builder().nodes(1).prepare();
     let config = new.node(1).config_file.display().to_string();
     let dirs: Vec<String> = old.ids().map(|node| old.node(node).data_dir.display().to_string()).collect();
-    let mut arguments = [&["recover", "--config", &config, "--confirm", id], options].concat();
+    let mut arguments =
+        [&["recover", "--config", &config, "--confirm", id, "--doubt-unknown-keys=false"], options].concat();
     arguments.extend(dirs.iter().flat_map(|dir| ["--from", dir]));
     let output = Node::run(&arguments);
     let said = String::from_utf8(output.stderr).unwrap();

@@ -153,7 +153,7 @@ async fn restored_cluster_of_another_size_reuses_no_token_or_sequence_and_holds_
     receiver.behave("/", Behaviour::Answer(204));
 
     let mut new = builder(3).prepare();
-    let restore = ["restore", "--from", text(&place), "--cluster-id", &old_id, "--doubt-unknown-keys"];
+    let restore = ["restore", "--from", text(&place), "--cluster-id", &old_id];
     assert_says(offline(new.node(2), &restore), 0, "may be missing");
     new.start(1);
     new.start(2);
@@ -209,7 +209,7 @@ async fn restored_cluster_of_another_size_reuses_no_token_or_sequence_and_holds_
     drop(hanging);
     assert_says(offline(node, &["init"]), FAILED, "has not finished");
     assert_says(offline(node, &["start"]), FAILED, "has not finished");
-    assert_says(offline(node, &restore), 0, "runs again");
+    assert_says(offline(node, &[&restore[..], &["--doubt-unknown-keys=false"]].concat()), 0, "runs again");
     again.start_all();
     again.wait_all_ready().await;
     assert!(start(&again.api(1), "shop", "new").await > new_token);
@@ -346,6 +346,8 @@ async fn recovery_from_two_of_five_directories_uses_the_most_advanced_replicas()
         cluster.start_all();
         cluster.wait_all_ready().await;
         let api = cluster.api(1);
+        assert_eq!(begin(&api, "anybody", "unknown").await.json()["code"], "indeterminate");
+        run_until_success(cluster, 1, &["restored", "trust-unknown-keys"]).await;
         for (account, voters) in &accounts {
             for (key, is_kept) in [("early", has_node_3 || voters.contains(&1)), ("late", voters.contains(&1))] {
                 let answer = begin(&api, account, key).await.expect_status(if is_kept { 200 } else { 201 });

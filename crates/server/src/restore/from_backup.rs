@@ -15,8 +15,8 @@ use onceward_shard::{OsEntropy, Restoration};
 use onceward_storage::RestoreDir;
 
 use super::{
-    begin_restore, cancel_on_stop_signal, check_secrets, checked_restore_time_ms, claim_data_dir, cluster_id,
-    finish_restore, loader::load_shards, restore_target, to_process_error,
+    UnknownKeysArgs, begin_restore, cancel_on_stop_signal, check_secrets, checked_restore_time_ms, claim_data_dir,
+    cluster_id, finish_restore, loader::load_shards, restore_target, to_process_error,
 };
 use crate::{
     cli::{SettingsArgs, build_runtime, load_settings},
@@ -31,10 +31,8 @@ const COPY_PREFIX: &str = "onceward-verify-";
 pub struct RestoreArgs {
     #[command(flatten)]
     source: BackupSourceArgs,
-    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.
-    /// Without this, a key that was begun after the backup runs again.
-    #[arg(long)]
-    doubt_unknown_keys: bool,
+    #[command(flatten)]
+    unknown_keys: UnknownKeysArgs,
     /// Does nothing, and succeeds, if the data directory is not empty.
     #[arg(long)]
     if_empty: bool,
@@ -83,7 +81,12 @@ pub fn restore(args: RestoreArgs) -> Result<ExitCode, ProcessError> {
         return Ok(ExitCode::SUCCESS);
     };
     let (restoration, restored) = block_on_until_stopped(load_backup(&args.source, &dir, &settings, true))?;
-    finish_restore(restoration, dir, &settings, RestoreRecord { doubts_keys: args.doubt_unknown_keys, ..restored })
+    finish_restore(
+        restoration,
+        dir,
+        &settings,
+        RestoreRecord { doubts_keys: args.unknown_keys.doubt_unknown_keys, ..restored },
+    )
 }
 
 pub fn verify(args: VerifyArgs) -> Result<ExitCode, ProcessError> {

@@ -13,7 +13,8 @@ use onceward_storage::{
 };
 
 use super::{
-    begin_restore, check_secrets, checked_restore_time_ms, claim_data_dir, cluster_id, finish_restore, to_process_error,
+    UnknownKeysArgs, begin_restore, check_secrets, checked_restore_time_ms, claim_data_dir, cluster_id, finish_restore,
+    to_process_error,
 };
 use crate::{
     cli::{SettingsArgs, load_settings},
@@ -34,16 +35,14 @@ pub struct RecoverArgs {
     /// that are left in damaged files.
     #[arg(long)]
     accept_lost_shards: bool,
-    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.
-    /// Without this, a key whose record is lost runs again.
-    #[arg(long)]
-    doubt_unknown_keys: bool,
+    #[command(flatten)]
+    unknown_keys: UnknownKeysArgs,
     #[command(flatten)]
     settings: SettingsArgs,
 }
 
 pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
-    let RecoverArgs { from, confirm, accept_lost_shards, doubt_unknown_keys, settings } = args;
+    let RecoverArgs { from, confirm, accept_lost_shards, unknown_keys, settings } = args;
     let settings = load_settings(settings);
     if from.iter().any(|old| {
         old.canonicalize().is_ok_and(|old| settings.node.data_dir.canonicalize().is_ok_and(|new| new == old))
@@ -119,7 +118,12 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
         }
     }
     let (restoration, restored) = load_best_replicas(survivors, sound_tables, &dir, &settings)?;
-    finish_restore(restoration, dir, &settings, RestoreRecord { doubts_keys: doubt_unknown_keys, ..restored })
+    finish_restore(
+        restoration,
+        dir,
+        &settings,
+        RestoreRecord { doubts_keys: unknown_keys.doubt_unknown_keys, ..restored },
+    )
 }
 
 /// Loads the best replica of each shard, and closes the stand-ins through which the old directories were opened.

@@ -7,6 +7,7 @@ mod loader;
 
 use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 
+use clap::{ArgAction, Args};
 pub use from_backup::{RestoreArgs, VerifyArgs, restore, verify};
 pub use from_survivors::{RecoverArgs, recover};
 use onceward_api::instant::Instant;
@@ -27,6 +28,17 @@ use crate::{
 
 /// How far this machine's clock may be behind the clocks of the old cluster.
 const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
+
+#[derive(Args)]
+struct UnknownKeysArgs {
+    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`. With
+    /// `=false`, for drills, a key whose record is lost runs again.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = true, default_missing_value = "true"
+    )]
+    doubt_unknown_keys: bool,
+}
 
 fn to_process_error(error: impl Display) -> ProcessError {
     ProcessError::Start(error.to_string())
@@ -147,7 +159,7 @@ fn finish_restore(
         "{}",
         match restored.doubts_keys {
             true => "Keys without a record are indeterminate, too, until `onceward restored trust-unknown-keys`.",
-            false => "A key that was begun in the lost time runs again. --doubt-unknown-keys would prevent that.",
+            false => "A key that was begun in the lost time runs again, because of --doubt-unknown-keys=false.",
         }
     );
     eprintln!("No webhook is sent until `onceward restored release-deliveries`.");

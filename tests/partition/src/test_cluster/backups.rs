@@ -62,7 +62,7 @@ impl TestCluster {
         let (clock, wall_offset_ms) = (backup.dir.with_extension("toml"), self.inner.faults.lock().date_offset_ms);
         Failpoints { wall_offset_ms, ..Failpoints::default() }.write(&clock);
         let mut command = self.command("restore");
-        command.env(failpoints::VARIABLE, clock);
+        command.env(failpoints::VARIABLE, clock).arg("--doubt-unknown-keys=false");
         let restored = run(command.arg("--from").arg(&backup.dir).arg("--config").arg(settings)).await;
         restored.context("the restore fails")?;
         Ok(std::fs::remove_dir_all(&backup.dir)?)

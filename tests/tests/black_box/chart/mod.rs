@@ -180,7 +180,7 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
     drop(former);
 
     values["existingSecret"] = json!("former");
-    values["restore"] = json!({ "from": "/mnt/backups", "doubtUnknownKeys": true });
+    values["restore"] = json!({ "from": "/mnt/backups" });
     let mut release = HelmRelease::install(values, Some(secret));
     wait_settled(&release).await;
     assert_ne!(cluster(&release).await["cluster_id"], former_id);

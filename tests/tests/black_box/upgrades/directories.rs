@@ -375,7 +375,7 @@ async fn restored(name: &str) -> ReleaseFixture {
     let mut stored = ReleaseFixture::unpack(name);
     let backup = stored.cluster.dir().join("backup").display().to_string();
     // The restore runs before the node's own command, so that it has the node's settings and its wall clock.
-    let script = r#""$1" restore --from "$0" "$3" "$4" && exec "$@""#;
+    let script = r#""$1" restore --doubt-unknown-keys=false --from "$0" "$3" "$4" && exec "$@""#;
     stored.cluster.node(1).set_command_prefix(["sh", "-c", script, &backup].map(str::to_owned).to_vec());
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;
