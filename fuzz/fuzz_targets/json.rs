@@ -274,9 +274,17 @@ fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value
 }
 
 fn abandon(body: &[u8]) {
-    let Some(abandon) = accepted(abandon::parse(body, &Caller::default())) else { return };
-    assert_record(&abandon.account, &abandon.key);
-    assert!((1..=TOKEN_MAX).contains(&abandon.token));
+    match accepted(abandon::parse(body, &Caller::default())) {
+        Some(abandon::Abandonment::ByToken(abandon)) => {
+            assert_record(&abandon.account, &abandon.key);
+            assert!((1..=TOKEN_MAX).contains(&abandon.token));
+        }
+        Some(abandon::Abandonment::ById(abandon)) => {
+            assert_record(&abandon.account, &abandon.key);
+            assert!((1..=64).contains(&abandon.attempt_id.len()));
+        }
+        None => {}
+    }
 }
 
 fn extend(body: &[u8]) {

@@ -243,7 +243,7 @@ fn queries() -> Vec<Query> {
         list(None),
         list(Some(RecordState::Indeterminate)),
         Query::Record { account: account.clone(), key: key.clone() },
-        Query::Replay { account: account.clone(), key: key.clone(), fingerprint: "f".to_owned() },
+        Query::Replay { account: account.clone(), key: key.clone(), fingerprint: "f".to_owned(), bytes_max: None },
         Query::HasMovedOn { account, key, token: 1 },
     ];
     let check = |key: &str| CheckItem::new("api", key, 1);

@@ -21,9 +21,9 @@ pub const BATCH_CHECKS_IN_FLIGHT_MAX: usize = 64_000;
 /// The maximum number of batched `begin` and `complete` requests in flight on a node. It is lower than the limit for
 /// checks, because each response line may carry a replay.
 pub const BATCH_KEYS_IN_FLIGHT_MAX: usize = 8_000;
-/// The maximum size of a replay in a batch response. Larger replays are not sent there, because batch lines don't count
-/// against the budget for large bodies.
-pub const BATCH_KEY_LINE_BYTES_MAX: u64 = 16 << 10;
+/// The maximum size of a replay in a batch response. With the limit above, it bounds the memory of lines that are
+/// not read yet, which don't count against the budget for large bodies.
+pub const BATCH_KEY_LINE_BYTES_MAX: u32 = 16 << 10;
 /// How long the first lines of a batch response wait for the remaining ones. A response in a single chunk is cheaper
 /// for both sides.
 pub const BATCH_FIRST_LINES_DELAY_MAX: Duration = Duration::from_millis(5);

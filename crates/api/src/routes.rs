@@ -70,6 +70,7 @@ pub fn routes(app: &App) -> Routes {
         idempotency::list::list_indeterminate_keys => Unbound(Permission::Keys), Unaudited;
         idempotency::list::list_keys => Permission::Keys, Unaudited;
         idempotency::read::read_key => Permission::Keys, Unaudited;
+        idempotency::delete::release_key => Unbound(Permission::Policies), Change(AuditSection::Services);
         idempotency::delete::delete_key => Unbound(Permission::Policies), Change(AuditSection::Services);
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));

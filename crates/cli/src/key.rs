@@ -67,7 +67,14 @@ pub enum KeyCommand {
         #[command(flatten)]
         target: ClusterOptions,
     },
-    /// Deletes a key's record. The next retry does the work again.
+    /// Frees an indeterminate key whose work was not done. A key in any other state stays as it is.
+    Release {
+        #[command(flatten)]
+        key: AccountAndKey,
+        #[command(flatten)]
+        target: ClusterOptions,
+    },
+    /// Deletes a key's record, even a completed one. The next retry does the work again.
     Free {
         #[command(flatten)]
         key: AccountAndKey,
@@ -107,6 +114,9 @@ pub struct BeginArgs {
     /// How long the attempt owns the key, unless it extends this: from 1s to 1h.
     #[arg(long, value_name = "DURATION", default_value = "30", value_parser = bounded_duration_parser("1s", "1h"))]
     lease: u64,
+    /// What happens if the lease ends without an outcome.
+    #[arg(long, value_enum, default_value = "hold")]
+    on_lease_expiry: OnLeaseExpiry,
     /// How long to wait for the outcome of another attempt: up to 30s.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = bounded_duration_parser("0s", "30s"))]
     wait: u64,
@@ -114,6 +124,15 @@ pub struct BeginArgs {
     format: OutputFormat,
     #[command(flatten)]
     target: ClusterOptions,
+}
+
+#[derive(Clone, Copy, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum OnLeaseExpiry {
+    /// The key is indeterminate until you complete, settle or release it.
+    Hold,
+    /// The next `begin` with `takeover` gets the key, and does the work again.
+    Takeover,
 }
 
 #[derive(Args)]
@@ -238,6 +257,10 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
             let fields = json!({ "account": account, "key": key });
             (response.into_request("settle", fields)?, target, format!("completed {key}"))
         }
+        KeyCommand::Release { key: AccountAndKey { account, key }, target } => {
+            let api_request = ApiRequest::new(Method::POST, &["v1", "idempotency", &account, &key, "release"], None);
+            (api_request, target, format!("{key} is free again"))
+        }
         KeyCommand::Free { key: AccountAndKey { account, key }, target } => {
             let api_request = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
             (api_request, target, format!("{key} is free again"))
@@ -249,9 +272,12 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
 }
 
 async fn begin(args: BeginArgs) -> Result<ExitCode, CliError> {
-    let BeginArgs { key: AccountAndKey { account, key }, fingerprint, lease, wait, format, target } = args;
-    let body =
-        json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
+    let BeginArgs { key: AccountAndKey { account, key }, fingerprint, lease, on_lease_expiry, wait, format, target } =
+        args;
+    let body = json!({
+        "account": account, "key": key, "fingerprint": fingerprint,
+        "lease_ms": lease, "on_lease_expiry": on_lease_expiry, "wait_ms": wait,
+    });
     let api_request =
         ApiRequest::post(&["v1", "idempotency", "begin"], body).extra_timeout(Duration::from_millis(wait));
     let api_response = target.client()?.send(&api_request).await?;
@@ -323,7 +349,7 @@ fn render_indeterminate_keys(api_response: &ApiResponse) -> Result<(String, Exit
         return Ok(("no key is indeterminate".to_owned(), ExitCode::SUCCESS));
     }
     let rows = data.into_iter().map(|found| [found.account, found.key, found.created_at, found.request]);
-    let more = if done { "" } else { "\n\nThere may be more. They appear when these are settled or freed." };
+    let more = if done { "" } else { "\n\nThere may be more. They appear when these are settled or released." };
     Ok((format_table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 

@@ -9,9 +9,9 @@ use crate::{
     format::{Format, RaiseFormat},
     id::AppId,
     idempotency::{
-        AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply, Compressed,
-        DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Response, SettleRecordCommand,
-        SettleRecordReply, StoredResponse,
+        AbandonAttemptCommand, AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand,
+        CompleteReply, Compressed, DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Response,
+        SettleRecordCommand, SettleRecordReply, StoredResponse,
     },
     limits::{
         AddCredits, AnswerAheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
@@ -104,6 +104,7 @@ pub enum Command {
     AddCredits(AddCredits),
     RevokeCredits(RevokeCredits),
     Ban(BanCommand),
+    AbandonAttempt(AbandonAttemptCommand),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -185,6 +186,7 @@ operations! {
     Begin(BeginCommand) -> BeginReply { Reply::Begin(reply) => reply }
     Complete(CompleteCommand) -> CompleteReply { Reply::Complete(reply) => reply }
     Abandon(AbandonCommand) -> AbandonReply { Reply::Abandon(reply) => reply }
+    AbandonAttempt(AbandonAttemptCommand) -> AbandonReply { Reply::Abandon(reply) => reply }
     Extend(ExtendCommand) -> ExtendReply { Reply::Extend(reply) => reply }
     DeleteRecord(DeleteRecordCommand) -> DeleteRecordReply { Reply::DeleteRecord(reply) => reply }
     SettleRecord(SettleRecordCommand) -> SettleRecordReply { Reply::SettleRecord(reply) => reply }
@@ -280,6 +282,7 @@ impl Command {
             | Command::Begin(_)
             | Command::Complete(_)
             | Command::Abandon(_)
+            | Command::AbandonAttempt(_)
             | Command::Extend(_)
             | Command::DeleteRecord(_)
             | Command::SettleRecord(_)
@@ -330,6 +333,7 @@ impl Command {
             | Command::GiveBack(_)
             | Command::Complete(_)
             | Command::Abandon(_)
+            | Command::AbandonAttempt(_)
             | Command::Extend(_)
             | Command::DeleteRecord(_)
             | Command::SettleRecord(_)
@@ -374,6 +378,7 @@ impl Command {
             Command::Begin(begin) => Caller::Account(begin.account.as_str()),
             Command::Complete(complete) => Caller::Account(complete.account.as_str()),
             Command::Abandon(abandon) => Caller::Account(abandon.account.as_str()),
+            Command::AbandonAttempt(abandon) => Caller::Account(abandon.account.as_str()),
             Command::Extend(extend) => Caller::Account(extend.account.as_str()),
             Command::DeleteRecord(delete) => Caller::Account(delete.account.as_str()),
             Command::SettleRecord(settle) => Caller::Account(settle.account.as_str()),
@@ -508,6 +513,9 @@ impl Command {
                         + settle.publishing.all_messages().map(size_of_message).sum::<usize>()
                 }
                 Command::Abandon(abandon) => abandon.account.as_str().len() + abandon.key.as_str().len(),
+                Command::AbandonAttempt(abandon) => {
+                    abandon.account.as_str().len() + abandon.key.as_str().len() + abandon.attempt_id.len()
+                }
                 Command::Extend(extend) => extend.account.as_str().len() + extend.key.as_str().len(),
                 Command::DeleteRecord(delete) => delete.account.as_str().len() + delete.key.as_str().len(),
                 Command::Webhook(command) => match command.action.message() {

@@ -150,6 +150,14 @@ pub enum Capability {
     RetiredAttempts,
     /// A gate can have its own header for idempotency keys, and its own body for a 429.
     GateContracts,
+    /// An attempt can abandon its key by its id, without a fencing token.
+    AbandonedAttempts,
+    /// An idempotency key can be deleted on the condition that it is indeterminate.
+    ReleasedKeys,
+    /// A `begin` with `hold` makes a lapsed key indeterminate, instead of taking it over.
+    HeldLapsedKeys,
+    /// A read of a stored response can name the largest size that it takes.
+    BoundedReplays,
 }
 
 impl Capability {
@@ -216,6 +224,10 @@ impl Capability {
             | Capability::SecondSignatures
             | Capability::RetiredAttempts
             | Capability::GateContracts => Format::EIGHT,
+            Capability::AbandonedAttempts
+            | Capability::ReleasedKeys
+            | Capability::HeldLapsedKeys
+            | Capability::BoundedReplays => Format::NINE,
         }
     }
 }

@@ -156,6 +156,7 @@ impl ShardStateMachine {
                 Reply::Complete(command.apply(&mut tx, self.shard, &mut self.endpoint_cache)?)
             }
             Command::Abandon(command) => Reply::Abandon(command.apply(&mut self.record_tx(rows, now))?),
+            Command::AbandonAttempt(command) => Reply::Abandon(command.apply(&mut self.record_tx(rows, now))?),
             Command::Extend(command) => Reply::Extend(command.apply(&mut self.record_tx(rows, now))?),
             Command::DeleteRecord(command) => Reply::DeleteRecord(command.apply(&mut self.record_tx(rows, now))?),
             Command::SettleRecord(command) => {

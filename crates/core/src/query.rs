@@ -61,6 +61,9 @@ pub enum Query {
         account: Account,
         key: Key,
         fingerprint: String,
+        /// A larger response is not read, and the answer is `None`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bytes_max: Option<u32>,
     },
     /// Asks a data shard whether the attempt with `token` no longer holds the idempotency key.
     HasMovedOn {
@@ -305,8 +308,8 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::GatesHead => Answer::GatesHead(system::gates_head(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
-        Query::Replay { account, key, fingerprint } => {
-            Answer::Replay(idempotency::find_replay(rows, account, key, fingerprint)?)
+        Query::Replay { account, key, fingerprint, bytes_max } => {
+            Answer::Replay(idempotency::find_replay(rows, account, key, fingerprint, *bytes_max)?)
         }
         Query::HasMovedOn { account, key, token } => {
             Answer::HasMovedOn(idempotency::has_attempt_ended(rows, account, key, *token)?)

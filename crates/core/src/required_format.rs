@@ -43,6 +43,8 @@ impl Command {
                 Capability::CompressedResponses.format()
             }
             Command::Abandon(abandon) if abandon.retires => Capability::RetiredAttempts.format(),
+            Command::AbandonAttempt(_) => Capability::AbandonedAttempts.format(),
+            Command::DeleteRecord(delete) if delete.only_indeterminate => Capability::ReleasedKeys.format(),
             Command::Reset(reset) if reset.only_rates => Capability::Logins.format(),
             Command::SettleRecord(settle) if !settle.publishing.is_empty() => Capability::SettledMessages.format(),
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
@@ -141,6 +143,7 @@ impl Query {
             Query::Peek(peek) => CheckItem::required_format_for_all(&peek.items),
             Query::Webhook(query) => query.required_format(),
             Query::Confidential { .. } => Capability::Reencryption.format(),
+            Query::Replay { bytes_max: Some(_), .. } => Capability::BoundedReplays.format(),
             Query::Layout => Capability::MovingReplicas.format(),
             Query::Audit(_) => Capability::AuditLog.format(),
             Query::Backups | Query::Restored => Capability::Backups.format(),

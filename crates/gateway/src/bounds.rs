@@ -40,6 +40,9 @@ pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
 /// again.
 pub const RETRY_WAIT_MS: u64 = 5_000;
 
+/// How long a gate goes on listening for the response to a request with an idempotency key after its timeout.
+pub const OVERTIME_MAX: Duration = Duration::from_secs(600);
+
 /// The length of the leases that an upstream call holds, which are renewed every third of this time. If the node dies,
 /// the call's slots are freed and retries learn of it after this time.
 pub const CALL_LEASE_MS: u64 = 9_000;

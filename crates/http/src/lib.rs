@@ -42,4 +42,4 @@ pub use frontend::FrontendState;
 pub use listener::{Listener, ServeError};
 pub use pages::PageRouter;
 pub use request_id::{REQUEST_ID, TRACEPARENT, from_headers as request_id_of};
-pub use routes::{BatchItemHandler, Operation, Routes};
+pub use routes::{BatchItemHandler, InBatch, Operation, Routes};

@@ -67,6 +67,10 @@ pub(crate) struct Route {
 
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
+/// An extension of the requests inside a batch, by which their handlers can tell them from single calls.
+#[derive(Clone, Copy)]
+pub struct InBatch;
+
 /// A handle for calling an operation's handler directly, for the requests inside a batch.
 pub struct BatchItemHandler(ErasedHandler);
 
@@ -76,6 +80,7 @@ impl BatchItemHandler {
         let mut request = Request::new(body.into());
         request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         request.extensions_mut().insert(context);
+        request.extensions_mut().insert(InBatch);
         self.0(request)
     }
 }

@@ -103,7 +103,11 @@ mod tests {
     fn low_disk_refuses_only_commands_that_add_data_until_well_above_the_watermark() {
         let disk = DiskWatermark::new(1_000);
         let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
-        let delete = Command::DeleteRecord(DeleteRecordCommand { account: account.clone(), key: key.clone() });
+        let delete = Command::DeleteRecord(DeleteRecordCommand {
+            account: account.clone(),
+            key: key.clone(),
+            only_indeterminate: false,
+        });
         let abandon = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
         let mut see = |free_bytes| {
             let is_low = disk.counts_as_low(free_bytes);

@@ -177,7 +177,8 @@ async fn wall_clock_jump_of_an_hour_expires_no_lease_and_no_completed_key() {
         }
     }
     // Leases still expire.
-    let short = json!({ "account": "a", "key": "short", "fingerprint": "f", "lease_ms": 100 });
+    let short =
+        json!({ "account": "a", "key": "short", "fingerprint": "f", "lease_ms": 100, "on_lease_expiry": "takeover" });
     let first = post(&cluster, 1, "begin", short.clone()).await.expect_status(201).json();
     tokio::time::sleep(Duration::from_millis(200)).await;
     let second = post(&cluster, 3, "begin", short).await.expect_status(201).json();

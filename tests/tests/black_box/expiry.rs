@@ -13,7 +13,9 @@ const CALLERS: usize = 20;
 async fn begin_keys(api: ApiClient, caller: usize) {
     for number in 0..KEYS / CALLERS {
         let key = format!("{caller}-{number}");
-        let begin = json!({ "account": "a", "key": key, "fingerprint": "f", "lease_ms": 100, "ttl_ms": 1_000 });
+        let begin = json!({
+            "account": "a", "key": key, "fingerprint": "f", "lease_ms": 100, "ttl_ms": 1_000, "on_lease_expiry": "takeover",
+        });
         let begun = api.try_json("POST", "/v1/idempotency/begin", &begin).await;
         begun.expect("an answer").expect_status(201);
     }

@@ -35,6 +35,12 @@ fn begin_with(key: &str, members: Value) -> Value {
     body
 }
 
+/// The same with `takeover`.
+fn taking_over(key: &str, mut members: Value) -> Value {
+    members["on_lease_expiry"] = json!("takeover");
+    begin_with(key, members)
+}
+
 fn complete(key: &str, token: u64, body: &str) -> Value {
     let response = json!({ "status": 201, "headers": { "Content-Type": "text/plain" }, "body": body });
     json!({ "account": ACCOUNT, "key": key, "token": token, "response": response })
@@ -328,7 +334,7 @@ async fn waiting_begin_gets_the_result_or_takes_over_when_the_owner_dies() {
             let mut calls = JoinSet::new();
             for api in cluster.apis() {
                 for _ in 0..8 {
-                    let (api, body) = (api.clone(), begin_with(key, json!({ "wait_ms": 3_000, "lease_ms": 400 })));
+                    let (api, body) = (api.clone(), taking_over(key, json!({ "wait_ms": 3_000, "lease_ms": 400 })));
                     calls.spawn(async move { post(&api, "begin", &body).await });
                 }
             }
@@ -341,7 +347,7 @@ async fn waiting_begin_gets_the_result_or_takes_over_when_the_owner_dies() {
         waiting.join_all().await.iter().for_each(|answer| expect_replay(answer, "outcome"));
 
         // Nobody completes the key, so the waiting calls get it one after the other, each with a greater token.
-        let held = token(&post(&cluster.api(1), "begin", &begin_with("dead", json!({ "lease_ms": 300 }))).await);
+        let held = token(&post(&cluster.api(1), "begin", &taking_over("dead", json!({ "lease_ms": 300 }))).await);
         let began = Instant::now();
         let answers = wait("dead").join_all().await;
         let tokens: BTreeSet<u64> = answers.iter().filter(|answer| answer.status == 201).map(token).collect();
@@ -408,7 +414,7 @@ async fn idle_shard_still_expires_keys_and_marks_them_indeterminate() {
     let mut cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let short = token(&post(&api, "begin", &begin_with("short", json!({ "ttl_ms": 1_000, "lease_ms": 60_000 }))).await);
-    let dead = begin_with("dead", json!({ "lease_ms": 500, "ttl_ms": 1_000 }));
+    let dead = taking_over("dead", json!({ "lease_ms": 500, "ttl_ms": 1_000 }));
     token(&post(&api, "begin", &dead).await);
     let hold = begin_with("hold", json!({ "lease_ms": 500, "on_lease_expiry": "hold", "ttl_ms": 1_000 }));
     let late = token(&post(&api, "begin", &hold).await);
@@ -455,9 +461,9 @@ async fn idle_shard_still_expires_keys_and_marks_them_indeterminate() {
 async fn a_zombie_is_fenced_after_a_takeover_and_changes_nothing() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
-    let zombie = token(&post(&api, "begin", &begin_with("k", json!({ "lease_ms": 200 }))).await);
+    let zombie = token(&post(&api, "begin", &taking_over("k", json!({ "lease_ms": 200 }))).await);
     tokio::time::sleep(Duration::from_millis(250)).await;
-    let heir = post(&cluster.api(2), "begin", &begin_with("k", json!({ "wait_ms": 5_000 }))).await;
+    let heir = post(&cluster.api(2), "begin", &taking_over("k", json!({ "wait_ms": 5_000 }))).await;
     assert!(token(&heir) > zombie);
     let mut extend = owned("k", zombie);
     extend["lease_ms"] = json!(1_000);
@@ -756,7 +762,7 @@ async fn work(
     seen: &std::sync::Mutex<BTreeMap<String, KeyObservations>>,
 ) {
     let asked = Instant::now();
-    let body = begin_with(key, json!({ "lease_ms": lease.as_millis() as u64 }));
+    let body = taking_over(key, json!({ "lease_ms": lease.as_millis() as u64 }));
     let answer = try_post(api, "begin", &body).await;
     match RequestOutcome::of(&answer) {
         RequestOutcome::NotApplied | RequestOutcome::Unknown => {

@@ -10,7 +10,11 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::batches::{in_order, parse, statuses};
+use crate::{
+    WAIT_MAX,
+    batches::{in_order, parse, statuses},
+    until,
+};
 
 const PATH: &str = "/v1/idempotency-batch";
 
@@ -185,4 +189,47 @@ async fn a_begin_that_waits_in_a_batch_ends_when_its_caller_hangs_up() {
         batch(&api, &[begin("ann", other)]).await;
     }
     api.get("/v1/idempotency/ann/k").await.expect_status(404);
+}
+
+/// Completes 1000 keys of Ann with this body, and returns the requests that replay them.
+async fn completed_keys(api: &ApiClient, body: &str) -> Vec<Value> {
+    let replays: Vec<Value> = (0..1_000).map(|key| begin("ann", &key.to_string())).collect();
+    let begun = batch(api, &replays).await.into_iter().enumerate();
+    let completions: Vec<Value> =
+        begun.map(|(key, line)| complete("ann", &key.to_string(), &line["token"], body)).collect();
+    for some in completions.chunks(1_000_000 / (body.len() + 200)) {
+        assert!(statuses(&batch(api, some).await).iter().all(|status| *status == 200));
+    }
+    replays
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_large_replay_of_a_batch_gets_413_from_a_node_with_or_without_a_replica() {
+    let cluster = Cluster::builder().nodes(5).data_shards(1).start().await;
+    let replays = completed_keys(&cluster.api(1), &"x".repeat(40_000)).await;
+    for api in cluster.apis() {
+        assert_eq!(statuses(&batch(&api, &replays).await), [413; 1_000]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_reads_no_replays_keeps_their_permits_until_it_hangs_up() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let api = cluster.api(1);
+    let body = json!({ "requests": completed_keys(&api, &"x".repeat(14_000)).await });
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let send = async || http.post(format!("{}{PATH}", api.url)).json(&body).send().await.unwrap();
+    // One caller's share is four such batches. The buffers of a connection take at most half of one.
+    let mut unread = Vec::new();
+    while let response = send().await
+        && response.status() == 200
+    {
+        unread.push(response);
+        assert!(unread.len() <= 16, "the node holds 14 MB for each of these");
+        let decided =
+            async || api.metric("onceward_idempotency_begins_total").await >= 1_000.0 * (1 + unread.len()) as f64;
+        until("all lines are written", WAIT_MAX, decided).await;
+    }
+    drop(unread);
+    until("the permits are back", WAIT_MAX, async || send().await.status() == 200).await;
 }

@@ -38,6 +38,7 @@ mod gate_clients;
 mod gates;
 mod growing;
 mod healing;
+mod held_keys;
 mod hostile_bodies;
 mod http_edge;
 mod idempotency;

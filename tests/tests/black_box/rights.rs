@@ -107,6 +107,7 @@ const OPERATIONS: &[(&str, &str, RequiredAuth)] = &[
     ("GET", "/v1/idempotency/{account}", Permission("keys")),
     ("GET", "/v1/idempotency/{account}/{key}", Permission("keys")),
     ("DELETE", "/v1/idempotency/{account}/{key}", Unbound("policies")),
+    ("POST", "/v1/idempotency/{account}/{key}/release", Unbound("policies")),
     ("GET", "/api/v1/health", Nothing),
     ("GET", "/api/v1/health/ping", Nothing),
     ("GET", "/api/v1/app", Unbound("webhooks")),

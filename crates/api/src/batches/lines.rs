@@ -7,7 +7,9 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
+use bytes::Bytes;
 use futures::stream;
+use onceward_http::call::attach_permit;
 use parking_lot::Mutex;
 use serde::Serializer;
 use tokio::{
@@ -23,7 +25,7 @@ use crate::bounds::BATCH_FIRST_LINES_DELAY_MAX;
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
 /// The permits that a batch holds: those for its requests, and the one for its body if that is large. A request's
-/// permit is released when its line is sent, and the body's when the last line is sent.
+/// permit is released when its line is written to the connection, and the body's when the last line is sent.
 type HeldPermits = (BatchPermit, Option<OwnedSemaphorePermit>);
 
 /// Returns a response with the lines that `decide` writes. `bytes` is an estimate of their total size.
@@ -45,7 +47,7 @@ where
     let lines = Arc::new(SharedLines { buffer, changed: Notify::new(), _body_permit: body_permit });
     let mut deciding = Box::pin(decide(LineWriter(lines.clone())));
     let body = match timeout(BATCH_FIRST_LINES_DELAY_MAX, &mut deciding).await {
-        Ok(()) => Body::from(std::mem::take(&mut lines.buffer.lock().bytes)),
+        Ok(()) => Body::from(lines.buffer.lock().take_lines()),
         Err(_) => {
             // Decide in a separate task, so that a slow reader delays no decision. A disconnect aborts the task, just
             // as it cancels a single call.
@@ -85,15 +87,19 @@ struct LineBuffer {
     headers: HeaderMap,
 }
 
+impl LineBuffer {
+    /// Takes the lines out. Their permits go with the bytes, so a caller that stops reading keeps them.
+    fn take_lines(&mut self) -> Bytes {
+        attach_permit(std::mem::take(&mut self.bytes).into(), self.permit.split_off(std::mem::take(&mut self.count)))
+    }
+}
+
 impl SharedLines {
     /// Waits for further lines. Returns `None` after the last one.
-    async fn next_chunk(&self) -> Option<Vec<u8>> {
+    async fn next_chunk(&self) -> Option<Bytes> {
         loop {
             match &mut *self.buffer.lock() {
-                LineBuffer { bytes, count: count @ 1.., permit, .. } => {
-                    permit.release(std::mem::take(count));
-                    return Some(std::mem::take(bytes));
-                }
+                buffer @ LineBuffer { count: 1.., .. } => return Some(buffer.take_lines()),
                 LineBuffer { is_finished: true, .. } => return None,
                 _ => {}
             }

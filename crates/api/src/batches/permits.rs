@@ -20,7 +20,7 @@ pub(crate) struct BatchLimiter {
     hasher: RandomState,
 }
 
-/// The permits of one batch, one for each request. Any that remain are released on drop.
+/// The permits of one batch, one for each request. They are released on drop.
 pub(crate) struct BatchPermit {
     shares: Arc<Mutex<FairBudget<u64>>>,
     caller: u64,
@@ -59,17 +59,18 @@ impl BatchLimiter {
 }
 
 impl BatchPermit {
-    pub(super) fn release(&mut self, count: usize) {
-        if count > 0 {
-            self.count -= count;
-            self.shares.lock().release(self.caller, count);
-        }
+    /// Moves `count` of the permits into a value of their own.
+    pub(super) fn split_off(&mut self, count: usize) -> BatchPermit {
+        self.count -= count;
+        BatchPermit { shares: self.shares.clone(), caller: self.caller, count }
     }
 }
 
 impl Drop for BatchPermit {
     fn drop(&mut self) {
-        self.release(self.count);
+        if self.count > 0 {
+            self.shares.lock().release(self.caller, self.count);
+        }
     }
 }
 

@@ -20,12 +20,15 @@ use onceward_http::{
     auth::Caller,
     call::{BudgetedBody, Deadline, RequestContext},
     json::{BoundedList, Field, Object, RawObject, Validator, object, read_object},
-    problem::{Code, Problem},
+    problem::Problem,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{begin::BeginBody, complete::CompleteBody};
+use super::{
+    begin::{BeginBody, replay_too_large_problem},
+    complete::CompleteBody,
+};
 use crate::{
     App,
     batches::lines::{self, LineWriter, by_name},
@@ -177,12 +180,12 @@ async fn handle_items(
     while all.next().await.is_some() {}
 }
 
-/// Replaces a replay that is too large for a batch with an error. That is safe, because a replay changes nothing.
+/// Replaces a replay that is too large for a batch with an error. That is safe, because a replay changes nothing. The
+/// handler fetches no large response, but escapes can make a small one six times as long.
 fn reject_oversized_replay(response: Response) -> Response {
     let bytes = axum::body::HttpBody::size_hint(response.body()).lower();
-    if response.headers().contains_key(onceward_http::REPLAYED) && bytes > BATCH_KEY_LINE_BYTES_MAX {
-        let detail = "the stored response is too large for a batch; send this begin to /v1/idempotency/begin";
-        return Problem::new(Code::TooLarge, detail).into_response();
+    if response.headers().contains_key(onceward_http::REPLAYED) && bytes > u64::from(BATCH_KEY_LINE_BYTES_MAX) {
+        return replay_too_large_problem().into_response();
     }
     response
 }

@@ -1,20 +1,17 @@
 //! `POST /v1/idempotency/begin`: starts the work of a key, or returns its stored outcome.
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     http::{HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
 use onceward_core::idempotency::{
     OnLeaseExpiry, Replay,
-    bounds::{
-        ATTEMPT_ID_BYTES_MAX, FINGERPRINT_BYTES_MAX, LEASE_MS_DEFAULT, TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN,
-        WAIT_MS_MAX,
-    },
+    bounds::{FINGERPRINT_BYTES_MAX, LEASE_MS_DEFAULT, TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN, WAIT_MS_MAX},
 };
 use onceward_http::{
-    REPLAYED,
+    InBatch, REPLAYED,
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object, truncate_for_error},
@@ -26,8 +23,10 @@ use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
-use super::{COMPLETED, Instant, LeaseBody, parse_account, parse_key, parse_lease_ms, response::ResponseOut};
-use crate::App;
+use super::{
+    COMPLETED, Instant, LeaseBody, parse_account, parse_attempt_id, parse_key, parse_lease_ms, response::ResponseOut,
+};
+use crate::{App, bounds::BATCH_KEY_LINE_BYTES_MAX};
 
 #[derive(ToSchema)]
 #[schema(as = BeginRequest)]
@@ -47,8 +46,8 @@ pub struct BeginBody {
     /// How long the attempt owns the key, unless it calls `extend`. Default: 30000.
     #[schema(value_type = u64, minimum = 100, maximum = 3_600_000, required = false)]
     lease_ms: Field<u64>,
-    /// What happens if the lease expires without an outcome. `takeover` (default): the next `begin` gets the key.
-    /// `hold`: the key becomes `indeterminate`.
+    /// What happens if the lease expires without an outcome. `hold` (default): the key becomes `indeterminate`.
+    /// `takeover`: the next `begin` gets the key if it has `takeover` too, and makes it `indeterminate` otherwise.
     #[schema(value_type = String, required = false)]
     on_lease_expiry: Field<String>,
     /// Your id for this attempt. While the attempt has its lease, retrying with the same id returns the same response.
@@ -64,7 +63,7 @@ object!(BeginBody { account, key, fingerprint, ttl_ms, lease_ms, on_lease_expiry
 /// Parses and validates the request body.
 pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginRequest, Problem> {
     const _: () = assert!(TTL_MS_MIN == 1_000 && TTL_MS_MAX == 31_536_000_000 && WAIT_MS_MAX == 30_000);
-    const _: () = assert!(FINGERPRINT_BYTES_MAX == 128 && ATTEMPT_ID_BYTES_MAX == 64);
+    const _: () = assert!(FINGERPRINT_BYTES_MAX == 128);
     let mut validator = Validator::default();
     let body: BeginBody = read_object(body, &mut validator)?;
     let account = parse_account(&mut validator, caller, body.account)?;
@@ -85,7 +84,7 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
     let on_lease_expiry = parse_on_lease_expiry(&mut validator, body.on_lease_expiry);
     let attempt_id = match body.attempt_id {
         Field::Absent | Field::Null => None,
-        given => validator.text(given, path("attempt_id"), ATTEMPT_ID_BYTES_MAX, "a string of 1 to 64 bytes"),
+        given => parse_attempt_id(&mut validator, given),
     };
     let wait_ms = match body.wait_ms {
         Field::Absent | Field::Null => Some(0),
@@ -101,6 +100,7 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
             on_lease_expiry,
             attempt_id,
             wait_ms: wait_ms?,
+            replay_bytes_max: None,
             deadline,
             request: None,
         })
@@ -111,11 +111,11 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
 fn parse_on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseExpiry {
     const ALLOWED: &str = "\"takeover\" or \"hold\"";
     match validator.optional(field, || "on_lease_expiry".to_owned(), ALLOWED).as_deref() {
-        None | Some("takeover") => OnLeaseExpiry::Takeover,
-        Some("hold") => OnLeaseExpiry::Hold,
+        None | Some("hold") => OnLeaseExpiry::Hold,
+        Some("takeover") => OnLeaseExpiry::Takeover,
         Some(other) => {
             validator.reject("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", truncate_for_error(other)));
-            OnLeaseExpiry::Takeover
+            OnLeaseExpiry::Hold
         }
     }
 }
@@ -158,8 +158,8 @@ pub struct CompletedBody {
         (
             status = 409,
             description = "in_progress: another attempt holds the key; indeterminate: an attempt ended without an \
-                outcome, and the key was begun with `hold`, or a restore may have lost its outcome; fenced: \
-                this attempt has abandoned the key with `retire`",
+                outcome, and it or this call has `hold`, or a restore may have lost its outcome; fenced: \
+                this attempt has abandoned the key with `retire`, or by its id",
             body = ProblemMembers,
             headers(("Retry-After" = u64, description = "with in_progress: seconds, rounded up, at least 1"))
         ),
@@ -173,9 +173,11 @@ pub async fn begin(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
+    in_batch: Option<Extension<InBatch>>,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let request = parse(&body, &caller, deadline)?;
+    let replay_bytes_max = in_batch.map(|_| BATCH_KEY_LINE_BYTES_MAX);
+    let request = BeginRequest { replay_bytes_max, ..parse(&body, &caller, deadline)? };
     // Don't keep a large body in memory while the call waits.
     drop(body);
     let answer = app.service.begin(request).await?;
@@ -193,6 +195,7 @@ pub async fn begin(
             };
             Ok(([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response())
         }
+        BeginOutcome::ReplayTooLarge => Err(replay_too_large_problem()),
         BeginOutcome::InProgress { retry_after_ms } => Err(Problem {
             retry_after_ms: Some(retry_after_ms),
             ..Problem::new(
@@ -204,8 +207,8 @@ pub async fn begin(
         }),
         BeginOutcome::Indeterminate => Err(Problem::new(
             Code::Indeterminate,
-            "an attempt on this key ended without an outcome, and the key was begun with on_lease_expiry \"hold\": its \
-             owner can still complete or abandon it, or a person can settle or delete it. Or a restore may have lost \
+            "an attempt on this key ended without an outcome, and on_lease_expiry \"hold\" allows no second one: its \
+             owner can still complete or abandon it, or a person can settle or release it. Or a restore may have lost \
              the outcome of this key: see `onceward restored`",
         )),
         BeginOutcome::FingerprintMismatch => Err(Problem::new(
@@ -214,15 +217,22 @@ pub async fn begin(
         )),
         BeginOutcome::Retired => Err(Problem::new(
             Code::Fenced,
-            "the attempt with this attempt_id has abandoned the key with \"retire\": begin with a new attempt_id",
+            "the attempt with this attempt_id has abandoned the key for good: begin with a new attempt_id",
         )),
     }
+}
+
+pub(super) fn replay_too_large_problem() -> Problem {
+    Problem::new(
+        Code::TooLarge,
+        "the stored response is too large for a batch; send this begin to /v1/idempotency/begin",
+    )
 }
 
 fn outcome_label(answer: &BeginOutcome) -> &'static str {
     match answer {
         BeginOutcome::Started { .. } => "started",
-        BeginOutcome::Completed(_) => COMPLETED,
+        BeginOutcome::Completed(_) | BeginOutcome::ReplayTooLarge => COMPLETED,
         BeginOutcome::InProgress { .. } => super::IN_PROGRESS,
         BeginOutcome::Indeterminate => super::INDETERMINATE,
         BeginOutcome::FingerprintMismatch => "fingerprint_mismatch",

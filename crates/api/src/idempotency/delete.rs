@@ -1,12 +1,13 @@
-//! `DELETE /v1/idempotency/{account}/{key}`: lets an operator free a key, as if it had never been used.
+//! Lets an operator free a key, as if it had never been used: `DELETE /v1/idempotency/{account}/{key}` in any state,
+//! and `POST …/release` only while it is indeterminate.
 
 use axum::{extract::State, http::StatusCode};
-use onceward_core::idempotency::{DeleteRecordCommand, DeleteRecordReply};
+use onceward_core::idempotency::{DeleteRecordCommand, DeleteRecordReply, RecordState};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
     openapi::NotAppliedResponse,
-    problem::Problem,
+    problem::{Code, Problem},
 };
 use tokio::time::Instant;
 use tracing::info;
@@ -16,8 +17,8 @@ use crate::App;
 
 /// Frees a key in any state.
 ///
-/// The next retry does the work. An attempt that still has the key is fenced. If the work of an `indeterminate` key was
-/// done, settle the key instead.
+/// The next retry does the work. An attempt that still has the key is fenced. For an `indeterminate` key, use `release` or
+/// `settle` instead.
 #[utoipa::path(
     delete, path = "/v1/idempotency/{account}/{key}", tag = "idempotency",
     params(
@@ -38,24 +39,67 @@ pub async fn delete_key(
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    delete_key_record(&app, &caller, account, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    let (account, key) = parse_account_and_key(&caller, account, key)?;
+    submit(&app, DeleteRecordCommand { account, key, only_indeterminate: false }, deadline).await
 }
 
-/// Deletes the record of a key, whatever its state.
-pub async fn delete_key_record(
+/// Frees an indeterminate key whose work was not done.
+///
+/// The next retry does the work. A key that has meanwhile been completed, or is in progress again, stays as it is.
+#[utoipa::path(
+    post, path = "/v1/idempotency/{account}/{key}/release", tag = "idempotency",
+    params(
+        ("account" = String, Path, description = "percent-encoded"),
+        ("key" = String, Path, description = "percent-encoded, with or without quotes")
+    ),
+    responses(
+        (status = 204, description = "released"),
+        (status = 404, description = "not_found: no such key"),
+        (
+            status = 409,
+            description = "already_completed, in_progress: the key is not indeterminate, and nothing was changed; \
+                conflict: the upgrade of the cluster is not finished"
+        ),
+        (status = 413, description = "too_large: the key is too long"),
+        NotAppliedResponse,
+        (status = 504, description = "outcome_unknown: read the key before you retry"),
+    )
+)]
+pub async fn release_key(
+    State(app): State<App>,
+    caller: Caller,
+    PathSegments((account, key)): PathSegments<(String, String)>,
+    Deadline(deadline): Deadline,
+) -> Result<StatusCode, Problem> {
+    release(&app, &caller, account, key, deadline).await
+}
+
+/// Deletes the record of a key, if it is indeterminate.
+pub async fn release(
     app: &App,
     caller: &Caller,
     account: String,
     key: String,
     deadline: Instant,
-) -> Result<(), Problem> {
+) -> Result<StatusCode, Problem> {
     let (account, key) = parse_account_and_key(caller, account, key)?;
-    let command = DeleteRecordCommand { account: account.clone(), key: key.clone() };
+    submit(app, DeleteRecordCommand { account, key, only_indeterminate: true }, deadline).await
+}
+
+async fn submit(app: &App, command: DeleteRecordCommand, deadline: Instant) -> Result<StatusCode, Problem> {
+    let (account, key) = (command.account.clone(), command.key.clone());
     match app.service.delete_record(command, deadline).await? {
         DeleteRecordReply::Deleted => {
             info!(account = account.as_str(), key = key.as_str(), "idempotency key deleted");
-            Ok(())
+            Ok(StatusCode::NO_CONTENT)
         }
         DeleteRecordReply::NotFound => Err(key_not_found_problem(&account, &key)),
+        DeleteRecordReply::NotIndeterminate(RecordState::Completed) => Err(Problem::new(
+            Code::AlreadyCompleted,
+            "this key was not released: its work is done, and retries get its response",
+        )),
+        DeleteRecordReply::NotIndeterminate(_) => {
+            Err(Problem::new(Code::InProgress, "this key was not released: it is in progress, and not indeterminate"))
+        }
     }
 }

@@ -138,5 +138,7 @@ pub(super) fn message_problem(index: u32, refusal: &WebhookRefusal) -> Problem {
         ),
         _ => (Code::Conflict, "it cannot be published"),
     };
-    Problem::new(code, format!("messages[{index}]: {why}; nothing was done, and the key stays held"))
+    let field = format!("messages[{index}]");
+    let detail = format!("{field}: {why}; nothing was done, and the key stays held");
+    Problem { errors: vec![FieldError { field, message: why.to_owned() }], ..Problem::new(code, detail) }
 }

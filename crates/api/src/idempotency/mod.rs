@@ -18,7 +18,7 @@ pub mod settle;
 
 use onceward_core::idempotency::{
     Account, Key, Lease, NameError, RecordState,
-    bounds::{LEASE_MS_MAX, LEASE_MS_MIN, TOKEN_MAX},
+    bounds::{ATTEMPT_ID_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, TOKEN_MAX},
 };
 use onceward_http::{
     auth::Caller,
@@ -82,6 +82,11 @@ fn parse_ownership_proof(
     let key = self::parse_key(validator, key);
     let token = self::parse_fencing_token(validator, token);
     Ok(account.zip(key).zip(token).map(|((account, key), token)| OwnershipProof { account, key, token }))
+}
+
+fn parse_attempt_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
+    const _: () = assert!(ATTEMPT_ID_BYTES_MAX == 64);
+    validator.text(field, || "attempt_id".to_owned(), ATTEMPT_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
 fn parse_lease_ms(validator: &mut Validator, field: Field<u64>) -> Option<u64> {

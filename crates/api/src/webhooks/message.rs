@@ -83,7 +83,7 @@ pub struct MessageBody {
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 2160, rename = "payloadRetentionHours")]
     payload_retention_hours: Field<u64>,
     /// Created first if the application doesn't exist. Its `uid` must be the one in the path, or the account of an
-    /// idempotency key. That needs the permission `webhooks`.
+    /// idempotency key. A `rateLimit` or `metadata` in it needs the permission `webhooks`.
     #[schema(value_type = AppBody, required = false)]
     application: Field<Object<AppBody>>,
     /// Not supported: a message with this field is refused, because delivering it too early would be worse.
@@ -362,14 +362,16 @@ pub(super) async fn create_inline_application(
     create_application(app, caller, create, deadline).await
 }
 
-/// Creates an application if it doesn't exist. Fails if the caller lacks the permission.
+/// Creates an application if it doesn't exist. Whoever may publish may create an empty one, as a gate does, so that
+/// the first event of a new account isn't lost.
 pub(crate) async fn create_application(
     app: &App,
     caller: &Caller,
     create: CreateApp,
     deadline: Until,
 ) -> Result<(), Problem> {
-    caller.check_permission(Permission::Webhooks)?;
+    let is_empty = create.spec.rate_limit.is_none() && create.spec.metadata.is_empty();
+    caller.check_permission(if is_empty { Permission::Publish } else { Permission::Webhooks })?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;
     submit_action::<(AppView, bool)>(app, WebhookAction::CreateApp(create), None, deadline).await.map(drop)
 }

@@ -287,7 +287,9 @@ async fn spawn_expiring_keys(target: &TargetCluster, apps: &WebhookApps, per_s: 
     for caller in 0..callers {
         let mut connection = Connection::open(&target.addresses[apps.leaders[0]]).await.expect("every node listens");
         let mut ticks = tokio::time::interval(Duration::from_secs(callers.into()) / per_s);
-        let mut body = json!({ "account": apps.app_name(0), "fingerprint": "f", "lease_ms": 1_000, "ttl_ms": 1_000 });
+        let mut body = json!({
+            "account": apps.app_name(0), "fingerprint": "f", "lease_ms": 1_000, "ttl_ms": 1_000, "on_lease_expiry": "takeover",
+        });
         tasks.spawn_local(async move {
             for number in 0_u64.. {
                 ticks.tick().await;

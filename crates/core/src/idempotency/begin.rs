@@ -7,7 +7,7 @@ use super::{
     Account, Key, RecordTx,
     record::{Attempt, AttemptId, EffectiveRecordState, Lease, OnLeaseExpiry, Record, StoredState},
 };
-use crate::rows::RowsError;
+use crate::{format::Format, rows::RowsError};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginCommand {
@@ -65,17 +65,18 @@ impl BeginCommand {
                         BeginReply::InProgress { token: record.token, lease_remaining_us: lease.remaining_us }
                     });
                 }
-                (EffectiveRecordState::Indeterminate, Some(attempt)) => {
+                (EffectiveRecordState::LeaseExpired, _) if self.may_take_over(tx)? => {
+                    // Start a new attempt with a new token, even if the caller repeats its old `attempt_id`.
+                }
+                (EffectiveRecordState::Indeterminate | EffectiveRecordState::LeaseExpired, Some(attempt)) => {
                     if matches!(record.state, StoredState::InProgress(_)) {
                         let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                         tx.put(found, &record);
                     }
                     return Ok(BeginReply::Indeterminate);
                 }
-                (EffectiveRecordState::Completed, _) => return Ok(BeginReply::Completed),
-                // The lease has ended, so start a new attempt with a new token, even if the caller repeats its old
-                // `attempt_id`.
-                _ => {}
+                // A live record without an attempt is completed.
+                _ => return Ok(BeginReply::Completed),
             }
         } else if tx.unknown_keys_are_indeterminate()? {
             return Ok(BeginReply::Indeterminate);
@@ -102,5 +103,10 @@ impl BeginCommand {
         };
         tx.put(found, &record);
         Ok(BeginReply::Started { token, lease })
+    }
+
+    /// Returns whether this caller may repeat the work of a lapsed attempt, which may have been done.
+    fn may_take_over(&self, tx: &RecordTx<'_>) -> Result<bool, RowsError> {
+        Ok(self.on_lease_expiry == OnLeaseExpiry::Takeover || Format::load(tx.rows)?.lets_hold_take_over())
     }
 }

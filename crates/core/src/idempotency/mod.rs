@@ -16,7 +16,8 @@
 //! A slow attempt can `extend` its lease, and one whose work had no effect can `abandon` the key. Each attempt has a
 //! unique id. If a reply is lost, it can repeat its `begin` while the lease lasts, and its `complete` with the same
 //! content. A `begin` can also arrive after its caller has given up, and has freed the key. So `abandon` can *retire*
-//! the attempt's id, and such a late copy then doesn't take the key again.
+//! the attempt's id, and such a late copy then doesn't take the key again. A caller that never got its token abandons
+//! the key by that id.
 //!
 //! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
 //! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged. Each
@@ -32,12 +33,12 @@
 //!
 //! If an attempt goes silent, nobody knows whether its work was done. The caller chooses in advance what happens then:
 //!
-//! - With `Hold`, the record becomes *indeterminate*. No retry may start, so the work never runs twice. Such a record
-//!   never expires. It waits until the late attempt completes, extends or abandons it, or a person settles or deletes
-//!   it.
-//! - With `Takeover`, the default of the API, the next `begin` gets the key with a greater token, and the old attempt
-//!   can no longer complete it. The work may then run again. To take effect once, it must record the key in the
-//!   caller's own database, in the same transaction as its effects.
+//! - With `Hold`, the default, the record becomes *indeterminate*. No retry may start, so the work never runs twice.
+//!   Such a record never expires. It waits until the late attempt completes, extends or abandons it, or a person
+//!   settles or releases it.
+//! - With `Takeover`, the next `begin` gets the key with a greater token, and the old attempt can no longer complete
+//!   it. The work may then run again. To take effect once, it must record the key in the caller's own database, in the
+//!   same transaction as its effects. A `begin` with `Hold` doesn't look there, so it makes the record indeterminate.
 //!
 //! # Example
 //!
@@ -53,6 +54,7 @@ pub mod bounds;
 mod complete;
 mod delete;
 mod extend;
+mod format8;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod list;
@@ -63,7 +65,7 @@ mod settle;
 mod stored;
 mod transaction;
 
-pub use abandon::{AbandonCommand, AbandonReply};
+pub use abandon::{AbandonAttemptCommand, AbandonCommand, AbandonReply};
 pub use begin::{BeginCommand, BeginReply};
 pub use complete::{CompleteCommand, CompleteReply, Outbox};
 pub use delete::{DeleteRecordCommand, DeleteRecordReply};

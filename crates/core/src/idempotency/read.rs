@@ -37,18 +37,20 @@ pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> 
     Ok(Some(view))
 }
 
-/// Returns the stored response if the key is completed and has this fingerprint. On `None`, the caller must send its
-/// `begin` through the log.
+/// Returns the stored response if the key is completed, has this fingerprint, and the response is no larger than
+/// `bytes_max`. On `None`, the caller must send its `begin` through the log.
 pub(crate) fn find_replay(
     rows: &dyn ReadRows,
     account: &Account,
     key: &Key,
     fingerprint: &str,
+    bytes_max: Option<u32>,
 ) -> Result<Option<Replay>, RowsError> {
     let now = read_clock(rows)?;
     let Some((row, record)) = find_record(rows, account, key)? else { return Ok(None) };
+    let fits = |completion: &Completion| bytes_max.is_none_or(|max| completion.response_bytes <= max);
     match unexpired_completion(&record, now) {
-        Some(completion) if record.matches_fingerprint(fingerprint) => {
+        Some(completion) if fits(completion) && record.matches_fingerprint(fingerprint) => {
             let completed_wall_ms = completion.completed_wall_ms;
             Ok(Some(Replay { response: read_response(rows, &row)?, completed_wall_ms }))
         }

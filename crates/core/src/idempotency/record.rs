@@ -43,9 +43,9 @@ pub(super) enum StoredState {
 /// What happens to a key whose attempt is neither completed nor abandoned before its lease ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnLeaseExpiry {
-    /// The next `begin` starts a new attempt, with a greater fencing token.
+    /// The next `begin` starts a new attempt, with a greater fencing token, if it also has `Takeover`.
     Takeover,
-    /// Retries are refused until the late attempt completes or abandons the key, or a person settles or deletes it.
+    /// Retries are refused until the late attempt completes or abandons the key, or a person settles or releases it.
     Hold,
 }
 
@@ -144,6 +144,12 @@ impl Record {
             state: StoredState::Completed(completion),
             retired: Vec::new(),
         }
+    }
+
+    /// Builds the row of a free key, which only remembers its retired attempts until `until`.
+    pub(super) fn freed(until: ShardTime, retired: Vec<AttemptId>) -> Record {
+        let state = StoredState::Freed(until);
+        Record { token: NEVER_BEGUN, fingerprint: String::new(), created_wall_ms: 0, ttl_us: 0, state, retired }
     }
 
     /// Returns whether a request with this fingerprint is a retry of the record's request. A record that was rebuilt

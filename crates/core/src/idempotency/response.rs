@@ -87,8 +87,9 @@ fn is_header_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
 
+/// Returns whether this is a valid header value. U+0080 to U+009F are allowed, because they can stand for bytes.
 fn is_header_value(value: &str) -> bool {
-    value.chars().all(|char| char == '\t' || !char.is_control())
+    value.chars().all(|char| char == '\t' || !char.is_ascii_control())
 }
 
 impl Response {

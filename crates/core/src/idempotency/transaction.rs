@@ -75,16 +75,15 @@ impl<'a> RecordTx<'a> {
         Ok(token)
     }
 
-    /// Returns whether keys without a record count as indeterminate. An operator asks for that with
-    /// `--doubt-unknown-keys`, because a restore loses the records that were written after its backup. Otherwise such
-    /// keys run as new ones.
+    /// Returns whether keys without a record count as indeterminate. They do after a restore, which loses the
+    /// records that were written after its backup, until an operator trusts them again.
     pub(super) fn unknown_keys_are_indeterminate(&self) -> Result<bool, RowsError> {
         Ok(RestoreRecord::load(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
     /// Makes a record from a backup indeterminate unless it is completed or has expired, and returns whether it did.
-    /// The record gets `token`, which no attempt has, because its owner may have lost the key to a retry after the
-    /// backup was taken.
+    /// The record gets `token` and an id that no attempt has, because its owner may have lost the key to a retry after
+    /// the backup was taken.
     pub(crate) fn mark_indeterminate_after_restore(
         &mut self,
         row: &Bytes,
@@ -96,7 +95,8 @@ impl<'a> RecordTx<'a> {
         else {
             return Ok(false);
         };
-        let record = Record { token, state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
+        let attempt = Attempt { id: AttemptId::Drawn(0), ..attempt.clone() };
+        let record = Record { token, state: StoredState::Indeterminate(attempt), ..record.clone() };
         self.put(found, &record);
         Ok(true)
     }

@@ -7,6 +7,7 @@ use onceward_core::{
         keys::{self, Kind},
     },
     command::*,
+    format::{Format, RaiseFormat},
     idempotency::{bounds::*, *},
     paging::PAGE_READS_MAX,
     query::{Answer, Query},
@@ -144,6 +145,38 @@ fn a_late_begin_of_a_retired_attempt_does_not_take_the_key() {
     }
     assert_eq!(shard.begin(shard.holding("2")), BeginReply::Retired);
     shard.start(shard.holding("1"));
+}
+
+#[test]
+fn hold_takes_a_lapsed_key_over_only_up_to_format_8() {
+    for (format, is_taken_over) in [(Format::EIGHT, true), (Format::NINE, false)] {
+        let mut shard = Shard::data();
+        shard.apply(RaiseFormat { to: format }.into());
+        shard.start(shard.begin_command("1"));
+        shard.now += LEASE_US;
+        assert_eq!(matches!(shard.begin(shard.holding("2")), BeginReply::Started { .. }), is_taken_over);
+    }
+}
+
+#[test]
+fn an_id_that_was_abandoned_without_its_key_is_forgotten_after_an_hour() {
+    let mut shard = Shard::data();
+    shard.apply(AbandonAttemptCommand { account: account("acme"), key: key("k"), attempt_id: "1".to_owned() }.into());
+    assert_eq!((shard.begin(shard.holding("1")), shard.record()), (BeginReply::Retired, None));
+    shard.now += RETIRED_FOR_US_MAX;
+    shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit: 100 });
+    assert_eq!(shard.rows_of(Kind::Record), 0);
+}
+
+#[test]
+fn a_replay_above_the_size_that_the_reader_takes_is_not_read() {
+    let mut shard = Shard::data();
+    let token = shard.start(shard.begin_command("1"));
+    shard.complete(token, response(&"x".repeat(1_000)));
+    for (bytes_max, is_read) in [(Some(999), false), (Some(1_100), true), (None, true)] {
+        let query = Query::Replay { account: account("acme"), key: key("k"), fingerprint: "f".to_owned(), bytes_max };
+        assert_eq!(shard.run_query(query) != Answer::Replay(None), is_read);
+    }
 }
 
 #[test]
@@ -757,7 +790,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
         let (lease_us, wall_ms) = (u64::MAX, u64::MAX);
         let extend = ExtendCommand { account: account.clone(), key: key.clone(), token, lease_us, wall_ms };
         commands.push(Command::Extend(extend));
-        commands.push(Command::DeleteRecord(DeleteRecordCommand { account, key }));
+        commands.push(Command::DeleteRecord(DeleteRecordCommand { account, key, only_indeterminate: false }));
     }
     for command in commands {
         let (encoded, estimate) = (codec::encode(&command).len(), command.size_estimate());

@@ -20,7 +20,7 @@ use crate::{
     kit::{
         Shard,
         ahead::{SECOND, standard_bucket},
-        idempotency::{TTL_US, key, response},
+        idempotency::{TTL_US, account, key, response},
         plans::{self, DATE_MS, item},
         token_bucket,
         webhooks::{acme, catch_all_endpoint, message, publishing},
@@ -132,6 +132,15 @@ fn two_restores_of_the_same_backup_never_reuse_a_fencing_token() {
     }
     restore(&mut backup, &restored_at(u64::MAX));
     assert!(backup.start(backup.begin_command("2")) <= TOKEN_MAX / 2);
+}
+
+#[test]
+fn an_attempt_from_before_a_restore_cannot_free_its_key_by_its_id() {
+    let mut shard = Shard::data();
+    shard.start(shard.holding("1"));
+    restore(&mut shard, &restored_at(RESTORED_MS));
+    shard.apply(AbandonAttemptCommand { account: account("acme"), key: key("k"), attempt_id: "1".to_owned() }.into());
+    assert_eq!(shard.begin(shard.holding("2")), BeginReply::Indeterminate);
 }
 
 #[test]

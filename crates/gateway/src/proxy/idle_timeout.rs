@@ -9,9 +9,12 @@ use std::{
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
+
+use super::overtime::CallTimeout;
 
 /// The time at which a chunk of the request body was last sent.
 #[derive(Clone)]
@@ -69,13 +72,13 @@ impl HttpBody for TrackedBody {
 /// A response body that fails if the upstream sends nothing for `timeout`.
 pub struct IdleTimeoutBody {
     body: Body,
-    timeout: Duration,
+    timeout: CallTimeout,
     /// The timer, which runs only while the reader waits for the upstream, so that a slow client doesn't trigger it.
-    waiting: Option<Pin<Box<Sleep>>>,
+    waiting: Option<BoxFuture<'static, ()>>,
 }
 
 impl IdleTimeoutBody {
-    pub fn wrap(body: Body, timeout: Duration) -> Body {
+    pub fn wrap(body: Body, timeout: CallTimeout) -> Body {
         Body::new(IdleTimeoutBody { body, timeout, waiting: None })
     }
 }
@@ -93,7 +96,9 @@ impl HttpBody for IdleTimeoutBody {
             *waiting = None;
             return Poll::Ready(frame);
         }
-        ready!(waiting.get_or_insert_with(|| Box::pin(sleep(*timeout))).as_mut().poll(context));
+        let timer = waiting.get_or_insert_with(|| Box::pin(timeout.clone().elapse()));
+        ready!(timer.as_mut().poll(context));
+        *waiting = None;
         Poll::Ready(Some(Err(axum::Error::new("the upstream was silent for too long"))))
     }
 
@@ -110,7 +115,7 @@ impl HttpBody for IdleTimeoutBody {
 mod tests {
     use futures::stream;
     use http_body_util::BodyExt;
-    use tokio::time::timeout;
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 

@@ -46,7 +46,7 @@
 //! - [`jwt`], [`identify`]: the caller's account
 //! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
 //! - [`idempotency`]: steps 4 and 5 for requests with a key
-//! - [`upstreams`], [`servers`], [`connections`], [`idle_timeout`]: the HTTP client
+//! - [`upstreams`], [`servers`], [`connections`], [`idle_timeout`], [`overtime`]: the HTTP client and its timeouts
 //! - [`headers`], [`limit_headers`], [`cors`], [`error_response`]: headers, and the gate's own errors
 //! - [`receiving`]: incoming webhooks; [`traffic`]: response counts per route
 
@@ -63,6 +63,7 @@ mod leases;
 mod limit_headers;
 mod long_bodies;
 mod multipart;
+mod overtime;
 pub mod receiving;
 pub(crate) mod request_context;
 pub(crate) mod request_parts;
@@ -111,6 +112,7 @@ use onceward_http::{
 use onceward_shard::OsEntropy;
 use onceward_tasks::abort_on_panic;
 use onceward_trace::{Span, SpanKind};
+use overtime::OvertimeBudget;
 use receiving::{IncomingWebhook, WebhookHandling};
 use request_context::{RequestContext, gate_of, host_of, with_parser_guess_hint};
 use request_parts::RequestAddresses;
@@ -141,6 +143,7 @@ struct ProxyState {
     /// Permits that limit the concurrent requests with idempotency keys.
     open_calls: Arc<Semaphore>,
     responses: Arc<idempotency::ResponseMemoryBudget>,
+    overtime: OvertimeBudget,
     calls: TaskTracker,
     leases: LeaseTracker,
 }
@@ -172,7 +175,8 @@ impl Proxy {
         let calls = TaskTracker::new();
         let leases = LeaseTracker::new(calls.clone(), gateway.settings.max_open_calls as usize);
         let responses = idempotency::ResponseMemoryBudget::new(gateway.settings.buffered_bytes());
-        Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, calls, leases }))
+        let overtime = OvertimeBudget::new(gateway.settings.max_open_calls as usize, responses.clone());
+        Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, overtime, calls, leases }))
     }
 
     /// Waits at shutdown for the upstream calls that hold idempotency keys or leases, because no other node could
@@ -259,7 +263,7 @@ impl Gateway {
         }
         self.round_robin.order_servers(&gate.name, &mut servers);
         let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
-        Ok(UpstreamTarget { servers, connect_timeout, timeout })
+        Ok(UpstreamTarget { servers, connect_timeout, timeout: timeout.into() })
     }
 }
 
@@ -450,11 +454,12 @@ impl ProxyState {
                 gateway: self.gateway.clone(),
                 gate: gate.name.clone(),
                 spec: spec.clone(),
+                overtime: self.overtime.for_call(account.as_str()),
                 account,
                 key,
                 attempt: unguessable_id(),
                 fingerprints: RequestFingerprints::compute(gate, &host_of(head), &request, &matched.overrides, format),
-                target: UpstreamTarget { timeout: Duration::from_millis(spec.timeout_ms), ..target },
+                target,
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
@@ -550,7 +555,7 @@ async fn call_upstream(
         return Err(UpstreamError::OutcomeUnknown);
     }
     Ok(answer.map(|body| match idle_timeout {
-        Some(timeout) => IdleTimeoutBody::wrap(Body::new(body), timeout),
+        Some(timeout) => IdleTimeoutBody::wrap(Body::new(body), timeout.into()),
         None => Body::new(body),
     }))
 }

@@ -39,6 +39,7 @@ use url::Url;
 use super::{
     connections::{UpstreamConnection, UpstreamOrigin, UpstreamResponse},
     idle_timeout::UploadProgress,
+    overtime::CallTimeout,
     servers::UpstreamServer,
 };
 use crate::bounds::{UPSTREAM_IDLE_TIMEOUT, UPSTREAM_KEEPALIVE};
@@ -61,7 +62,7 @@ pub(super) struct UpstreamTarget {
     /// The connect timeout for each server, including the TLS handshake.
     pub connect_timeout: Duration,
     /// How long a server may be idle before its response head arrives.
-    pub timeout: Duration,
+    pub timeout: CallTimeout,
 }
 
 /// The reason why an upstream call has no usable response.
@@ -189,11 +190,15 @@ impl UpstreamClient {
                 };
                 // The server may be closing this idle connection right now, so keep a copy for a retry.
                 let copy = if is_new { None } else { copy_if_safe(&request) };
+                let timing_out = async {
+                    progress.idle_for(target.timeout.duration).await;
+                    target.timeout.spend_overtime().await;
+                };
                 let sent = tokio::select! {
                     biased;
                     sent = connection.send(request) => sent,
-                    () = progress.idle_for(target.timeout) => {
-                        known.log_no_response(&timeout_error(target.timeout));
+                    () = timing_out => {
+                        known.log_no_response(&timeout_error(target.timeout.duration));
                         return Err(UpstreamError::OutcomeUnknown);
                     }
                 };

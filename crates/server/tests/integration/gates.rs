@@ -574,7 +574,10 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
             json!({"routes": [{"path": "/a", "limits": [{"policy": "a", "key": "{query.x}"}]}]}),
             "routes[0].limits[0].key",
         ),
-        (json!({"routes": [{"path": "/a", "idempotency": {}}]}), "routes[0].idempotency.on_lease_expiry"),
+        (
+            json!({"routes": [{"path": "/a", "idempotency": {"on_lease_expiry": "retry"}}]}),
+            "routes[0].idempotency.on_lease_expiry",
+        ),
         (
             json!({"routes": [{"path": "/a", "idempotency": {"on_lease_expiry": "hold", "frees": [504]}}]}),
             "routes[0].idempotency.frees",

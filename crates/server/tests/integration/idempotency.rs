@@ -45,7 +45,7 @@ async fn begin_that_acquires_the_key_returns_201_with_a_fencing_token_and_a_leas
     assert_eq!(
         api.fake.calls(),
         [
-            r#"begin "acme" "k" "f" ttl 86400000 lease 30000 Takeover None wait 0"#,
+            r#"begin "acme" "k" "f" ttl 86400000 lease 30000 Hold None wait 0"#,
             r#"begin "ä b" "a\"b" "f" ttl 1000 lease 100 Hold Some("a") wait 30000"#,
         ]
     );

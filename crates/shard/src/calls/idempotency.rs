@@ -1,9 +1,9 @@
 //! The calls about idempotency keys.
 
 use onceward_core::idempotency::{
-    AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, DeleteRecordCommand, DeleteRecordReply,
-    ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand, SettleRecordReply,
-    UnsettledRecord,
+    AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, DeleteRecordCommand,
+    DeleteRecordReply, ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand,
+    SettleRecordReply, UnsettledRecord,
 };
 use tokio::time::Instant;
 
@@ -19,6 +19,8 @@ pub trait IdempotencyCalls {
     /// Stores the outcome of a key's work.
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply>;
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
+    /// Frees a key if the named attempt has it, and keeps that attempt from getting it later.
+    fn abandon_attempt(&self, command: AbandonAttemptCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply>;
     fn get_record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>>;
     /// Returns a page of an account's idempotency records, starting after the key `after`.
@@ -48,6 +50,10 @@ impl IdempotencyCalls for Node {
 
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
         Box::pin(async move { self.serving_node()?.idempotency.abandon(command, deadline).await })
+    }
+
+    fn abandon_attempt(&self, command: AbandonAttemptCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
+        Box::pin(async move { self.serving_node()?.idempotency.abandon_attempt(command, deadline).await })
     }
 
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply> {

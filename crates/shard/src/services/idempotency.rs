@@ -12,10 +12,10 @@ use onceward_core::{
     codec::keys,
     format::Capability,
     idempotency::{
-        AbandonCommand, AbandonReply, Account, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply,
-        DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, OnLeaseExpiry, RecordPage,
-        RecordState, RecordView, Replay, SettleRecordCommand, SettleRecordReply, UnsettledRecord,
-        completed_response_size, has_attempt_ended,
+        AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, AttemptId, BeginCommand, BeginReply,
+        CompleteCommand, CompleteReply, DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease,
+        OnLeaseExpiry, RecordPage, RecordState, RecordView, Replay, SettleRecordCommand, SettleRecordReply,
+        UnsettledRecord, completed_response_size, has_attempt_ended,
     },
     query::{Answer, Query},
 };
@@ -66,6 +66,8 @@ pub struct BeginRequest {
     pub attempt_id: Option<String>,
     /// How long the call may wait for another attempt to end, in addition to the deadline.
     pub wait_ms: u64,
+    /// The size of the largest stored response that the caller takes, if it doesn't take all.
+    pub replay_bytes_max: Option<u32>,
     pub deadline: Instant,
 }
 
@@ -77,6 +79,8 @@ pub enum BeginOutcome {
         lease: Lease,
     },
     Completed(Replay),
+    /// The key is completed, but its response exceeds `replay_bytes_max`, and was not fetched.
+    ReplayTooLarge,
     /// Another attempt holds the key.
     InProgress {
         retry_after_ms: u64,
@@ -149,8 +153,10 @@ impl IdempotencyService {
             wall_ms: 0,
             request: request.request.filter(|_| self.router.cluster_format().supports(Capability::Explanations)),
         };
+        let bytes_max =
+            request.replay_bytes_max.filter(|_| self.router.cluster_format().supports(Capability::BoundedReplays));
         let mut resent = WasResent(false);
-        match self.begin_or_wait(shard, &mut command, wait_max, wait_until, &mut resent).await {
+        match self.begin_or_wait(shard, &mut command, bytes_max, wait_max, wait_until, &mut resent).await {
             // An earlier copy of the command may have got the key, or may still get it.
             Err(ServiceError::Unavailable { .. }) if resent.0 => Err(ServiceError::Unknown),
             answer => answer,
@@ -163,6 +169,7 @@ impl IdempotencyService {
         &self,
         shard: ShardId,
         command: &mut BeginCommand,
+        replay_bytes_max: Option<u32>,
         wait_max: Duration,
         wait_until: Instant,
         resent: &mut WasResent,
@@ -170,7 +177,7 @@ impl IdempotencyService {
         loop {
             command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
-                match self.try_begin(shard, command, Instant::now() + wait_max, resent).await? {
+                match self.try_begin(shard, command, replay_bytes_max, Instant::now() + wait_max, resent).await? {
                     TryBeginOutcome::Answered(answer) => return Ok(answer),
                     TryBeginOutcome::Held { token, lease_remaining_us } => (token, lease_remaining_us),
                 };
@@ -197,12 +204,14 @@ impl IdempotencyService {
         &self,
         shard: ShardId,
         command: &BeginCommand,
+        replay_bytes_max: Option<u32>,
         deadline: Instant,
         resent: &mut WasResent,
     ) -> Result<TryBeginOutcome, ServiceError> {
+        let fetch = |bytes| self.fetch_stored_response(shard, command, bytes, replay_bytes_max, deadline);
         let bytes = self.stored_response_size(shard, &command.account, &command.key);
         if bytes.is_some()
-            && let Some(replay) = self.fetch_stored_response(shard, command, bytes, deadline).await?
+            && let Some(replay) = fetch(bytes).await?
         {
             return Ok(TryBeginOutcome::Answered(BeginOutcome::Completed(replay)));
         }
@@ -217,8 +226,9 @@ impl IdempotencyService {
                 BeginReply::Indeterminate => BeginOutcome::Indeterminate,
                 BeginReply::FingerprintMismatch => BeginOutcome::FingerprintMismatch,
                 BeginReply::Retired => BeginOutcome::Retired,
-                BeginReply::Completed => match self.fetch_stored_response(shard, command, None, deadline).await? {
+                BeginReply::Completed => match fetch(None).await? {
                     Some(replay) => BeginOutcome::Completed(replay),
+                    None if replay_bytes_max.is_some() => BeginOutcome::ReplayTooLarge,
                     // The record expired or was deleted in between, so the next `begin` will not find it.
                     None if Instant::now() < deadline => continue,
                     None => return Err(NotApplied::DeadlinePassed.into()),
@@ -238,17 +248,19 @@ impl IdempotencyService {
         })
     }
 
-    /// Fetches the stored response of a completed record from the leader. `bytes` is its size, if known.
+    /// Fetches the stored response of a completed record from the leader, unless it exceeds `bytes_max`. `bytes` is its
+    /// size, if known.
     async fn fetch_stored_response(
         &self,
         shard: ShardId,
         command: &BeginCommand,
         bytes: Option<u32>,
+        bytes_max: Option<u32>,
         deadline: Instant,
     ) -> Result<Option<Replay>, ServiceError> {
         let (account, key, fingerprint) = (command.account.clone(), command.key.clone(), command.fingerprint.clone());
-        let query = Query::Replay { account, key, fingerprint };
-        self.query_with_size_permit(shard, &command.account, query, bytes, deadline).await
+        let query = Query::Replay { account, key, fingerprint, bytes_max };
+        self.query_with_size_permit(shard, &command.account, query, bytes_max.or(bytes), deadline).await
     }
 
     async fn query_with_size_permit<A: TryFrom<Answer>>(
@@ -351,6 +363,15 @@ impl IdempotencyService {
     ) -> Result<AbandonReply, ServiceError> {
         let shard = self.shard_for_account(&command.account);
         self.router.submit(shard, command, deadline).await.into_result()
+    }
+
+    pub(crate) async fn abandon_attempt(
+        &self,
+        command: AbandonAttemptCommand,
+        deadline: Instant,
+    ) -> Result<AbandonReply, ServiceError> {
+        let shard = self.shard_for_account(&command.account);
+        self.router.submit_idempotent(shard, command, deadline).await.0.into_result()
     }
 
     pub(crate) async fn extend(

@@ -87,7 +87,7 @@ pub async fn settle(
             Ok(Redirect::to("/console/keys?done=settled"))
         }
         "free" => {
-            idempotency::delete::delete_key_record(&console.api, &caller, account, key, deadline).await?;
+            idempotency::delete::release(&console.api, &caller, account, key, deadline).await?;
             Ok(Redirect::to("/console/keys?done=freed"))
         }
         _ => Err(Problem::not_found("there is no such button").into()),

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::future::join_all;
 use onceward_tests::{
     client::{ApiClient, ApiResponse, NoResponse},
     cluster::Cluster,
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{WAIT_MAX, cluster, upstream::Upstream, wire::response};
-use crate::fixed;
+use crate::{fixed, until};
 
 const USER: (&str, &str) = ("x-api-key", "key of ann");
 
@@ -236,5 +237,27 @@ async fn idempotent_request_is_refused_before_the_upstream_call_if_the_buffer_is
     });
     assert_eq!((first.unwrap().body.len(), upstream.count("/payments")), (250_000, 1));
     let is_replayed = async || post(&gate, "/payments", "first", "1").await.unwrap().status == 201;
-    crate::until("there is room again", WAIT_MAX, is_replayed).await;
+    until("there is room again", WAIT_MAX, is_replayed).await;
+}
+
+#[tokio::test]
+async fn keys_that_were_begun_without_a_majority_need_no_person_after_their_lease() {
+    let (mut cluster, api) = (cluster().data_shards(1).start().await, Receiver::start().await);
+    put_gate(&cluster, &api, payments()).await;
+    let leader = cluster.api(1).cluster().await.shards.iter().find(|shard| shard.id == 1).unwrap().leader.unwrap();
+    let (gate, followers) = (cluster.gates().remove(usize::from(leader) - 1), (1..=3).filter(|node| *node != leader));
+    post(&gate, "/payments", "before", "1").await.unwrap().expect_status(200);
+    // The leader puts these keys into its log, and commits them when the others are back.
+    followers.clone().for_each(|node| cluster.node(node).pause());
+    let keys: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    for refused in join_all(keys.iter().map(|key| post(&gate, "/payments", key, "1"))).await {
+        refused.unwrap().expect_status(503);
+    }
+    // A gate's lease lasts 9 s.
+    sleep(Duration::from_secs(10)).await;
+    followers.for_each(|node| cluster.node(node).resume());
+    for key in &keys {
+        until(key, WAIT_MAX, async || post(&gate, "/payments", key, "1").await.unwrap().status == 200).await;
+    }
+    assert_eq!(api.count("/payments"), 1 + keys.len());
 }

@@ -16,7 +16,27 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         hop_by_hop_headers_listed_in_connection_are_removed,
         http_1_0_upstream_does_not_downgrade_the_client_connection,
         max_forwards_is_counted_down,
+        replay_has_the_same_header_bytes,
     ]
+}
+
+async fn replay_has_the_same_header_bytes(site: &GateCluster) {
+    let gate = site.gate("bytes", json!({"routes": [keyed("/**")]})).await;
+    gate.upstream.hold("/pay");
+    let (utf_8, latin_1): (&[u8], &[u8]) = ("x-name: é€\r\n".as_bytes(), b"x-name: \xe9\x85\r\n");
+    for (key, lines, expected) in [
+        ("utf-8", vec![utf_8], "é€"),
+        ("latin-1", vec![latin_1], r"\xe9\x85"),
+        ("both", vec![utf_8, latin_1], r"é€, \xe9\x85"),
+    ] {
+        let headers = [ANN, &gate.key(key)];
+        let mut client = gate.open(1, "POST /pay", &headers, "").await;
+        let head = [b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\n", &lines.concat()[..], b"\r\n"].concat();
+        gate.upstream.held().await.write_bytes(&head).await;
+        client.message().await.unwrap().expect_header("x-name", expected);
+        let replay = gate.retry("POST /pay", &headers, "").await.expect_replay("").expect_header("x-name", expected);
+        replay.expect_header("onceward-latin1", "");
+    }
 }
 
 async fn header_with_an_underscore_is_forwarded_unless_it_could_spoof_another(site: &GateCluster) {

@@ -212,5 +212,5 @@ pub fn keyed(path: &str) -> Value {
 }
 
 pub fn keyed_with(path: &str, idempotency: Value) -> Value {
-    json!({"path": path, "idempotency": merged(json!({"on_lease_expiry": "hold"}), idempotency)})
+    json!({"path": path, "idempotency": idempotency})
 }

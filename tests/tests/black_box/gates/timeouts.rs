@@ -10,7 +10,7 @@ use super::{
     site::{ANN, Case, GateCluster, cases, exempt, keyed, keyed_with, merged},
     streams::{EVENTS, begin, retry},
     upstream::{Upstream, unresponsive},
-    wire::{LAST_CHUNK, RawConnection, chunk, stream_head},
+    wire::{LAST_CHUNK, RawConnection, chunk, response, stream_head},
 };
 
 const SHORT_MS: u64 = 200;
@@ -22,6 +22,8 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         response_body_may_pause_for_longer_than_the_header_timeout,
         idle_stream_is_cut_off,
         upstream_that_never_responds_causes_504,
+        late_response_is_stored_wherever_the_upstream_stalls,
+        late_refusal_frees_the_key,
         connect_timeout_counts_as_never_sent,
         timeouts_have_bounds_and_defaults,
     ]
@@ -71,15 +73,18 @@ async fn idle_stream_is_cut_off(site: &GateCluster) {
         with(exempt("/plain"), "idle_timeout_ms", LONG_MS),
         with(keyed_with("/idle", json!({"timeout_ms": 600_000})), "idle_timeout_ms", LONG_MS),
         keyed_with("/keyed", json!({"timeout_ms": LONG_MS})),
+        keyed_with("/takeover", json!({"timeout_ms": LONG_MS, "on_lease_expiry": "takeover"})),
     ];
     let gate = site.gate("silent", json!({"routes": routes})).await;
     let mut streams = Vec::new();
-    for key in ["plain", "idle", "keyed"] {
-        streams.push(begin(&gate, key, &stream_head(200, EVENTS, &[])).await);
+    for key in ["plain", "takeover", "idle", "keyed"] {
+        streams.push((key, begin(&gate, key, &stream_head(200, EVENTS, &[])).await));
     }
-    for (mut client, mut call) in streams {
+    for (key, (mut client, mut call)) in streams {
         assert!(client.chunks().await.is_err());
-        assert!(call.head().await.is_err(), "the gate closes its connection to the upstream");
+        if ["plain", "takeover"].contains(&key) {
+            assert!(call.head().await.is_err(), "the gate closes its connection to the upstream");
+        }
     }
     for key in ["idle", "keyed"] {
         retry(&gate, key).await.expect_problem(409, "indeterminate");
@@ -95,9 +100,43 @@ async fn upstream_that_never_responds_causes_504(site: &GateCluster) {
     let (keyed, plain) = tokio::join!(gate.send("POST /keyed", &headers, ""), gate.send("GET /plain", &[], ""));
     keyed.expect_problem(504, "outcome_unknown");
     plain.expect_problem(504, "outcome_unknown");
+    gate.send_to(2, "POST /keyed", &headers, "").await.expect_problem(409, "in_progress");
+    drop((gate.upstream.held().await, gate.upstream.held().await));
     retry(&gate, "keyed").await.expect_problem(409, "indeterminate");
     let stuck = site.cluster.api(2).get("/v1/idempotency").await;
     assert!(stuck.body.contains(r#""request":"POST /keyed""#), "{stuck:?}");
+}
+
+async fn late_response_is_stored_wherever_the_upstream_stalls(site: &GateCluster) {
+    let gate = site.gate("overdue", json!({"routes": [with(keyed("/**"), "timeout_ms", SHORT_MS)]})).await;
+    let whole = response(201, &[], "paid");
+    let stream = stream_head(200, EVENTS, &[]) + &chunk("pa");
+    for (key, (early, late)) in [
+        ("head", whole.split_at(0)),
+        ("body", whole.split_at(whole.len() - 2)),
+        ("stream", (&stream, &(chunk("id") + LAST_CHUNK))),
+    ] {
+        gate.upstream.hold(&format!("/{key}"));
+        let mut client = gate.open(1, &format!("POST /{key}"), &[ANN, &gate.key(key)], "").await;
+        let mut call = gate.upstream.held().await;
+        call.write(early).await;
+        // A stream that has begun can only break off.
+        if let Ok(timed_out) = client.message().await {
+            timed_out.expect_problem(504, "outcome_unknown");
+        }
+        call.write(late).await;
+        retry(&gate, key).await.expect_replay("paid");
+        assert_eq!(gate.upstream.count(&format!("/{key}")), 1);
+    }
+}
+
+async fn late_refusal_frees_the_key(site: &GateCluster) {
+    let gate = site.gate("belated", json!({"routes": [with(keyed("/**"), "timeout_ms", LONG_MS)]})).await;
+    gate.upstream.hold("/k");
+    gate.send("POST /k", &[ANN, &gate.key("k")], "").await.expect_problem(504, "outcome_unknown");
+    gate.upstream.answer("/k", response(201, &[], "paid"));
+    gate.upstream.held().await.write(&response(429, &[], "")).await;
+    retry(&gate, "k").await.expect_status(201).expect_header("idempotent-replayed", "");
 }
 
 async fn connect_timeout_counts_as_never_sent(site: &GateCluster) {

@@ -165,11 +165,12 @@ impl RawConnection {
         Ok(bytes)
     }
 
+    /// Reads a line. Bytes that aren't UTF-8 are written like `\xe9`.
     async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         timeout(WAIT_MAX, self.0.read_until(b'\n', &mut line)).await.expect("a line in time")?;
         let line = line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok(String::from_utf8_lossy(line).into_owned())
+        Ok(line.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect())
     }
 }
 

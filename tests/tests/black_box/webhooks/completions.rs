@@ -328,18 +328,31 @@ async fn a_completion_and_a_settlement_create_the_application_that_a_message_nam
 
     let held = token(&api, "shop", "k").await;
     let service = with_token(cluster.api(1), "the-secret-of-service");
-    post(&service, &complete("shop", "k", held, &own("shop"))).await.expect_status(403);
+    for more in [
+        json!({ "name": "N", "uid": "shop", "rateLimit": 1 }),
+        json!({ "name": "N", "uid": "shop", "metadata": { "a": "b" } }),
+    ] {
+        post(&service, &complete("shop", "k", held, &with(more))).await.expect_status(403);
+    }
+    let refused = post(&service, &complete("shop", "k", held, &[message("e1", 1)])).await.expect_status(404);
+    assert_eq!(refused.json()["errors"][0]["field"], "messages[0]");
     post(&api, &complete("shop", "k", held + 1, &own("shop"))).await.expect_status(409);
     for wrong in [own("other"), with(json!({ "name": "No uid" })), with(json!({ "uid": "shop" })), with(json!(1))] {
         let refused = post(&api, &complete("shop", "k", held, &wrong)).await.expect_status(400);
         assert!(refused.body.contains("messages[1].application"), "{refused:?}");
     }
     assert_eq!(api.webhooks_get("/app").await.json()["data"], json!([]));
-    let first = post(&api, &complete("shop", "k", held, &own("shop"))).await.expect_status(200);
+    let first = post(&service, &complete("shop", "k", held, &own("shop"))).await.expect_status(200);
     assert_eq!(post(&api, &complete("shop", "k", held, &own("shop"))).await.body, first.body);
     // Once the account has an application, the field is not read.
     let held = token(&api, "shop", "later").await;
     post(&service, &complete("shop", "later", held, &with(json!(1)))).await.expect_status(200);
+
+    let held = token(&api, "shop", "twice").await;
+    let refused = post(&service, &complete("shop", "twice", held, &[message("e3", 3), message("e1", 4)])).await;
+    assert_eq!(refused.expect_status(409).json()["errors"][0]["field"], "messages[1]");
+    service.webhooks("POST", "/app/swept/msg", &own("swept")[1]).await.expect_status(202);
+    service.webhooks("POST", "/app", &json!({ "name": "Other", "uid": "other" })).await.expect_status(403);
 
     let mut lost = begin("late", "k");
     (lost["lease_ms"], lost["on_lease_expiry"]) = (1_000.into(), "hold".into());

@@ -10,6 +10,7 @@ mod edits;
 mod endpoint_options;
 mod formats;
 mod healing;
+mod held_keys;
 mod histories;
 mod inboxes;
 mod ledger;
@@ -247,7 +248,7 @@ fn idempotency_commands() -> Vec<Command> {
         complete(binary_response()),
         Command::Abandon(AbandonCommand { account: account.clone(), key: key.clone(), token: 4_711, retires: false }),
         Command::Extend(ExtendCommand { account: account.clone(), key: key.clone(), token: 4_711, lease_us, wall_ms }),
-        Command::DeleteRecord(DeleteRecordCommand { account, key }),
+        Command::DeleteRecord(DeleteRecordCommand { account, key, only_indeterminate: false }),
     ]
 }
 
@@ -341,7 +342,12 @@ fn queries_and_answers_match_the_golden_file() {
     let after = Some(key.clone());
     let later = [
         Query::Record { account: account.clone(), key: key.clone() },
-        Query::Replay { account: account.clone(), key: key.clone(), fingerprint: "sha-256:9f86d081".into() },
+        Query::Replay {
+            account: account.clone(),
+            key: key.clone(),
+            fingerprint: "sha-256:9f86d081".into(),
+            bytes_max: None,
+        },
         Query::HasMovedOn { account: account.clone(), key: key.clone(), token: 4_711 },
         Query::Records { account: account.clone(), state: None, after: None, limit: 50 },
         Query::Records { account: account.clone(), state: Some(RecordState::Indeterminate), after, limit: 250 },

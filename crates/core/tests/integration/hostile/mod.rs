@@ -199,7 +199,12 @@ fn idempotency_command() -> impl Strategy<Value = Command> {
         2 => (owner(), token(), number(), number()).prop_map(|((account, key), token, lease_us, wall_ms)| {
             Command::Extend(ExtendCommand { account, key, token, lease_us, wall_ms })
         }),
-        1 => owner().prop_map(|(account, key)| Command::DeleteRecord(DeleteRecordCommand { account, key })),
+        1 => (owner(), any::<bool>()).prop_map(|((account, key), only_indeterminate)| {
+            Command::DeleteRecord(DeleteRecordCommand { account, key, only_indeterminate })
+        }),
+        1 => (owner(), "[12]?").prop_map(|((account, key), attempt_id)| {
+            Command::AbandonAttempt(AbandonAttemptCommand { account, key, attempt_id })
+        }),
         1 => (owner(), any_response(), number()).prop_map(|((account, key), response, wall_ms)| {
             Command::SettleRecord(SettleRecordCommand { account, key, response, wall_ms, publishing: Default::default() })
         }),
@@ -350,7 +355,7 @@ proptest! {
             let (account, key) = (account("acme"), key(text));
             damage.assert_query(&Query::Record { account: account.clone(), key: key.clone() });
             let fingerprint = "f".to_owned();
-            let replay = Query::Replay { account: account.clone(), key: key.clone(), fingerprint };
+            let replay = Query::Replay { account: account.clone(), key: key.clone(), fingerprint, bytes_max: None };
             damage.assert_query(&replay);
             damage.assert_query(&Query::HasMovedOn { account: account.clone(), key, token });
             for state in [None, Some(RecordState::Indeterminate)] {
@@ -389,7 +394,7 @@ proptest! {
                 Query::Nodes,
                 Query::Clock,
                 Query::Record { account: account.clone(), key: key.clone() },
-                Query::Replay { account: account.clone(), key: key.clone(), fingerprint: name.clone() },
+                Query::Replay { account: account.clone(), key: key.clone(), fingerprint: name.clone(), bytes_max: Some(9) },
                 Query::HasMovedOn { account: account.clone(), key: key.clone(), token: number },
             ].iter().chain(&lists) {
                 let bytes = codec::encode(&answer(id, &shard.rows, query).unwrap());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use onceward_core::{
     codec::{self, keys},
     command::*,
+    format::Format,
     idempotency::*,
     query::{Answer, Query},
     time::ShardTime,
@@ -39,7 +40,7 @@ enum KeyCall {
     Complete { slot: usize, token: TokenChoice, content: usize },
     Abandon { slot: usize, token: TokenChoice },
     Extend { slot: usize, token: TokenChoice, lease_us: u64 },
-    Delete { slot: usize },
+    Delete { slot: usize, only_indeterminate: bool },
     Settle { slot: usize, content: usize },
     Expire { before_us: u64, limit: u32 },
 }
@@ -106,7 +107,7 @@ fn call() -> impl Strategy<Value = KeyCall> {
             .prop_map(|(slot, token, content)| KeyCall::Complete { slot, token, content }),
         2 => (slot(), token()).prop_map(|(slot, token)| KeyCall::Abandon { slot, token }),
         4 => (slot(), token(), lease()).prop_map(|(slot, token, lease_us)| KeyCall::Extend { slot, token, lease_us }),
-        1 => slot().prop_map(|slot| KeyCall::Delete { slot }),
+        2 => (slot(), any::<bool>()).prop_map(|(slot, only_indeterminate)| KeyCall::Delete { slot, only_indeterminate }),
         2 => (slot(), 0..contents().len()).prop_map(|(slot, content)| KeyCall::Settle { slot, content }),
         4 => (before_us, limit).prop_map(|(before_us, limit)| KeyCall::Expire { before_us, limit }),
     ]
@@ -177,7 +178,11 @@ struct ModelRun {
 
 impl ModelRun {
     fn new() -> ModelRun {
-        let (shard, twin) = (Shard::data(), Shard::data());
+        let [shard, twin] = [(); 2].map(|()| {
+            let mut shard = Shard::data();
+            shard.rows.state.insert(keys::FORMAT.clone(), codec::encode(&Format::NEWEST));
+            shard
+        });
         let reference = Reference { now: 0, ..Reference::default() };
         ModelRun { shard, twin, reference, handed_out: BTreeMap::new(), open: BTreeMap::new(), last: Vec::new() }
     }
@@ -258,9 +263,9 @@ impl ModelRun {
                 let (account, key) = names(slot);
                 Command::Extend(ExtendCommand { account, key, token: self.token(slot, token), lease_us, wall_ms })
             }
-            KeyCall::Delete { slot } => {
+            KeyCall::Delete { slot, only_indeterminate } => {
                 let (account, key) = names(slot);
-                Command::DeleteRecord(DeleteRecordCommand { account, key })
+                Command::DeleteRecord(DeleteRecordCommand { account, key, only_indeterminate })
             }
             KeyCall::Settle { slot, content } => {
                 let ((account, key), response) = (names(slot), contents()[content].clone());
@@ -314,7 +319,7 @@ impl ModelRun {
             (_, Reply::Complete(reply)) => matches!(reply, CompleteReply::Fenced | CompleteReply::AlreadyCompleted),
             (_, Reply::Abandon(reply)) => *reply != AbandonReply::Abandoned,
             (_, Reply::Extend(reply)) => matches!(reply, ExtendReply::Fenced | ExtendReply::AlreadyCompleted),
-            (_, Reply::DeleteRecord(reply)) => *reply == DeleteRecordReply::NotFound,
+            (_, Reply::DeleteRecord(reply)) => *reply != DeleteRecordReply::Deleted,
             (_, Reply::SettleRecord(reply)) => !matches!(reply, SettleRecordReply::Completed { .. }),
             (_, Reply::Expire { removed }) => *removed == 0,
             other => panic!("{other:?}"),
@@ -407,7 +412,7 @@ impl ModelRun {
                 let expected = record.and_then(|record| record.replay(fingerprint));
                 is_replayed |= expected.is_some();
                 let (account, key, fingerprint) = (account.clone(), key.clone(), fingerprint.to_owned());
-                let answer = self.shard.run_query(Query::Replay { account, key, fingerprint });
+                let answer = self.shard.run_query(Query::Replay { account, key, fingerprint, bytes_max: None });
                 assert_eq!(codec::encode(&answer), codec::encode(&Answer::Replay(expected)), "byte for byte");
             }
             assert_eq!(completed_response_size(&self.shard.rows, &account, &key).unwrap().is_some(), is_replayed);
@@ -477,7 +482,7 @@ impl ModelRun {
         for _ in 0..=rows.div_ceil(limit) {
             self.entry(stamp);
         }
-        let mut left: BTreeSet<Bytes> = [keys::CLOCK.clone()].into();
+        let mut left: BTreeSet<Bytes> = [keys::CLOCK.clone(), keys::FORMAT.clone()].into();
         left.extend((self.reference.tokens > 0).then(|| keys::TOKENS.clone()));
         for ((of, bare), record) in &self.reference.records {
             assert_eq!(record.state(), RecordState::Indeterminate);

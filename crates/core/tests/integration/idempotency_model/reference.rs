@@ -166,6 +166,10 @@ impl Reference {
                         BeginReply::InProgress { token, lease_remaining_us: remaining_us }
                     };
                 }
+                Stage::Working { lease_end_wall_ms, .. } if begin.on_lease_expiry == OnLeaseExpiry::Hold => {
+                    record.stage = Stage::Indeterminate { lease_end_wall_ms: *lease_end_wall_ms, noted: true };
+                    return BeginReply::Indeterminate;
+                }
                 Stage::Working { .. } => {}
             }
         }
@@ -260,9 +264,16 @@ impl Reference {
     }
 
     pub fn delete(&mut self, delete: &DeleteRecordCommand) -> DeleteRecordReply {
-        match self.records.remove(&name(&delete.account, &delete.key)) {
-            Some(_) => DeleteRecordReply::Deleted,
+        let name = name(&delete.account, &delete.key);
+        match self.records.get(&name).map(Record::state) {
             None => DeleteRecordReply::NotFound,
+            Some(state) if delete.only_indeterminate && state != RecordState::Indeterminate => {
+                DeleteRecordReply::NotIndeterminate(state)
+            }
+            Some(_) => {
+                self.records.remove(&name);
+                DeleteRecordReply::Deleted
+            }
         }
     }
 }

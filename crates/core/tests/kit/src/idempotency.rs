@@ -123,7 +123,11 @@ impl Shard {
     }
 
     pub fn delete(&mut self) -> DeleteRecordReply {
-        match self.apply(Command::DeleteRecord(DeleteRecordCommand { account: account("acme"), key: key("k") })) {
+        match self.apply(Command::DeleteRecord(DeleteRecordCommand {
+            account: account("acme"),
+            key: key("k"),
+            only_indeterminate: false,
+        })) {
             Reply::DeleteRecord(reply) => reply,
             other => panic!("{other:?}"),
         }
@@ -160,7 +164,7 @@ impl Shard {
 
     pub fn replay(&self, fingerprint: &str) -> Option<Replay> {
         let fingerprint = fingerprint.to_owned();
-        match self.run_query(Query::Replay { account: account("acme"), key: key("k"), fingerprint }) {
+        match self.run_query(Query::Replay { account: account("acme"), key: key("k"), fingerprint, bytes_max: None }) {
             Answer::Replay(replay) => replay,
             other => panic!("{other:?}"),
         }

@@ -219,9 +219,9 @@ pub struct KeyedBody {
     /// Refuse requests without an idempotency key. Default: false.
     #[schema(value_type = bool, required = false)]
     required: Field<bool>,
-    /// What happens if the upstream call's outcome is unknown. `hold`: an operator decides, and retries get 409.
-    /// `takeover`: the next retry calls the upstream again, which must tolerate that.
-    #[schema(value_type = String)]
+    /// What happens if the upstream call's outcome is unknown. `hold` (default): an operator decides, and retries get
+    /// 409. `takeover`: the next retry calls the upstream again, which must tolerate that.
+    #[schema(value_type = String, required = false)]
     on_lease_expiry: Field<String>,
     /// The types of events that responses may publish with the header `Onceward-Event`.
     #[schema(value_type = Vec<String>, required = false)]
@@ -230,7 +230,8 @@ pub struct KeyedBody {
     /// but not 502 or 504. 307 and 308 always free the key.
     #[schema(value_type = Vec<u16>, required = false)]
     frees: Field<BoundedList<u64, FREES_MAX>>,
-    /// How long the upstream may take to begin its response, and again for a body that isn't a stream. Default: the
+    /// How long the upstream may take to begin its response, and again for a body that isn't a stream. The client
+    /// then gets 504. With `hold`, the gate still stores a response that comes within ten more minutes. Default: the
     /// route's `timeout_ms`, or 30000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 600_000)]
     timeout_ms: Field<u64>,
@@ -593,10 +594,10 @@ impl GateParser<'_> {
         const ALLOWED: &str = "\"hold\" (a person decides) or \"takeover\" (the API tolerates a repeated call)";
         let keyed = self.validator.object(body, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
-        let on_lease_expiry = match self.required(keyed.on_lease_expiry, &path("on_lease_expiry"), ALLOWED)?.as_str() {
-            "hold" => Some(OnLeaseExpiry::Hold),
-            "takeover" => Some(OnLeaseExpiry::Takeover),
-            other => {
+        let on_lease_expiry = match self.optional(keyed.on_lease_expiry, &path("on_lease_expiry"), ALLOWED).as_deref() {
+            None | Some("hold") => Some(OnLeaseExpiry::Hold),
+            Some("takeover") => Some(OnLeaseExpiry::Takeover),
+            Some(other) => {
                 let message = format!("must be {ALLOWED}, not {:?}", truncate_for_error(other));
                 self.validator.reject(path("on_lease_expiry"), message);
                 None

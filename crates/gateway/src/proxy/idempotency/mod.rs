@@ -14,14 +14,17 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
     response::Response,
 };
-pub use budget::ResponseMemoryBudget;
+pub use budget::{MemoryReservation, ResponseMemoryBudget};
 use bytes::Bytes;
 pub use fingerprint::RequestFingerprints;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
     gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, IdempotencySpec},
-    idempotency::{AbandonCommand, Account, CompleteCommand, CompleteReply, ExtendCommand, Key, Outbox},
+    idempotency::{
+        AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, ExtendCommand,
+        Key, OnLeaseExpiry, Outbox,
+    },
 };
 use onceward_http::{
     bounds::DEADLINE_MS_MAX,
@@ -39,6 +42,7 @@ use super::{
     headers,
     idle_timeout::IdleTimeoutBody,
     leases::LeaseGuard,
+    overtime::{CallTimeout, Overtime},
     upstreams::{UpstreamError, UpstreamTarget, build_request},
 };
 use crate::{
@@ -77,6 +81,7 @@ pub struct IdempotentRequest {
     pub(super) target: UpstreamTarget,
     /// The idle timeout within the upstream's response body.
     pub idle_timeout: Duration,
+    pub(super) overtime: Arc<Overtime>,
     pub request: BufferedRequest,
 }
 
@@ -117,21 +122,30 @@ impl IdempotentRequest {
     /// to the end even after the client has its response or has disconnected.
     pub async fn run(mut self, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
         if faults::active(Fault::CallBeforeBegin) {
-            let _ = self.call_upstream(0, None).await;
+            let _ = self.call_upstream(0, self.request.body.clone(), None).await;
         }
-        let mut begun = self.claim_key().await;
+        let mut is_unclear = false;
+        let mut begun = self.claim_key(&mut is_unclear).await;
         if matches!(begun, Ok(BeginOutcome::FingerprintMismatch)) {
             mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
-            begun = self.claim_key().await;
+            begun = self.claim_key(&mut is_unclear).await;
         }
         // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
         // the client gets its response.
         let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginOutcome::Started { .. })));
         let answer = match begun {
-            Ok(BeginOutcome::Started { token, .. }) => return self.call_and_store(token, lease_guard, client).await,
+            Ok(BeginOutcome::Started { token, .. }) => {
+                // The body counts against the node's budget, so it must not stay for as long as the call does.
+                let body = mem::take(&mut self.request.body);
+                return self.call_and_store(token, body, lease_guard, client).await;
+            }
             Ok(BeginOutcome::Completed(done)) => replay(done.response, &self.request.headers),
-            // `Retired` can't be meant for this call, because an attempt is retired only after its last `begin`.
-            Ok(BeginOutcome::InProgress { .. } | BeginOutcome::Retired) => Err(in_progress_error()),
+            // An attempt is retired only after its last `begin`, and a gate takes replays of any size.
+            Ok(BeginOutcome::InProgress { .. } | BeginOutcome::Retired | BeginOutcome::ReplayTooLarge) => {
+                Err(in_progress_error())
+            }
+            // The key may be indeterminate only because the lease of this attempt's own first try has ended.
+            Ok(BeginOutcome::Indeterminate) if is_unclear => Err(not_called_error()),
             Ok(BeginOutcome::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,
                 "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, \
@@ -144,24 +158,23 @@ impl IdempotentRequest {
             Err(error @ (ServiceError::Unavailable { .. } | ServiceError::NeedsUpgrade { .. })) => {
                 Err(Problem::unavailable(error.to_string()))
             }
-            Err(ServiceError::Unknown) => {
-                let _ = client.send(Err(Problem::unavailable("not applied: the API was not called")));
-                return self.release_key_if_claimed().await;
-            }
+            Err(ServiceError::Unknown) => Err(not_called_error()),
         };
         // Sending fails only if the client has disconnected.
         let _ = client.send(answer);
+        if is_unclear {
+            self.release_key_if_claimed().await;
+        }
     }
 
-    /// Claims the key, retrying if a reply is lost. Returns `ServiceError::Unknown` if at the deadline one of the tries
-    /// may have claimed the key, or may still do so.
-    async fn claim_key(&self) -> Result<BeginOutcome, ServiceError> {
+    /// Claims the key, retrying if a reply is lost. Sets `is_unclear` if one of the tries may have claimed the key
+    /// without saying so, or may still do so. At the deadline, the error is then `ServiceError::Unknown`.
+    async fn claim_key(&self, is_unclear: &mut bool) -> Result<BeginOutcome, ServiceError> {
         let until = Instant::now() + DEADLINE;
-        let mut is_unclear = false;
         loop {
-            match self.gateway.api.service.begin(self.begin_request(RETRY_WAIT_MS)).await {
-                Err(ServiceError::Unknown) => is_unclear = true,
-                Err(ServiceError::Unavailable { .. }) if is_unclear => {}
+            match self.gateway.api.service.begin(self.begin_request()).await {
+                Err(ServiceError::Unknown) => *is_unclear = true,
+                Err(ServiceError::Unavailable { .. }) if *is_unclear => {}
                 answer => return answer,
             }
             if Instant::now() >= until {
@@ -171,7 +184,7 @@ impl IdempotentRequest {
         }
     }
 
-    fn begin_request(&self, wait_ms: u64) -> BeginRequest {
+    fn begin_request(&self) -> BeginRequest {
         BeginRequest {
             account: self.account.clone(),
             key: self.key.clone(),
@@ -180,7 +193,8 @@ impl IdempotentRequest {
             lease_ms: CALL_LEASE_MS,
             on_lease_expiry: self.spec.on_lease_expiry,
             attempt_id: Some(self.attempt.clone()),
-            wait_ms,
+            wait_ms: RETRY_WAIT_MS,
+            replay_bytes_max: None,
             deadline: Instant::now() + DEADLINE,
             request: Some(format!("{} {:.PATH_CHARS_KEPT$}", self.request.method, self.request.uri.path())),
         }
@@ -189,18 +203,22 @@ impl IdempotentRequest {
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
     async fn release_key_if_claimed(&self) {
-        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
-        while Instant::now() < until {
-            match self.gateway.api.service.begin(self.begin_request(0)).await {
-                Ok(BeginOutcome::Started { token, .. }) => return self.release_key(token).await,
-                Ok(_) => return,
-                Err(_) => sleep(RETRY_BACKOFF).await,
-            }
-        }
+        let (account, key, attempt_id) = (self.account.clone(), self.key.clone(), self.attempt.clone());
+        let abandon = AbandonAttemptCommand { account, key, attempt_id };
+        retry_abandon(|deadline| self.gateway.api.service.abandon_attempt(abandon.clone(), deadline)).await;
     }
 
-    async fn call_and_store(&self, token: u64, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
-        let result = match self.with_lease_renewal(token, self.call_upstream(token, lease_guard)).await {
+    async fn call_and_store(
+        &self,
+        token: u64,
+        body: Bytes,
+        lease_guard: Option<LeaseGuard>,
+        mut client: ResponseSender,
+    ) {
+        // After its 504, the client's place is taken by a sender that nobody listens to.
+        let time_out = || drop(mem::replace(&mut client, oneshot::channel().0).send(Err(overtime_error())));
+        let call = self.with_lease_renewal(token, self.call_upstream(token, body, lease_guard));
+        let result = match self.overtime.watch(call, time_out).await {
             Ok(answer) if self.spec.status_releases_key(answer.status.as_u16()) => {
                 self.release_key(token).await;
                 Ok(answer.into())
@@ -230,7 +248,9 @@ impl IdempotentRequest {
     async fn stream_and_store(&self, token: u64, mut answer: BufferedResponse, client: ResponseSender) {
         let (relay, response) = answer.begin_response();
         let _ = client.send(Ok(response));
-        if self.with_lease_renewal(token, answer.relay_stream(&relay)).await.is_err() {
+        let relaying = self.with_lease_renewal(token, answer.relay_stream(&relay));
+        let is_broken = self.overtime.watch(relaying, || relay.abort()).await.is_err();
+        if is_broken || (self.overtime.has_begun() && answer.is_stream()) {
             self.expire_lease(token).await;
             return;
         }
@@ -246,21 +266,23 @@ impl IdempotentRequest {
     async fn call_upstream(
         &self,
         token: u64,
+        body: Bytes,
         lease_guard: Option<LeaseGuard>,
     ) -> Result<BufferedResponse, UpstreamError> {
-        let BufferedRequest { method, uri, headers, body } = &self.request;
+        let BufferedRequest { method, uri, headers, .. } = &self.request;
         let mut headers = headers.clone();
-        let body = lease_guard
-            .as_ref()
-            .and_then(|lease_guard| lease_guard.usage_asked.as_ref())
-            .map_or(body.clone(), |it| it.edit_buffered(body.clone()));
+        let body = match lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.as_ref()) {
+            Some(injector) => injector.edit_buffered(body),
+            None => body,
+        };
         headers.insert(FENCING_TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let request = build_request(method, uri, headers, Body::from(body));
-        let (upstreams, target, idle_timeout) =
-            (self.gateway.upstreams.clone(), self.target.clone(), self.idle_timeout);
+        let timeout = self.call_timeout(Duration::from_millis(self.spec.timeout_ms));
+        let target = UpstreamTarget { timeout: timeout.clone(), ..self.target.clone() };
+        let (upstreams, idle_timeout) = (self.gateway.upstreams.clone(), self.call_timeout(self.idle_timeout));
         let call = async move {
             let response = upstreams.call(&target, request).await?;
             Ok(response.map(|body| IdleTimeoutBody::wrap(Body::new(body), idle_timeout)))
@@ -269,7 +291,15 @@ impl IdempotentRequest {
             Some(lease_guard) => lease_guard.run_call(call).await,
             None => call.await,
         };
-        BufferedResponse::read(response?, self.target.timeout).await
+        BufferedResponse::read(response?, timeout).await
+    }
+
+    /// Returns a timeout for the upstream call. With `takeover` it has no overtime, because a retry can go ahead.
+    fn call_timeout(&self, duration: Duration) -> CallTimeout {
+        match self.spec.on_lease_expiry {
+            OnLeaseExpiry::Hold => CallTimeout::with_overtime(duration, &self.overtime),
+            OnLeaseExpiry::Takeover => duration.into(),
+        }
     }
 
     /// Runs `work`, and renews the key's lease meanwhile.
@@ -309,12 +339,7 @@ impl IdempotentRequest {
         let (account, key) = (self.account.clone(), self.key.clone());
         let retires = self.gateway.api.service.format().supports(Capability::RetiredAttempts);
         let abandon = AbandonCommand { account, key, token, retires };
-        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
-        while self.gateway.api.service.abandon(abandon.clone(), Instant::now() + DEADLINE).await.is_err()
-            && Instant::now() < until
-        {
-            sleep(RETRY_BACKOFF).await;
-        }
+        retry_abandon(|deadline| self.gateway.api.service.abandon(abandon.clone(), deadline)).await;
     }
 
     fn complete_command(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
@@ -352,6 +377,25 @@ impl IdempotentRequest {
         }
         warn!(gate = %self.gate, "the answer of an API could not be stored; its key stays open");
     }
+}
+
+/// Calls `abandon` with a deadline until the shard has replied, or can't take that command.
+async fn retry_abandon<F: Future<Output = Result<AbandonReply, ServiceError>>>(abandon: impl Fn(Instant) -> F) {
+    let until = Instant::now() + WRITE_RETRY_TIMEOUT;
+    while let Err(ServiceError::Unavailable { .. } | ServiceError::Unknown) = abandon(Instant::now() + DEADLINE).await
+        && Instant::now() < until
+    {
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+fn not_called_error() -> Problem {
+    Problem::unavailable("not applied: the API was not called")
+}
+
+fn overtime_error() -> Problem {
+    let detail = "the API behind this gate hasn't answered yet: send the request again with the same Idempotency-Key";
+    Problem::new(Code::OutcomeUnknown, detail)
 }
 
 fn in_progress_error() -> Problem {

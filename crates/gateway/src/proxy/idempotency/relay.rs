@@ -17,6 +17,7 @@ pub struct BodyRelay(UnboundedSender<RelayItem>);
 enum RelayItem {
     Chunk(Bytes),
     Rest(Body),
+    Abort,
 }
 
 struct RelayedBody {
@@ -33,6 +34,11 @@ impl BodyRelay {
     pub fn send(&self, chunk: Bytes) {
         // Sending fails only if the client has disconnected.
         let _ = self.0.send(RelayItem::Chunk(chunk));
+    }
+
+    /// Aborts the client's response after the chunks that were sent so far.
+    pub fn abort(&self) {
+        let _ = self.0.send(RelayItem::Abort);
     }
 
     /// Ends the relayed part. The client then reads `rest` directly.
@@ -56,7 +62,9 @@ impl HttpBody for RelayedBody {
             match ready!(self.relayed.poll_recv(context)) {
                 Some(RelayItem::Chunk(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
                 Some(RelayItem::Rest(rest)) => self.rest = Some(rest),
-                None => return Poll::Ready(Some(Err(axum::Error::new("the response was not stored")))),
+                Some(RelayItem::Abort) | None => {
+                    return Poll::Ready(Some(Err(axum::Error::new("the response was not stored"))));
+                }
             }
         }
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::relay::BodyRelay;
 use crate::{
     bounds::{STORED_HEADER_BYTES_MAX, STREAM_AFTER},
-    proxy::{cors, headers, upstreams::UpstreamError},
+    proxy::{cors, headers, overtime::CallTimeout, upstreams::UpstreamError},
 };
 
 /// The media types that clients read incrementally, as streams.
@@ -37,6 +37,9 @@ const STREAM_MEDIA_TYPES: [&str; 6] = [
 /// A marker header in a stored response whose real body and headers were too large to store. An upstream can't forge
 /// it, because `onceward-` headers are stripped.
 const NOT_STORED_MARKER: &str = "onceward-answer-not-kept";
+/// A marker header in a stored response that has a header value which isn't UTF-8. Each character of its header values
+/// then stands for one byte.
+const LATIN_1_MARKER: &str = "onceward-latin1";
 /// The response headers that are not stored for replay, because they apply to only one client or one moment.
 const UNSTORED_HEADERS: [HeaderName; 7] = [
     header::SET_COOKIE,
@@ -61,7 +64,7 @@ pub struct BufferedResponse {
 impl BufferedResponse {
     /// Buffers the body, unless it turns out to be a stream or too large to store. A body of known length must arrive
     /// within `timeout`.
-    pub async fn read(response: Response, timeout: Duration) -> Result<BufferedResponse, UpstreamError> {
+    pub async fn read(response: Response, timeout: CallTimeout) -> Result<BufferedResponse, UpstreamError> {
         let (head, body) = response.into_parts();
         let length = body.size_hint().exact();
         let (has_length, read) =
@@ -71,11 +74,11 @@ impl BufferedResponse {
         let is_stream = !has_length && STREAM_MEDIA_TYPES.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
         let mut answer = BufferedResponse { status: head.status, headers: head.headers, read, rest: Some(body) };
         if !is_stream {
-            let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
-            match timeout_at(until, answer.read_more(None)).await {
-                Ok(read) => read?,
-                Err(_) if has_length => return Err(UpstreamError::OutcomeUnknown),
-                Err(_) => {}
+            let timeout = if has_length { timeout } else { STREAM_AFTER.into() };
+            tokio::select! {
+                biased;
+                read = answer.read_more(None) => read?,
+                () = timeout.elapse() => if has_length { return Err(UpstreamError::OutcomeUnknown) },
             }
         }
         Ok(answer)
@@ -150,21 +153,26 @@ impl BufferedResponse {
 fn headers_to_store(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> {
     let mut cleaned = headers.clone();
     headers::strip_for_client(&mut cleaned, StatusCode::OK);
-    // Headers that aren't UTF-8 are in Latin-1 (RFC 9110, 5.5).
-    let text = |value: &HeaderValue| match str::from_utf8(value.as_bytes()) {
-        Ok(text) => text.to_owned(),
-        Err(_) => value.as_bytes().iter().map(|byte| char::from(*byte)).collect(),
+    for name in UNSTORED_HEADERS {
+        cleaned.remove(name);
+    }
+    if cleaned.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > STORED_HEADER_BYTES_MAX {
+        return None;
+    }
+    let is_latin_1 = cleaned.values().any(|value| str::from_utf8(value.as_bytes()).is_err());
+    if is_latin_1 {
+        cleaned.insert(LATIN_1_MARKER, HeaderValue::from_static("true"));
+    }
+    let text = |value: &HeaderValue| match is_latin_1 {
+        true => value.as_bytes().iter().map(|byte| char::from(*byte)).collect(),
+        false => String::from_utf8_lossy(value.as_bytes()).into_owned(),
     };
-    let kept = cleaned.keys().filter(|name| !UNSTORED_HEADERS.contains(name)).map(|name| {
+    let kept = cleaned.keys().map(|name| {
         let mut values: Vec<String> = cleaned.get_all(name).iter().map(text).collect();
         let values = if values.len() == 1 { HeaderValues::One(values.remove(0)) } else { HeaderValues::Many(values) };
         (name.as_str().to_owned(), values)
     });
-    let kept: Vec<_> = kept.collect();
-    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    let fits = cleaned.iter().filter(|(name, _)| !UNSTORED_HEADERS.contains(name)).map(bytes).sum::<usize>()
-        <= STORED_HEADER_BYTES_MAX;
-    fits.then_some(kept)
+    Some(kept.collect())
 }
 
 fn build_client_response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
@@ -201,11 +209,16 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
         StoredBody::Binary(bytes) => Body::from(bytes),
     });
     *response.status_mut() = StatusCode::from_u16(stored.status).unwrap_or_default();
+    let is_latin_1 = stored.headers.iter().any(|(name, _)| name == LATIN_1_MARKER);
+    let to_value = |text: &String| match is_latin_1 {
+        true => HeaderValue::from_bytes(&text.chars().map(|char| char as u8).collect::<Vec<u8>>()).ok(),
+        false => HeaderValue::from_bytes(text.as_bytes()).ok(),
+    };
     let headers = response.headers_mut();
     for (name, values) in &stored.headers {
         // An operator may have settled the key with a response whose headers are not valid HTTP.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
-        for value in values.as_slice().iter().filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
+        for value in values.as_slice().iter().filter_map(to_value) {
             headers.append(name.clone(), value);
         }
     }

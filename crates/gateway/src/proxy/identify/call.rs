@@ -30,7 +30,8 @@ pub async fn call_identify(
 ) -> Result<IdentifyResponse, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
-    let target = UpstreamTarget { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
+    let target =
+        UpstreamTarget { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT.into() };
     let (uri, body) =
         (url.parse::<Uri>().map_err(|error| error.to_string())?, json!({ "credential": credential }).to_string());
     let json = HeaderValue::from_static("application/json");

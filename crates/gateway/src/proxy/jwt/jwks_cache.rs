@@ -146,7 +146,8 @@ async fn fetch_key_set(upstreams: &UpstreamClient, url: &str) -> Result<KeySet, 
 async fn get(upstreams: &UpstreamClient, url: &Url) -> Result<UpstreamResponse, String> {
     let origin = url.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
-    let target = UpstreamTarget { servers: vec![server], connect_timeout: FETCH_TIMEOUT, timeout: FETCH_TIMEOUT };
+    let target =
+        UpstreamTarget { servers: vec![server], connect_timeout: FETCH_TIMEOUT, timeout: FETCH_TIMEOUT.into() };
     let uri: Uri = url.as_str().parse().map_err(|_| "the URL is invalid")?;
     let headers = [(header::ACCEPT, "application/jwk-set+json, application/json"), (header::USER_AGENT, USER_AGENT)];
     let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));

@@ -147,6 +147,6 @@ async fn call_upstream(
             kept.extend(frame.into_data());
         }
     };
-    let _ = timeout(target.timeout, reading).await;
+    let _ = timeout(target.timeout.duration, reading).await;
     Ok(Response::from_parts(head, kept))
 }

@@ -22,9 +22,9 @@ use onceward_core::{
     cluster::{Generation, NodeEntry, NodeId, ShardId},
     gates::{GateName, GateSpec, HashSecret},
     idempotency::{
-        AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand, CompleteReply, DeleteRecordCommand,
-        DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, RecordPage, RecordState, RecordView, Replay,
-        Response as Stored, SettleRecordCommand, SettleRecordReply, UnsettledRecord,
+        AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand,
+        CompleteReply, DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, RecordPage,
+        RecordState, RecordView, Replay, Response as Stored, SettleRecordCommand, SettleRecordReply, UnsettledRecord,
     },
     layout::{Layout, LayoutChange, LayoutChangeError},
     limits::{
@@ -336,6 +336,12 @@ impl IdempotencyCalls for FakeService {
         self.call(what, deadline, |script| script.abandon.clone())
     }
 
+    fn abandon_attempt(&self, command: AbandonAttemptCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
+        let AbandonAttemptCommand { account, key, attempt_id } = command;
+        let what = format!("abandon {:?} {:?} of {attempt_id}", account.as_str(), key.as_str());
+        self.call(what, deadline, |script| script.abandon.clone())
+    }
+
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply> {
         let ExtendCommand { account, key, token, lease_us, .. } = command;
         let what = format!("extend {:?} {:?} {token} {}", account.as_str(), key.as_str(), lease_us / 1_000);
@@ -365,8 +371,9 @@ impl IdempotencyCalls for FakeService {
     }
 
     fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply> {
-        let DeleteRecordCommand { account, key } = command;
-        let what = format!("delete {:?} {:?}", account.as_str(), key.as_str());
+        let DeleteRecordCommand { account, key, only_indeterminate } = command;
+        let verb = if only_indeterminate { "release" } else { "delete" };
+        let what = format!("{verb} {:?} {:?}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.delete_record.clone())
     }
 
