@@ -97,8 +97,6 @@ class Nodes:
         self.is_async = is_async
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
         self.is_direct = is_direct
-        #: When a receipt last asked its database whether somebody sweeps.
-        self.sweep_asked_at = -math.inf
         #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
         self.raw_refused_until = -math.inf
         self.doubts = threading.Semaphore(DOUBTS_MAX)

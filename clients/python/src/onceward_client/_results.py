@@ -16,7 +16,6 @@ from uuid import UUID
 
 from ._attempts import Stored, body_of, stored_body
 from ._plain_json import fields_of
-from ._plain_json import plain_json as plain_json
 
 TYPED = "application/vnd.onceward.python+json"
 

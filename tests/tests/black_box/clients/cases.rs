@@ -206,9 +206,9 @@ async fn an_event_is_published_once_with_the_completion(app: &App, node: &ApiCli
     let paid = app.pay("event", "&event=order.paid").await;
     app.pay("event", "&event=order.paid").await;
     app.pay("crashed-event", "&event=order.paid&crash=1").await;
-    // The cluster refuses this type, and the response is stored all the same.
+    // The cluster would refuse this type, so `publish` fails in the handler, and no success lacks its event.
     for _ in 0..2 {
-        app.expect(&app.pay("bad-event", "&event=no*type").await, 201, "");
+        app.expect(&app.pay("bad-event", "&event=no*type").await, 500, "");
     }
     app.expect_charges("bad-event", 1);
     let messages = node.get(&format!("/api/v1/app/{}/msg", app.name)).await.expect_status(200).json();

@@ -30,10 +30,10 @@ async fn every_request_commits_atomically_however_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn python_receipt_either_takes_effect_or_logs_a_warning() {
+async fn python_receipt_takes_effect_or_is_refused_and_needs_no_cron() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_layers.py").await;
-    succeeds(&mut pytest).await;
+    succeeds(pytest.args(["clients/receipts/test_strays.py", "clients/receipts/test_sweeper.py"])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

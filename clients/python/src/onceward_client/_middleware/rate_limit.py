@@ -17,7 +17,7 @@ from .._leases import COST_MAX, Lease, check_length
 from .._limits import Decision, Fields, Limit, check_call_of, decision_of, is_rate, limit_headers, results_of
 from .._multipart import digest
 from .._nodes import Call, Nodes
-from .._results import plain_json
+from .._plain_json import plain_json
 from .._warnings import Warnings
 from . import cors
 from .addresses import address_key
