@@ -131,3 +131,31 @@ impl Drop for LineWriter {
         self.0.changed.notify_one();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::StreamExt;
+    use onceward_http::auth::Caller;
+
+    use super::*;
+    use crate::batches::permits::BatchLimiter;
+
+    #[tokio::test]
+    async fn lines_keep_their_permits_until_their_bytes_are_dropped() {
+        for delay in [Duration::ZERO, 2 * BATCH_FIRST_LINES_DELAY_MAX] {
+            let limiter = BatchLimiter::new(8);
+            let take = || limiter.try_acquire(&Caller::default(), [192, 0, 2, 1].into(), 4);
+            let response = stream_lines(0, (take().unwrap(), None), async move |writer| {
+                tokio::time::sleep(delay).await;
+                (0..4).for_each(|_| writer.write_line(|bytes, _| bytes.extend(b"{}")));
+            });
+            // Like hyper, this drops the body before it has written the bytes.
+            let unwritten = response.await.into_body().into_data_stream().next().await;
+            assert!(take().is_none());
+            drop(unwritten);
+            assert!(take().is_some());
+        }
+    }
+}

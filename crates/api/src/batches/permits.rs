@@ -47,7 +47,7 @@ impl BatchLimiter {
 
     /// Takes `count` permits if the caller's fair share allows it. A caller is identified by the account that its API
     /// token is bound to, or else by its address.
-    fn try_acquire(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<BatchPermit> {
+    pub(super) fn try_acquire(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<BatchPermit> {
         let caller =
             self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(client_network(client)));
         let mut shares = self.shares.lock();

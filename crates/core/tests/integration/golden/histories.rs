@@ -6,7 +6,7 @@ use bytes::Bytes;
 use onceward_core::{
     cluster::ShardId,
     codec,
-    command::Command,
+    command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
     limits::*,
     time::ShardTime,
@@ -75,7 +75,8 @@ impl History {
             self.edit(name);
         }
         let commands = (0..=self.dice.below(2)).map(|_| self.command()).collect();
-        self.hash.update(&codec::encode(&self.shard.apply_all(commands)));
+        let replies = self.apply(commands);
+        self.hash.update(&codec::encode(&replies));
         let peek = PeekQuery { items: self.items(), request_id: self.id(), hold: Some(HoldId(1)) };
         let reply = peek.answer(&self.shard.rows, &mut self.shard.policies, None, ShardTime(self.shard.now + 1));
         self.hash.update(&codec::encode(&reply.unwrap()));
@@ -83,6 +84,17 @@ impl History {
             self.hash.update(key);
             self.hash.update(value);
         }
+    }
+
+    /// Applies an entry. At format 8, the kit would also require a scheduled row for each open period. The release
+    /// lacks some in these histories, and its rows are pinned as they are.
+    fn apply(&mut self, commands: Vec<Command>) -> Vec<Reply> {
+        let shard = &mut self.shard;
+        if Format::load(&shard.rows).unwrap() != Format::EIGHT {
+            return shard.apply_all(commands);
+        }
+        let entry = EntryBatch { stamp: ShardTime(shard.now), commands, term: shard.term };
+        shard.machine.apply(&mut shard.rows, &entry).unwrap()
     }
 
     fn edit(&mut self, name: &str) {
@@ -121,8 +133,8 @@ impl History {
             restorable.extend((to > 1).then_some(1));
         }
         let changes = vec![PolicyChange { name: name.into(), revision: to, policy, restorable }];
-        let reply = self.shard.apply(CopyPolicies { from, to, changes }.into());
-        self.shard.revision += u64::from(reply == onceward_core::command::Reply::CopyPolicies { synced_revision: to });
+        let reply = self.apply(vec![CopyPolicies { from, to, changes }.into()]).remove(0);
+        self.shard.revision += u64::from(reply == Reply::CopyPolicies { synced_revision: to });
     }
 
     fn names(&mut self) -> (String, String) {
