@@ -143,8 +143,8 @@ def proxy(status):
     return lambda call: call.send(status)
 
 
-def shedding(status):
-    return lambda call: call.send(status, f"<html><body><h1>{status}</h1></body></html>", "content-type: text/html")
+def shedding(status, *headers):
+    return lambda call: call.send(status, f"<html><body><h1>{status}</h1></body></html>", "content-type: text/html", *headers)
 
 
 def when(is_chosen, behave, otherwise=node):

@@ -203,6 +203,14 @@ async def a_call_that_is_shed_is_retried(case, world):
     same(sent(server, name), sent(server, name)[:1] * 4)
 
 
+@scenarios(**{f"{name}_{status}": (name, status) for name in ("begin", "complete") for status in (429, 503)})
+async def a_call_on_a_key_does_not_wait_for_a_long_retry_after(case, world):
+    name, status = case
+    server = await world.server(when(the_first(2, name), shedding(status, "retry-after: 600")))
+    same(await world.in_turn(1, "once"), {"done"})
+    same(sent(server, name), sent(server, name)[:1] * 3)
+
+
 @scenarios(with_408=408, with_429=429)
 async def batches_go_on_after_one_is_shed(status, world):
     def kinds(calls):
@@ -252,10 +260,10 @@ async def an_attempt_whose_retry_is_refused_is_abandoned_by_its_id(case, world):
     same((sent(server, "abandon"), len(sent(server, "begin"))), ([abandon_of(sent(server, "begin")[0])], 2))
 
 
-@scenarios(with_408=408, with_429=429)
-async def an_abandon_that_is_shed_is_retried(status, world):
+@scenarios(with_408=shedding(408), with_429=shedding(429), with_a_long_retry_after=shedding(429, "retry-after: 600"))
+async def an_abandon_that_is_shed_is_retried(behave, world):
     begins = when(the_first(1, "begin"), refusing(504, "outcome_unknown"), otherwise=refusing(409, "indeterminate"))
-    others = when(the_first(3, "abandon"), shedding(status))
+    others = when(the_first(3, "abandon"), behave)
     server = await world.server(when(lambda call: requests_of(call, "begin"), begins, otherwise=others))
     assert "done" not in await world.in_turn(1, "once")
     await until(lambda: len(sent(server, "abandon")) > 3)
