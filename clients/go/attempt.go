@@ -17,6 +17,7 @@ type Attempt struct {
 	held         *heldKey
 	loan         *loan
 	stopRenewing func()
+	method, path string
 
 	mu sync.Mutex
 	orders
@@ -27,6 +28,8 @@ type Attempt struct {
 type orders struct {
 	events             []pendingEvent
 	isReleased, isKept bool
+	// isRefusedInside is true if an inner layer with other options has refused the request, so that no handler ran.
+	isRefusedInside bool
 	// isUnclear is true if the status is the middleware's own, because the handler has written none.
 	isUnclear bool
 	failure   error
@@ -145,6 +148,9 @@ func (a *Attempt) finish(response storedResponse) *problem {
 
 // frees returns whether a retry must run the handler again.
 func (a *Attempt) frees(orders orders, status int) bool {
+	if orders.isRefusedInside && status >= 500 {
+		return true
+	}
 	isListed := slices.Contains(a.layer.Frees, status) && !orders.isKept
 	// These redirects tell the client to send the same request, with the same key, to another URL.
 	if orders.isReleased || isListed || status == http.StatusTemporaryRedirect || status == http.StatusPermanentRedirect {

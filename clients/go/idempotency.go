@@ -11,7 +11,8 @@ import (
 // retries. It leaves GET, HEAD, OPTIONS and TRACE alone. It panics if an option is wrong.
 //
 // If a route has two layers, both must find the same account, and their options may differ only in When and Required.
-// Otherwise its requests with a key get 500. The outer layer's When can leave the route out.
+// Otherwise its requests with a key get 500. The outer layer's When can leave the route out. A handler's
+// sub-request with the same context shares its attempt if it meets an equal layer and has no other key.
 //
 // The context of a request with a key is not cancelled when its client hangs up. It keeps its values and its deadline.
 func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http.Handler {
@@ -31,7 +32,7 @@ type keyLayer struct {
 	terms  keyTerms
 	client *Client
 
-	logged struct{ notBegun, txUnused, layersDiffer, flushDeferred recently }
+	logged struct{ notBegun, txUnused, layersDiffer, flushDeferred, bodyInDoubt recently }
 }
 
 func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -79,25 +80,42 @@ func (k *keyLayer) covers(r *http.Request) bool {
 	return k.When == nil || k.When(r)
 }
 
-// serveInside lets a request keep the attempt of an outer layer, if this layer would have begun the same one. Otherwise it
-// frees the key, so that the outer layer never has a response to replay for this route.
+// serveInside serves a request whose context has the attempt of an outer layer. That is the outer layer's own request, or a
+// sub-request of its handler.
 func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Request, next http.Handler) {
-	var differences []string
-	if k.covers(r) {
-		if differences = k.differencesFrom(outer.layer.IdempotencyOptions); k.Account(r) != outer.Account() {
-			differences = append(differences, "Account")
-		}
-	}
-	if len(differences) == 0 {
+	if !k.covers(r) {
 		next.ServeHTTP(w, r)
 		return
 	}
+	differences := k.differencesFrom(outer.layer.IdempotencyOptions)
+	if k.Account(r) != outer.Account() {
+		differences = append(differences, "Account")
+	}
+	key := r.Header.Get(outer.layer.KeyHeader)
+	switch {
+	case len(differences) == 0 && (key == outer.Key() || key == ""):
+		next.ServeHTTP(w, r)
+	case key == outer.Key():
+		k.refuseInside(outer, differences, w, r)
+	default:
+		// The sub-request stands alone. If it is a clone, it has the RequestURI of the outer request.
+		r = r.WithContext(context.WithValue(r.Context(), attemptKey{}, nil))
+		r.RequestURI = r.URL.RequestURI()
+		k.serve(w, r, next)
+	}
+}
+
+// refuseInside fails a request that has the key of an outer layer with other options.
+func (k *keyLayer) refuseInside(outer *Attempt, differences []string, w http.ResponseWriter, r *http.Request) {
 	if k.logged.layersDiffer.isDue(logEvery) {
 		k.client.log().ErrorContext(r.Context(), "onceward: a route has two layers of Idempotency that differ. Give the outer layer "+
 			"a When that leaves the route out", "differences", differences, "method", r.Method, "path", r.URL.Path)
 	}
-	outer.Release()
-	waive(r.Context())
+	// A router may have cut a prefix off the path. Any other request comes from a handler, which may have done work.
+	if r.Method == outer.method && strings.HasSuffix(outer.path, r.URL.Path) {
+		outer.order(func(o *orders) { o.isRefusedInside = true })
+		waive(r.Context())
+	}
 	problemOf(http.StatusInternalServerError, "handler_failed", "not applied: the route has two idempotency layers that differ").reply().send(w)
 }
 
@@ -117,7 +135,7 @@ func (k *keyLayer) begin(r *http.Request) (*Attempt, reply) {
 		const detail = "the first request with this %s was answered, and its answer could not be kept"
 		return nil, problemOf(http.StatusConflict, "answer_not_kept", detail, k.KeyHeader).reply()
 	}
-	return &Attempt{layer: k, held: held, stopRenewing: held.renew(renewMax)}, reply{}
+	return &Attempt{layer: k, held: held, method: r.Method, path: r.URL.Path, stopRenewing: held.renew(renewMax)}, reply{}
 }
 
 func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
@@ -135,17 +153,24 @@ func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
 		return refuse(problemOf(http.StatusUnauthorized, "unauthorized", "the request doesn't say who calls"))
 	}
 
-	body, err := readBody(r, k.MaxBodyBytes)
+	body, state, err := readBody(r, k.MaxBodyBytes)
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return refuse(problemOf(http.StatusRequestEntityTooLarge, "too_large", "with %s, the body may have %d bytes", k.KeyHeader, tooLarge.Limit))
-	} else if errors.Is(err, errBodyGone) {
-		return refuse(k.notBegun(r.Context(), err))
+	} else if state == bodyGone {
+		return refuse(k.notBegun(r.Context(), errBodyGone))
 	} else if err != nil {
 		return refuse(invalid("the body of the request is incomplete"))
 	}
 
 	var own []byte
-	if k.Fingerprint != nil {
+	if state == bodyInDoubt {
+		// No other request has this fingerprint, so none gets this one's response.
+		own = []byte(newID())
+		if k.logged.bodyInDoubt.isDue(logEvery) {
+			k.client.log().WarnContext(r.Context(), "onceward: earlier middleware may have read the body of a request, so its retries get 422: "+
+				bodyAdvice, "method", r.Method, "path", r.URL.Path)
+		}
+	} else if k.Fingerprint != nil {
 		own = k.Fingerprint(parsedCopy(r, body), body)
 	}
 	return claim{k.terms, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, nil

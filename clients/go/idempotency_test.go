@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -197,6 +198,73 @@ func TestAnInnerLayerThatDiffersFreesTheKeyAndFails(t *testing.T) {
 			same(t, []any{true, true}, log.count("["+each.difference+"]") > 0, log.count("a When that") > 0)
 		}
 	}
+}
+
+func TestLayersThatDifferFreeTheKeyBehindAPrefixButNeverOfASuccess(t *testing.T) {
+	client, _ := loggingClient()
+	user := newUser()
+	inner := http.StripPrefix("/api", client.Idempotency(onceward.IdempotencyOptions{Account: user, TTL: time.Hour})(counting()))
+	outer, runs := client.Idempotency(onceward.IdempotencyOptions{Account: user}), counting()
+	same(t, []any{"500 handler_failed", ""}, told(post(serve(t, outer(inner))+"/api/pay", "")), stateOf(user(nil), "k"))
+	url := serve(t, outer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		inner.ServeHTTP(httptest.NewRecorder(), r)
+		runs.ServeHTTP(w, r)
+	})))
+	same(t, []any{"200 1", "200 1"}, told(post(url+"/api/pay", "")), told(post(url+"/api/pay", "")))
+}
+
+func TestASubRequestNeverFreesTheKeyOfItsCaller(t *testing.T) {
+	for _, each := range []struct {
+		ttl               time.Duration
+		method, path, key string
+		subResponses      string
+	}{
+		{time.Hour, "POST", "/refund", "", "200 false 1,200 false 2,"},
+		{time.Hour, "POST", "/refund", "own", "200 true 1,200 true 1,"},
+		{time.Hour, "POST", "/batch", "own", "200 true 1,200 true 1,"},
+		{time.Hour, "POST", "/refund", "k", "500,500,"},
+		{time.Hour, "PUT", "/batch", "k", "500,500,"},
+		{0, "POST", "/refund", "", "200 true 1,200 true 2,"},
+		{0, "POST", "/refund", "own", "200 true 1,200 true 1,"},
+	} {
+		for _, status := range []int{200, 500} {
+			client, _ := loggingClient()
+			user, refunds, batches := newUser(), counting(), counting()
+			inner := client.Idempotency(onceward.IdempotencyOptions{Account: user, TTL: each.ttl})(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				fmt.Fprintf(w, " %t ", onceward.AttemptOf(r.Context()) != nil)
+				refunds.ServeHTTP(w, r)
+			}))
+			url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: user})(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.WriteHeader(status)
+				for range 2 {
+					sub, response := must(http.NewRequestWithContext(r.Context(), each.method, each.path, nil)), httptest.NewRecorder()
+					if each.key != "" {
+						sub.Header.Set("Idempotency-Key", each.key)
+					}
+					inner.ServeHTTP(response, sub)
+					body, _, _ := strings.Cut(response.Body.String(), "{")
+					fmt.Fprintf(w, "%d%s,", response.Code, body)
+				}
+				batches.ServeHTTP(w, r)
+			})))
+			want := fmt.Sprintf("%d %s1", status, each.subResponses)
+			same(t, []any{want, want}, told(post(url+"/batch", "")), told(post(url+"/batch", "")))
+		}
+	}
+}
+
+func TestACompletionDoesNotWaitForALongRetryAfter(t *testing.T) {
+	var wasShed atomic.Bool
+	client := clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if strings.Contains(r.URL.Path, "complete") && !wasShed.Swap(true) {
+			w.Header().Set("Retry-After", "600")
+			w.WriteHeader(http.StatusTooManyRequests)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	}))
+	url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: newUser()})(counting()))
+	same(t, []any{"200 1", true}, told(post(url, "")), wasShed.Load())
 }
 
 func TestKeepOverridesFrees(t *testing.T) {

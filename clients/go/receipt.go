@@ -154,7 +154,7 @@ func (h *heldKey) tellCluster(response storedResponse, unsent sql.NullString) (i
 	if len(completed.refusedEvents) < len(events) {
 		ctx, cancel := context.WithTimeout(h.ctx, h.client.deadline)
 		defer cancel()
-		_, _ = execApart(ctx, h.database, markSent, append(h.rowNames(), unsent, encodeEvents(completed.refusedEvents))...)
+		_, _ = execApart(ctx, h.database, markSentUnlessLocked, append(h.rowNames(), unsent, encodeEvents(completed.refusedEvents))...)
 	}
 	return completed.isResponseKept
 }

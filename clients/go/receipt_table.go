@@ -32,8 +32,10 @@ SELECT $1::text, $2::text, $3::text, $4::text, ` + sqlNow + ` + $5::bigint, $6::
 	storeReceipt = sqlInsert + `ON CONFLICT (scope, account, key)
 DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`
 	markSent = `UPDATE onceward_receipts SET unsent = $5 WHERE ` + sqlNamed + ` AND unsent = $4`
+	// Whoever has locked the row may be frozen. If it fails to mark the events, a later sweep does.
+	markSentUnlessLocked = markSent + ` AND EXISTS (SELECT 1 FROM onceward_receipts WHERE ` + sqlNamed + ` FOR UPDATE SKIP LOCKED)`
 
 	listUnsent = `SELECT scope, account, key, unsent FROM onceward_receipts
 WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`
-	deleteExpired = `DELETE ` + sqlExpired + ` AND (scope, account, key) IN (SELECT scope, account, key ` + sqlExpired + ` LIMIT 1000)`
+	deleteExpired = `DELETE ` + sqlExpired + ` AND (scope, account, key) IN (SELECT scope, account, key ` + sqlExpired + ` LIMIT 1000 FOR UPDATE SKIP LOCKED)`
 )

@@ -47,34 +47,66 @@ func (way transfer) behind(t *testing.T, earlier func(*http.Request)) func(body 
 	}
 }
 
+// opaque hides net/http's reader.
+type opaque struct{ io.ReadCloser }
+
+func wrap(r *http.Request)    { r.Body = opaque{r.Body} }
+func drain(r *http.Request)   { must(io.ReadAll(r.Body)) }
+func restore(r *http.Request) { r.Body = io.NopCloser(bytes.NewReader(must(io.ReadAll(r.Body)))) }
+
 func TestWhatIsLeftOfABodyIsNoFingerprint(t *testing.T) {
 	const payment = `{"amount": 5, "to": "ann"}` + "\n"
-	read := func(count int) func(*http.Request) {
-		return func(r *http.Request) { must(io.ReadFull(r.Body, make([]byte, count))) }
-	}
-	for name, earlier := range map[string]func(*http.Request){
-		"read":    func(r *http.Request) { must(io.ReadAll(r.Body)) },
-		"decoded": func(r *http.Request) { must(0, json.NewDecoder(r.Body).Decode(new(any))) },
-		"wrapped": func(r *http.Request) {
-			r.Body = io.NopCloser(r.Body)
-			read(len(payment) - 1)(r)
-		},
-		"removed": func(r *http.Request) { r.Body = nil },
-		"begun": func(r *http.Request) {
-			r.Body = http.MaxBytesReader(nil, r.Body, 100)
-			read(12)(r)
-		},
+	read := func(r *http.Request, count int) { must(io.ReadFull(r.Body, make([]byte, count))) }
+	// A request is refused if its body was certainly read. Otherwise it runs, and is never replayed.
+	refused, doubted := []any{503, 503}, []any{200, 422}
+	for name, each := range map[string]struct {
+		earlier                   func(*http.Request)
+		withLength, withoutLength []any
+	}{
+		"read":    {drain, refused, refused},
+		"decoded": {func(r *http.Request) { must(0, json.NewDecoder(r.Body).Decode(new(any))) }, refused, refused},
+		"begun":   {func(r *http.Request) { r.Body = http.MaxBytesReader(nil, r.Body, 100); read(r, 12) }, refused, refused},
+		"wrapped": {func(r *http.Request) { r.Body = io.NopCloser(r.Body); read(r, len(payment)-1) }, refused, refused},
+		"hidden":  {func(r *http.Request) { wrap(r); read(r, len(payment)-1) }, refused, doubted},
+		"closed":  {func(r *http.Request) { wrap(r); drain(r); r.Body.Close() }, refused, doubted},
+		"removed": {func(r *http.Request) { r.Body = nil }, refused, doubted},
 	} {
 		for _, way := range transfers {
-			// HTTP/2 has no count of what was read from a body without a length.
-			if name == "begun" && way.isHTTP2 && way.isChunked {
-				continue
-			}
-			if status := way.behind(t, earlier)(payment); status != http.StatusServiceUnavailable {
-				t.Errorf("%s, %+v: got %d", name, way, status)
-			}
+			t.Run(fmt.Sprintf("%s %+v", name, way), func(t *testing.T) {
+				send, want := way.behind(t, each.earlier), each.withLength
+				if way.isChunked {
+					want = each.withoutLength
+				}
+				same(t, want, send(payment, "Content-Type", "application/json"), send(payment, "Content-Type", "application/json"))
+			})
 		}
 	}
+}
+
+func TestAnEmptyBodyIsNeverRefused(t *testing.T) {
+	for name, earlier := range map[string]func(*http.Request){"unread": func(*http.Request) {}, "read": drain, "hidden": wrap, "restored": restore} {
+		for _, way := range transfers {
+			t.Run(fmt.Sprintf("%s %+v", name, way), func(t *testing.T) {
+				plain, typed, retry := way.behind(t, earlier), way.behind(t, earlier), 200
+				if way.isChunked && (name == "hidden" || name == "restored") {
+					retry = 422
+				}
+				same(t, []any{200, 200}, plain(""), plain(""))
+				same(t, []any{200, retry}, typed("", "Content-Type", "application/json"), typed("", "Content-Type", "application/json"))
+			})
+		}
+	}
+}
+
+func TestABodyThatIsShorterThanItsHeaderSaysRunsButIsNotReplayed(t *testing.T) {
+	client, log := loggingClient()
+	constant := func(*http.Request, []byte) []byte { return []byte("same") }
+	app := client.Idempotency(onceward.IdempotencyOptions{Account: newUser(), Fingerprint: constant})(counting())
+	url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Body = io.NopCloser(bytes.NewReader(must(io.ReadAll(r.Body))[1:]))
+		app.ServeHTTP(w, r)
+	}))
+	same(t, []any{"200 1", "422 fingerprint_mismatch", 1}, told(post(url, "15")), told(post(url, "25")), log.count("its retries get 422"))
 }
 
 func TestAParsedFormCountsAndAParsedUploadIsRefused(t *testing.T) {
@@ -98,15 +130,17 @@ func TestABodyThatIsUnreadRestoredOrDecompressedCounts(t *testing.T) {
 	for _, way := range transfers {
 		for _, earlier := range []func(*http.Request){
 			func(*http.Request) {},
-			func(r *http.Request) { r.Body = io.NopCloser(bytes.NewReader(must(io.ReadAll(r.Body)))) },
+			restore,
 			func(r *http.Request) { r.Body = must(gzip.NewReader(r.Body)) },
+			func(r *http.Request) {
+				r.Body = must(gzip.NewReader(r.Body))
+				r.Header.Del("Content-Encoding")
+				r.Header.Del("Content-Length")
+			},
 		} {
 			send := way.behind(t, earlier)
 			pay := func(amount string) int { return send(zipped(amount), "Content-Encoding", "gzip") }
 			same(t, []any{200, 200, 422}, pay("5"), pay("5"), pay("500"))
-		}
-		if !way.isHTTP2 || !way.isChunked {
-			same(t, []any{200}, way.behind(t, func(*http.Request) {})(""))
 		}
 	}
 }

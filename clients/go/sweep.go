@@ -86,7 +86,7 @@ func (c *Client) sweepRow(ctx context.Context, database *sql.DB, row unsentRow, 
 			left = append(left, event)
 		}
 	}
-	_, err = execApart(ctx, database, markSent, row.scope, row.account, row.key, row.unsent, encodeEvents(left))
+	_, err = execApart(ctx, database, markSentUnlessLocked, row.scope, row.account, row.key, row.unsent, encodeEvents(left))
 	return err
 }
 

@@ -36,6 +36,22 @@ def test_an_app_sweeps_without_a_request(postgres, started):
     until(lambda: not database.rows("SELECT 1 FROM onceward_receipts"))
 
 
+def test_a_sweep_skips_the_rows_of_a_frozen_one(postgres, started):
+    database, ref = postgres("golang"), name()
+    for key in ("locked", "open"):
+        unsent = json.dumps([{"eventType": "paid", "eventId": key, "payload": {}}])
+        database.rows(f"INSERT INTO onceward_receipts VALUES ('', '{ref}', '{key} unsent', '-', '{{}}', '{unsent}', 0)")
+        database.rows(f"INSERT INTO onceward_receipts VALUES ('', '{ref}', '{key} expired', '-', '{{}}', NULL, 0)")
+    with database.connect() as frozen, frozen.transaction():
+        frozen.execute("SELECT 1 FROM onceward_receipts WHERE key LIKE 'locked%' FOR UPDATE")
+        app = started(App("golang", database))
+        until(lambda: database.has_waiter() or not database.rows("SELECT 1 FROM onceward_receipts WHERE key LIKE 'open%'"))
+        assert database.rows("SELECT key FROM onceward_receipts ORDER BY key") == [("locked expired",), ("locked unsent",)]
+    app.sweep()
+    until(lambda: not database.rows("SELECT 1 FROM onceward_receipts"))
+    assert messages(ref) == [{}, {}]
+
+
 def test_behind_middleware_for_the_whole_app_a_layer_with_a_receipt_fails(postgres, started, tmp_path):
     app, ref = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"), OUTER="Idempotency-Key")), name()
     assert (app.retry(ref).status_code, record(ref, ref).get("code")) == (500, "not_found")

@@ -53,13 +53,27 @@ func (c *Call) AwaitLastTry() {
 	}
 }
 
-// isFinal returns whether a status ends the call. A balancer sheds load with 408 or 429, so calls on keys, leases and
-// messages retry these. To a check, 429 is a decision.
+// outlastsShedding returns whether the call is on a key, a lease or a message, where giving up can lose work.
+func (c *Call) outlastsShedding() bool {
+	return c.Kind == Lease || strings.HasPrefix(c.Path, "/v1/idempotency") || strings.HasSuffix(c.Path, "/msg")
+}
+
+// isFinal returns whether a status ends the call. A balancer sheds load with 408 or 429. To a check, 429 is a decision.
 func (c *Call) isFinal(status int) bool {
 	if status == http.StatusRequestTimeout || status == http.StatusTooManyRequests {
-		return c.Kind != Lease && !strings.HasPrefix(c.Path, "/v1/idempotency") && !strings.HasSuffix(c.Path, "/msg")
+		return !c.outlastsShedding()
 	}
 	return status < 500
+}
+
+// pauseAfter adds jitter, so that clients that were told the same time don't come back at the same moment.
+func (c *Call) pauseAfter(failed *failure, backoff time.Duration) time.Duration {
+	if !c.outlastsShedding() {
+		return failed.retryAfter + rand.N(max(backoff, failed.retryAfter))
+	}
+	// A balancer's Retry-After can be far longer than its shedding, and than a lease.
+	wait := min(failed.retryAfter, backoffMax/2)
+	return wait + rand.N(min(max(backoff, wait), backoffMax-wait))
 }
 
 // A Response is that of a single call, or one line of the response to a batch.
@@ -123,8 +137,7 @@ func (t *Transport) Do(ctx context.Context, call *Call, deadline time.Duration) 
 		// A node that fails says nothing about the next, so each is tried before the first pause.
 		var pause time.Duration
 		if tries+1 >= len(t.nodes) {
-			// Clients that were told the same time don't come back at the same moment.
-			pause = failed.retryAfter + rand.N(max(backoff, failed.retryAfter))
+			pause = call.pauseAfter(failed, backoff)
 			backoff = min(2*backoff, backoffMax)
 		}
 		if failed.cause == queueFull || pause >= time.Until(end) || !Sleep(limited, pause) {
