@@ -17,7 +17,7 @@ use crate::{
     lock,
     transport::{
         BEGIN, BatchKind, BatchableRequest, CHECK, COMPLETE, CallOptions, NodeChoice, RetryableError, TrafficClass,
-        TransportFailure, TryOutcome,
+        TransportFailure, TryOutcome, outlasts_shedding,
     },
 };
 
@@ -126,7 +126,7 @@ impl Onceward {
             let left =
                 if call.batch_kind().is_some() { self.deadline } else { tries.time_left().saturating_sub(call.wait) };
             let tried = self.try_next_node(&mut last_node, call, left.min(TRY_TIMEOUT));
-            let failed = match self.transport.timeout_after(tries.time_left(), tried).await {
+            let mut failed = match self.transport.timeout_after(tries.time_left(), tried).await {
                 Some(Ok(Ok(answer))) if !answer.is_retryable(call.path) => {
                     call.set_outcome_unknown(was_unclear);
                     return Ok(answer);
@@ -142,6 +142,10 @@ impl Onceward {
                 Some(Err(Overloaded)) => return Err(Error::Unavailable("too many checks are waiting".to_owned())),
                 None => return Err(Error::Unavailable("no answer before the deadline".to_owned())),
             };
+            if outlasts_shedding(call.path) {
+                // A balancer's `Retry-After` can be far longer than its shedding, and than a lease. Jitter doubles this.
+                failed.retry_after = failed.retry_after.min(NODE_BACKOFF_MAX / 2);
+            }
             tries.back_off(failed).await?;
         }
     }

@@ -8,9 +8,9 @@ use std::{
 };
 
 use axum::{
-    body::{Body, Bytes, HttpBody},
+    body::{Body, Bytes},
     extract::{OriginalUri, Request},
-    http::{HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use futures::FutureExt;
@@ -21,6 +21,7 @@ use tracing::{error, warn};
 use super::{
     InnerService, RequestFn,
     admission::{Admission, request_admissions, waive_estimates},
+    body_state::BodyState,
     call_inner,
     events::PendingEvents,
     is_valid_status_code,
@@ -39,7 +40,8 @@ use crate::{
 /// and extensions, but no task-locals of outer layers.
 ///
 /// If a route has two layers, both must find the same account, and their options may differ only in `when` and
-/// `required`. Otherwise its requests with a key get 500. The outer layer's `when` can leave the route out.
+/// `required`. Otherwise its requests with a key get 500. The outer layer's `when` can leave the route out. A handler's
+/// sub-request with the same extensions shares its attempt if it meets an equal layer and has no other key.
 ///
 /// Invalid options cause a panic.
 #[derive(Clone)]
@@ -67,6 +69,8 @@ type FingerprintFn = Arc<dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync>
 pub struct Attempt {
     held: HeldKey,
     layer: Arc<Idempotency>,
+    method: Method,
+    uri: Uri,
     state: Arc<Mutex<AttemptState>>,
 }
 
@@ -75,6 +79,8 @@ struct AttemptState {
     events: PendingEvents,
     has_invalid_event: bool,
     is_released: bool,
+    /// Whether an inner layer with other options has refused the request, so that no handler ran.
+    is_refused_inside: bool,
     has_ended: bool,
 }
 
@@ -216,9 +222,9 @@ impl Idempotency {
         Idempotency { max_body_bytes, ..self }
     }
 
-    /// Lets a request keep the attempt of an outer layer, if this layer would have begun the same one. Otherwise it frees
-    /// the key, so that the outer layer never has a response to replay for this route.
-    fn join_outer_attempt(&self, outer: &Attempt, head: &Parts) -> Result<(), Problem> {
+    /// Returns whether a request keeps the attempt of an outer layer, or is a sub-request that stands alone. It fails if
+    /// the request has the outer layer's key, and this layer would have begun another attempt.
+    fn joins_outer_attempt(&self, outer: &Attempt, head: &Parts) -> Result<bool, Problem> {
         let other = &outer.layer;
         let identity = |layer: &Idempotency| layer.fingerprint.as_ref().map(|of| Arc::as_ptr(of).cast::<()>());
         let options = [
@@ -234,48 +240,62 @@ impl Idempotency {
             ("max_body_bytes", self.max_body_bytes != other.max_body_bytes),
         ];
         let differences: Vec<_> = options.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect();
-        if differences.is_empty() {
-            return Ok(());
+        match head.headers.get(&other.key_header) {
+            None => return Ok(differences.is_empty()),
+            Some(key) if key != outer.key() => return Ok(false),
+            Some(_) if differences.is_empty() => return Ok(true),
+            Some(_) => {}
         }
         error!(
             path = head.uri.path(),
             differences = differences.join(", "),
             "a route has two idempotency layers that differ: give the outer layer a `when` that leaves the route out"
         );
-        outer.release();
+        // A nested router sees only the end of the path. Any other request comes from a handler, which may have done work.
+        let [outer_path, path] = [&outer.uri, &head.uri].map(|uri| uri.path().trim_end_matches('/'));
+        if head.method == outer.method && outer_path.ends_with(path) {
+            outer.state().is_refused_inside = true;
+        }
         let detail = "not applied: the route has two idempotency layers that differ".to_owned();
         Err(Problem { detail, ..Problem::handler_failed() })
     }
 
     pub(super) async fn handle_request(self: Arc<Self>, request: Request, next: InnerService) -> Response {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let outer = request_admissions(&head.extensions);
         let refuse = |problem: Problem| {
             waive_estimates(&outer);
             problem.into_response()
         };
-        let (account, key) = match self.account_and_key(&head) {
+        let (account, key) = match self.account_and_key(&mut head) {
             Ok(Some(names)) => names,
             Ok(None) => return call_inner(next, Request::from_parts(head, body)).await,
             Err(problem) => return refuse(problem),
         };
-        let body = match self.read_body(&head, body).await {
-            Ok(body) => body,
+        let (body, fingerprint) = match self.read_body(&head, body).await {
+            Ok(read) => read,
             Err(problem) => return refuse(problem),
         };
         // The server drops this future if the client disconnects. The task continues, and keeps its slots.
         let onceward = self.onceward.clone();
-        let task = async move { self.run_once(&account, &key, head, body, next, &outer).await.into_response() };
+        let request = Request::from_parts(head, body.into());
+        let task =
+            async move { self.run_once(&account, &key, &fingerprint, request, next, &outer).await.into_response() };
         onceward.run_uncancellable(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
     }
 
     /// Returns the account and the key of a request, or `None` if the layer should just pass it on.
-    fn account_and_key(&self, head: &Parts) -> Result<Option<(String, String)>, Problem> {
+    fn account_and_key(&self, head: &mut Parts) -> Result<Option<(String, String)>, Problem> {
         if head.method.is_safe() || !(self.when)(head) {
             return Ok(None);
         }
         if let Some(outer) = head.extensions.get::<Attempt>() {
-            return self.join_outer_attempt(outer, head).map(|()| None);
+            if self.joins_outer_attempt(outer, head)? {
+                return Ok(None);
+            }
+            // Both belong to the outer request.
+            head.extensions.remove::<Attempt>();
+            head.extensions.insert(OriginalUri(head.uri.clone()));
         }
         let name = &self.key_header;
         let key = match head.headers.get_all(name).iter().collect::<Vec<_>>()[..] {
@@ -296,27 +316,24 @@ impl Idempotency {
         Ok(Some((account.ok_or_else(nobody)?, key.to_owned())))
     }
 
-    /// Reads the whole body. If an outer layer has kept some of it, what is left can be the same for different requests,
-    /// so that is an error.
-    async fn read_body(&self, head: &Parts, body: Body) -> Result<Bytes, Problem> {
-        let headers = &head.headers;
-        let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-        // Nobody knows the size of a chunked body before it is read.
-        let is_emptied = headers.contains_key(header::TRANSFER_ENCODING) && body.size_hint().exact() == Some(0);
-        // A layer that decompresses a body may leave its length as it is.
-        let is_cut = |body: &[u8]| {
-            Some(body.len()) < length && (body.is_empty() || !headers.contains_key(header::CONTENT_ENCODING))
-        };
+    /// Reads the whole body, and returns it with the request's fingerprint.
+    async fn read_body(&self, head: &Parts, body: Body) -> Result<(Bytes, String), Problem> {
+        const ADVICE: &str = "put the idempotency layer outside the one that reads it, or let that pass on the body with \
+                              its Content-Length";
+        let path = head.uri.path();
         match Limited::new(body, self.max_body_bytes).collect().await.map(|body| body.to_bytes()) {
-            Ok(body) if is_emptied || is_cut(&body) => {
-                error!(
-                    path = head.uri.path(),
-                    "the body of the request is gone, or a part of it: put the idempotency layer outside the one that \
-                     reads it, or let that pass on the body with its Content-Length"
-                );
-                Err(Problem::unavailable("the Idempotency-Key can't be checked now"))
-            }
-            Ok(body) => Ok(body),
+            Ok(body) => match BodyState::of(head, &body) {
+                BodyState::Whole => Ok((body.clone(), self.fingerprint_of(head, &body))),
+                BodyState::InDoubt => {
+                    warn!(path, "an outer layer may have read the body of a request, so its retries get 422: {ADVICE}");
+                    // No other request has this fingerprint, so none gets this one's response.
+                    Ok((body, new_id()))
+                }
+                BodyState::Gone => {
+                    error!(path, "the body of the request is gone: {ADVICE}");
+                    Err(Problem::unavailable("the Idempotency-Key can't be checked now"))
+                }
+            },
             Err(error) if error.is::<LengthLimitError>() => {
                 let detail = format!("with an Idempotency-Key, the body may have {} bytes", self.max_body_bytes);
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
@@ -346,12 +363,12 @@ impl Idempotency {
         self: Arc<Self>,
         account: &str,
         key: &str,
-        mut head: Parts,
-        body: Bytes,
+        fingerprint: &str,
+        request: Request,
         next: InnerService,
         outer: &[Arc<Admission>],
     ) -> Result<Response, Problem> {
-        let (fingerprint, attempt_id) = (&self.fingerprint_of(&head, &body), &new_id());
+        let ((mut head, body), attempt_id) = (request.into_parts(), &new_id());
         let &Idempotency { lease, ttl, on_lease_expiry, .. } = &*self;
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.onceward.acquire(&begin, self.wait).await;
@@ -367,12 +384,12 @@ impl Idempotency {
         }
         let held = self.onceward.to_held_key(&begin, answer.token().map_err(|_| begin_refusal_to_problem(&answer))?);
         let mut renewal = held.spawn_lease_renewal(&begin, Some(RENEW_MAX));
-        let attempt = Attempt { held, layer: self.clone(), state: Arc::default() };
+        let (method, uri) = (head.method.clone(), head.uri.clone());
+        let attempt = Attempt { held, layer: self.clone(), method, uri, state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let handled =
-            async { stored_response::capture(call_inner(next, Request::from_parts(head, body.into())).await).await };
+        let handled = async { stored_response::capture(call_inner(next, Request::from_parts(head, body)).await).await };
         let outcome = AssertUnwindSafe(handled).catch_unwind().await;
         renewal.keep_lease();
         let ended = AttemptState { has_ended: true, ..AttemptState::default() };
@@ -407,7 +424,8 @@ impl Idempotency {
         let mut messages = state.events.messages;
         // After these redirects, a client sends the same request with the same key to another target.
         let is_redirect = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
-        let frees = state.is_released || is_redirect || self.frees.contains(&status.as_u16());
+        let is_refused = state.is_refused_inside && status.is_server_error();
+        let frees = state.is_released || is_refused || is_redirect || self.frees.contains(&status.as_u16());
         if (frees || status.is_server_error()) && !std::mem::take(&mut messages).is_empty() {
             warn!(%status, "the events of a request that did not succeed are not published");
         }

@@ -2,6 +2,7 @@
 
 mod address;
 mod admission;
+mod body_state;
 mod checker;
 mod denial_cache;
 mod events;

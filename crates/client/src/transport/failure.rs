@@ -128,16 +128,18 @@ fn parse_retry_after(text: &str) -> Option<Duration> {
     }
 }
 
+/// Returns whether a call is on a key, a lease or a message, where giving up can lose work.
+pub(crate) fn outlasts_shedding(path: &str) -> bool {
+    path.starts_with("/v1/idempotency")
+        || path.ends_with("/msg")
+        || matches!(path, "/v1/limits/extend" | "/v1/limits/settle")
+}
+
 impl Answer {
-    /// Returns whether the call should be retried. A balancer sheds load with 408 or 429, so calls on keys, leases and
-    /// messages retry these. To a check, 429 is a decision.
+    /// Returns whether the call should be retried. A balancer sheds load with 408 or 429. To a check, 429 is a decision.
     pub(crate) fn is_retryable(&self, path: &str) -> bool {
         match self.status {
-            408 | 429 => {
-                path.starts_with("/v1/idempotency")
-                    || path.ends_with("/msg")
-                    || matches!(path, "/v1/limits/extend" | "/v1/limits/settle")
-            }
+            408 | 429 => outlasts_shedding(path),
             status => status >= 500,
         }
     }

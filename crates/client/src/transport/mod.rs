@@ -23,7 +23,7 @@ use std::{
 
 pub(crate) use batch::{BEGIN, BatchKind, CHECK, COMPLETE};
 use failure::FailureCause;
-pub(crate) use failure::{RetryableError, TransportFailure};
+pub(crate) use failure::{RetryableError, TransportFailure, outlasts_shedding};
 use node::Node;
 pub(crate) use node::TrafficClass;
 pub(crate) use queue::{BatchableRequest, NodeChoice, TryOutcome};

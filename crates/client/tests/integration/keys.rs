@@ -9,7 +9,7 @@ use axum::{
     Extension, Json, Router,
     body::{Body, to_bytes},
     extract::Request,
-    http::{HeaderValue, StatusCode},
+    http::{HeaderValue, StatusCode, Version, request::Parts},
     middleware::{Next, from_fn},
     response::{AppendHeaders, Response},
     routing::post,
@@ -61,15 +61,71 @@ async fn inner_layer_that_differs_frees_the_key_and_fails() {
 }
 
 #[tokio::test]
+async fn layers_that_differ_free_the_key_behind_a_prefix() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let nested = Router::new().route("/", post(async || ())).route("/pay", post(async || ()));
+    let app = Router::new().nest("/api", nested.layer(layer(&cluster.url, "bob"))).layer(layer(&cluster.url, "ann"));
+    for path in ["/api", "/api/pay", "/api"] {
+        let request = Request::post(path).header("idempotency-key", "k").body(Body::empty()).unwrap();
+        assert_eq!(app.clone().oneshot(request).await.unwrap().status(), 500, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn sub_request_never_frees_the_key_of_its_caller() {
+    let cluster = FakeCluster::start().await.unwrap();
+    // Each sub-request is sent twice. The outcome has the second one's status, and whether it is a replay.
+    for (differs, method, path, key, status, outcome) in [
+        (true, "POST", "/refund", None, 500, "200 false"),
+        (true, "POST", "/refund", Some("own"), 500, "200 true"),
+        (true, "POST", "/batch", Some("own"), 500, "200 true"),
+        (true, "POST", "/refund", Some("k"), 500, "500 false"),
+        (true, "PUT", "/batch", Some("k"), 500, "500 false"),
+        (true, "POST", "/batch", Some("k"), 200, "500 false"),
+        (false, "POST", "/refund", None, 200, "200 false"),
+        (false, "POST", "/refund", Some("own"), 200, "200 true"),
+    ] {
+        cluster.reset();
+        let outer = layer(&cluster.url, "ann");
+        let inner = if differs { outer.clone().ttl(Duration::from_secs(60)) } else { outer.clone() };
+        let inner = Router::new().fallback(async || ()).layer(inner);
+        let batch = async move |head: Parts| {
+            let mut outcome = String::new();
+            for _ in 0..2 {
+                let mut sub = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
+                if let Some(key) = key {
+                    sub.headers_mut().insert("idempotency-key", HeaderValue::from_static(key));
+                }
+                *sub.extensions_mut() = head.extensions.clone();
+                let got = inner.clone().oneshot(sub).await.unwrap();
+                outcome = format!("{} {}", got.status().as_u16(), got.headers().contains_key("idempotent-replayed"));
+            }
+            (StatusCode::from_u16(status).unwrap(), outcome)
+        };
+        let app = Router::new().fallback(batch).layer(outer);
+        for is_retry in [false, true] {
+            let request = Request::post("/batch").header("idempotency-key", "k").body(Body::empty()).unwrap();
+            let (head, body) = app.clone().oneshot(request).await.unwrap().into_parts();
+            assert_eq!(head.headers.contains_key("idempotent-replayed"), is_retry, "{method} {path} {key:?}");
+            assert_eq!(to_bytes(body, 100).await.unwrap(), outcome, "{method} {path} {key:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
     let (cluster, http) = (FakeCluster::start().await.unwrap(), reqwest::Client::builder().no_proxy().build().unwrap());
-    for (is_chunked, body, bytes_left, status) in [
-        (false, "amount=5", 0, 503),
-        (false, "amount=5", 1, 503),
-        (false, "amount=5", 8, 200),
-        (true, "amount=5", 0, 503),
-        (true, "amount=5", 8, 200),
-        (false, "", 0, 200),
+    let (chunked, form) = (("transfer-encoding", "chunked"), ("content-type", "application/x-www-form-urlencoded"));
+    // A request is refused if its body was certainly read. If it may have been, it runs and is never replayed.
+    for (headers, body, bytes_left, statuses) in [
+        (vec![form], "amount=5", 0, [503, 503]),
+        (vec![form], "amount=5", 1, [200, 422]),
+        (vec![form], "amount=5", 8, [200, 200]),
+        (vec![form, ("content-encoding", "gzip")], "amount=5", 0, [200, 422]),
+        (vec![form, ("content-encoding", "gzip")], "amount=5", 1, [200, 200]),
+        (vec![form, chunked], "amount=5", 0, [200, 422]),
+        (vec![form, chunked], "amount=5", 8, [200, 200]),
+        (vec![form], "", 0, [200, 200]),
     ] {
         let read = move |request: Request, next: Next| async move {
             let (head, body) = request.into_parts();
@@ -77,11 +133,35 @@ async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
             next.run(Request::from_parts(head, bytes.slice(bytes.len() - bytes_left..).into())).await
         };
         let app = Router::new().fallback(async || ()).layer(layer(&cluster.url, "ann")).layer(from_fn(read));
-        let mut request = http.post(serve(app).await).header("idempotency-key", new_id()).body(body);
-        if is_chunked {
-            request = request.header("transfer-encoding", "chunked");
+        let request = http.post(serve(app).await).header("idempotency-key", new_id()).body(body);
+        let request = headers.iter().fold(request, |request, &(name, value)| request.header(name, value));
+        for status in statuses {
+            let response = request.try_clone().unwrap().send().await.unwrap();
+            assert_eq!(response.status(), status, "{headers:?}, {body}, {bytes_left}");
         }
-        assert_eq!(request.send().await.unwrap().status(), status, "{is_chunked}, {body}, {bytes_left}");
+    }
+}
+
+#[tokio::test]
+async fn empty_body_of_unknown_length_runs_and_is_replayed_unless_it_has_a_type() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let app = Router::new().fallback(async || ()).layer(layer(&cluster.url, "ann"));
+    let (chunked, json) = (("transfer-encoding", "chunked"), ("content-type", "application/json"));
+    for (version, headers, retry) in [
+        (Version::HTTP_11, vec![chunked], 200),
+        (Version::HTTP_11, vec![chunked, json], 422),
+        (Version::HTTP_2, vec![], 200),
+        (Version::HTTP_2, vec![json, ("content-length", "0")], 200),
+        (Version::HTTP_2, vec![json], 422),
+    ] {
+        let ((log, _guard), key) = (CapturedLog::for_this_thread(), new_id());
+        for status in [200, retry] {
+            let request = Request::post("/").version(version).header("idempotency-key", &key);
+            let request = headers.iter().fold(request, |request, &(name, value)| request.header(name, value));
+            let response = app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status(), status, "{version:?}, {headers:?}");
+        }
+        assert_eq!(log.lines_with("its retries get 422").is_empty(), retry == 200);
     }
 }
 
@@ -134,7 +214,7 @@ async fn completion_loses_only_the_event_that_a_node_names() {
                 assert_eq!(message["application"], json!({ "name": "ann", "uid": "ann" }));
                 seen.lock().unwrap().push_str(message["eventType"].as_str().unwrap());
             }
-            (StatusCode::from_u16(status).unwrap(), Json(body))
+            (StatusCode::from_u16(status).unwrap(), [("retry-after", "600")], Json(body))
         };
         let node = Router::new().route("/v1/idempotency/complete", post(complete));
         let node = serve(node.fallback(async || (StatusCode::CREATED, r#"{"token": 1}"#))).await;
