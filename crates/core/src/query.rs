@@ -61,7 +61,7 @@ pub enum Query {
         account: Account,
         key: Key,
         fingerprint: String,
-        /// A larger response is not read, and the answer is `None`.
+        /// A larger response is not read, and the answer is [`Answer::ReplayTooLarge`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bytes_max: Option<u32>,
     },
@@ -247,6 +247,7 @@ pub enum Answer {
     Owners(BTreeMap<String, String>),
     Namesakes(limits::OtherGenerations),
     Bans(limits::BansPage),
+    ReplayTooLarge,
 }
 
 compile_codec_here!(Query, Answer);
@@ -309,7 +310,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
         Query::Replay { account, key, fingerprint, bytes_max } => {
-            Answer::Replay(idempotency::find_replay(rows, account, key, fingerprint, *bytes_max)?)
+            idempotency::find_replay(rows, account, key, fingerprint, *bytes_max)?
         }
         Query::HasMovedOn { account, key, token } => {
             Answer::HasMovedOn(idempotency::has_attempt_ended(rows, account, key, *token)?)

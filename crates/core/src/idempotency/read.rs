@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     codec::keys,
+    query::Answer,
     rows::{ReadRows, RowsError, Table, corruption_error, read, read_clock},
     time::ShardTime,
 };
@@ -37,25 +38,24 @@ pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> 
     Ok(Some(view))
 }
 
-/// Returns the stored response if the key is completed, has this fingerprint, and the response is no larger than
-/// `bytes_max`. On `None`, the caller must send its `begin` through the log.
+/// Answers with the stored response if the key is completed and has this fingerprint, unless it exceeds `bytes_max`. On
+/// `None`, the caller must send its `begin` through the log.
 pub(crate) fn find_replay(
     rows: &dyn ReadRows,
     account: &Account,
     key: &Key,
     fingerprint: &str,
     bytes_max: Option<u32>,
-) -> Result<Option<Replay>, RowsError> {
+) -> Result<Answer, RowsError> {
     let now = read_clock(rows)?;
-    let Some((row, record)) = find_record(rows, account, key)? else { return Ok(None) };
-    let fits = |completion: &Completion| bytes_max.is_none_or(|max| completion.response_bytes <= max);
-    match unexpired_completion(&record, now) {
-        Some(completion) if fits(completion) && record.matches_fingerprint(fingerprint) => {
-            let completed_wall_ms = completion.completed_wall_ms;
-            Ok(Some(Replay { response: read_response(rows, &row)?, completed_wall_ms }))
+    let Some((row, record)) = find_record(rows, account, key)? else { return Ok(Answer::Replay(None)) };
+    Ok(match unexpired_completion(&record, now).filter(|_| record.matches_fingerprint(fingerprint)) {
+        Some(completion) if bytes_max.is_some_and(|max| completion.response_bytes > max) => Answer::ReplayTooLarge,
+        Some(&Completion { completed_wall_ms, .. }) => {
+            Answer::Replay(Some(Replay { response: read_response(rows, &row)?, completed_wall_ms }))
         }
-        _ => Ok(None),
-    }
+        None => Answer::Replay(None),
+    })
 }
 
 /// Returns the size of the stored response if this replica has the key as completed. The replica may lag, so this is

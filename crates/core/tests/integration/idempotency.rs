@@ -175,7 +175,10 @@ fn a_replay_above_the_size_that_the_reader_takes_is_not_read() {
     shard.complete(token, response(&"x".repeat(1_000)));
     for (bytes_max, is_read) in [(Some(999), false), (Some(1_100), true), (None, true)] {
         let query = Query::Replay { account: account("acme"), key: key("k"), fingerprint: "f".to_owned(), bytes_max };
-        assert_eq!(shard.run_query(query) != Answer::Replay(None), is_read);
+        assert_eq!(
+            shard.run_query(query),
+            if is_read { Answer::Replay(shard.replay("f")) } else { Answer::ReplayTooLarge }
+        );
     }
 }
 

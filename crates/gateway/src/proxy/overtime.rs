@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use onceward_http::call::attach_permit;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, sleep_until},
@@ -24,12 +26,15 @@ pub struct OvertimeBudget {
     responses: Arc<ResponseMemoryBudget>,
 }
 
-/// The overtime of one call. It begins at the call's first timeout, if the node has capacity then.
+/// The overtime of one call. It begins at the call's first timeout, if the request has been sent and the node has
+/// capacity then.
 pub struct Overtime {
     budget: OvertimeBudget,
     account: String,
     grant: OnceLock<Option<Grant>>,
     begun: CancellationToken,
+    /// The request's body holds a second reference until it is sent.
+    unsent: Arc<()>,
 }
 
 struct Grant {
@@ -52,11 +57,17 @@ impl OvertimeBudget {
 
     pub fn for_call(&self, account: &str) -> Arc<Overtime> {
         let (grant, begun) = (OnceLock::new(), CancellationToken::new());
-        Arc::new(Overtime { budget: self.clone(), account: account.to_owned(), grant, begun })
+        Arc::new(Overtime { budget: self.clone(), account: account.to_owned(), grant, begun, unsent: Arc::default() })
     }
 }
 
 impl Overtime {
+    /// Returns the request's body, which prevents overtime until it is dropped. It counts against the node's budget for
+    /// large bodies, which an upstream that reads nothing would otherwise use up.
+    pub fn require_sent(&self, body: Bytes) -> Bytes {
+        attach_permit(body, self.unsent.clone())
+    }
+
     /// Runs `work`, and calls `on_begin` if the overtime begins meanwhile, or has begun.
     pub async fn watch<T>(&self, work: impl Future<Output = T>, on_begin: impl FnOnce()) -> T {
         let mut work = pin!(work);
@@ -72,9 +83,12 @@ impl Overtime {
         self.begun.is_cancelled()
     }
 
-    /// Begins the overtime unless it has begun, and returns its end. Returns `None` if the node has no capacity.
+    /// Begins the overtime unless it has begun, and returns its end. Returns `None` if the call gets none.
     fn begin(&self) -> Option<Instant> {
         let grant = self.grant.get_or_init(|| {
+            if Arc::strong_count(&self.unsent) > 1 {
+                return None;
+            }
             let _call = self.budget.calls.clone().try_acquire_owned().ok()?;
             let _memory = self.budget.responses.reserve(&self.account)?;
             self.begun.cancel();
@@ -128,6 +142,15 @@ mod tests {
         let took = overtime.watch(time_of(&overtime), || told_after = Some(began.elapsed())).await;
         assert_eq!((told_after, took), (Some(TIMEOUT), TIMEOUT + OVERTIME_MAX));
         assert_eq!(time_of(&overtime).await, TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_whose_body_is_not_sent_gets_no_overtime() {
+        let budget = OvertimeBudget::new(4, ResponseMemoryBudget::new(1 << 30));
+        let [sent, unsent] = ["ann"; 2].map(|account| budget.for_call(account));
+        drop(sent.require_sent(Bytes::from_static(b"{}")));
+        let _body = unsent.require_sent(Bytes::from_static(b"{}"));
+        assert_eq!([time_of(&sent).await, time_of(&unsent).await], [TIMEOUT + OVERTIME_MAX, TIMEOUT]);
     }
 
     #[tokio::test(start_paused = true)]

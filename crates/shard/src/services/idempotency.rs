@@ -211,9 +211,9 @@ impl IdempotencyService {
         let fetch = |bytes| self.fetch_stored_response(shard, command, bytes, replay_bytes_max, deadline);
         let bytes = self.stored_response_size(shard, &command.account, &command.key);
         if bytes.is_some()
-            && let Some(replay) = fetch(bytes).await?
+            && let Some(outcome) = fetch(bytes).await?
         {
-            return Ok(TryBeginOutcome::Answered(BeginOutcome::Completed(replay)));
+            return Ok(TryBeginOutcome::Answered(outcome));
         }
         loop {
             let (outcome, again) = self.router.submit_idempotent(shard, command.clone(), deadline).await;
@@ -227,8 +227,7 @@ impl IdempotencyService {
                 BeginReply::FingerprintMismatch => BeginOutcome::FingerprintMismatch,
                 BeginReply::Retired => BeginOutcome::Retired,
                 BeginReply::Completed => match fetch(None).await? {
-                    Some(replay) => BeginOutcome::Completed(replay),
-                    None if replay_bytes_max.is_some() => BeginOutcome::ReplayTooLarge,
+                    Some(outcome) => outcome,
                     // The record expired or was deleted in between, so the next `begin` will not find it.
                     None if Instant::now() < deadline => continue,
                     None => return Err(NotApplied::DeadlinePassed.into()),
@@ -257,10 +256,13 @@ impl IdempotencyService {
         bytes: Option<u32>,
         bytes_max: Option<u32>,
         deadline: Instant,
-    ) -> Result<Option<Replay>, ServiceError> {
+    ) -> Result<Option<BeginOutcome>, ServiceError> {
         let (account, key, fingerprint) = (command.account.clone(), command.key.clone(), command.fingerprint.clone());
         let query = Query::Replay { account, key, fingerprint, bytes_max };
-        self.query_with_size_permit(shard, &command.account, query, bytes_max.or(bytes), deadline).await
+        Ok(match self.query_with_size_permit(shard, &command.account, query, bytes_max.or(bytes), deadline).await? {
+            Answer::ReplayTooLarge => Some(BeginOutcome::ReplayTooLarge),
+            answer => Option::<Replay>::try_from(answer).ok().flatten().map(BeginOutcome::Completed),
+        })
     }
 
     async fn query_with_size_permit<A: TryFrom<Answer>>(

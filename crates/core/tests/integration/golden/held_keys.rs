@@ -4,7 +4,7 @@ use onceward_core::{
     command::Command,
     format::Format,
     idempotency::{AbandonAttemptCommand, DeleteRecordCommand},
-    query::Query,
+    query::{Answer, Query},
 };
 
 use super::{assert_golden, bytes_of};
@@ -31,6 +31,7 @@ fn format_9_abandons_by_id_releases_keys_and_bounds_replays() {
         ("Release", bytes_of(&release)),
         ("Reply", bytes_of(&shard.apply(release.clone()))),
         ("Replay", bytes_of(&replay)),
+        ("Answer", bytes_of(&Answer::ReplayTooLarge)),
     ];
     assert_golden("format-9/held_keys.hex", &lines.map(|(name, it)| (name.to_owned(), it)));
 }

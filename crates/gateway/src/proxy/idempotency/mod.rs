@@ -203,9 +203,24 @@ impl IdempotentRequest {
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
     async fn release_key_if_claimed(&self) {
+        if !self.gateway.api.service.format().supports(Capability::AbandonedAttempts) {
+            return self.release_key_by_second_begin().await;
+        }
         let (account, key, attempt_id) = (self.account.clone(), self.key.clone(), self.attempt.clone());
         let abandon = AbandonAttemptCommand { account, key, attempt_id };
         retry_abandon(|deadline| self.gateway.api.service.abandon_attempt(abandon.clone(), deadline)).await;
+    }
+
+    /// Until the upgrade to format 9, only a fencing token frees a key. A `begin` with the same attempt id gets it.
+    async fn release_key_by_second_begin(&self) {
+        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
+        while Instant::now() < until {
+            match self.gateway.api.service.begin(BeginRequest { wait_ms: 0, ..self.begin_request() }).await {
+                Ok(BeginOutcome::Started { token, .. }) => return self.release_key(token).await,
+                Ok(_) => return,
+                Err(_) => sleep(RETRY_BACKOFF).await,
+            }
+        }
     }
 
     async fn call_and_store(
@@ -279,7 +294,7 @@ impl IdempotentRequest {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let request = build_request(method, uri, headers, Body::from(body));
+        let request = build_request(method, uri, headers, Body::from(self.overtime.require_sent(body)));
         let timeout = self.call_timeout(Duration::from_millis(self.spec.timeout_ms));
         let target = UpstreamTarget { timeout: timeout.clone(), ..self.target.clone() };
         let (upstreams, idle_timeout) = (self.gateway.upstreams.clone(), self.call_timeout(self.idle_timeout));

@@ -86,6 +86,7 @@ pub struct FakeScript {
     pub extend: Result<ExtendReply, ServiceError>,
     pub record: Result<Option<RecordView>, ServiceError>,
     pub records: Result<RecordPage, ServiceError>,
+    pub format: Format,
     pub delete_record: Result<DeleteRecordReply, ServiceError>,
     pub settle_record: Result<SettleRecordReply, ServiceError>,
     pub created: bool,
@@ -567,7 +568,7 @@ impl ClusterCalls for FakeService {
     }
 
     fn format(&self) -> Format {
-        Format::NEWEST
+        self.0.lock().unwrap().format
     }
 
     fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {
@@ -706,6 +707,7 @@ fn api_with_guard(settings: &Settings, guard: Arc<dyn UrlGuard>) -> TestApi {
         extend: Ok(ExtendReply::Extended(lease())),
         record: Ok(None),
         records: Ok(RecordPage { records: Vec::new(), next: None }),
+        format: Format::NEWEST,
         delete_record: Ok(DeleteRecordReply::Deleted),
         settle_record: Ok(SettleRecordReply::Completed {
             completed_wall_ms: WALL_MS,
