@@ -381,7 +381,8 @@ export interface IdempotencyOptions<R> {
   /**
    * Returns what a retry must repeat, instead of the query and the body: a string, bytes or data for JSON. The method and
    * the path always count. The query and the body do too if it returns nothing, throws, or reads the request's body before it
-   * is parsed. Behind a parser, `body` is the JSON of its result. In Express and Fastify, it is a `Buffer`.
+   * is parsed. For a request with a body, they also count if the result contains `undefined` or NaN, so use `null` for a
+   * field that is left out. `body` is bytes: behind a parser, the JSON of its result. In Express and Fastify, it is a `Buffer`.
    */
   fingerprint?: (request: R, body: Uint8Array) => unknown;
   /** How long the key stays held after this process dies. Default: 30000. */

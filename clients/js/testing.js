@@ -1,10 +1,15 @@
 // A cluster in memory, for the tests of services that use Onceward.
 
 import { FakeNode } from "./src/fake/node.js";
+import { noteFake } from "./src/receipts/sweeper.js";
 
 export class FakeCluster {
   #node = new FakeNode();
   messages = this.#node.messages;
+
+  constructor() {
+    noteFake();
+  }
 
   limit(policy, tokens) {
     const { specs } = this.#node.policies;

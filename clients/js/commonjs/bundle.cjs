@@ -850,7 +850,7 @@ async function within(ms, exchange) {
 }
 __name(within, "within");
 var retryAfterMs = /* @__PURE__ */ __name((header) => Math.max((Number.isNaN(Number(header)) ? Date.parse(header.replace(/( GMT)?$/, " GMT")) - Date.now() : 1e3 * Number(header)) || 0, 0), "retryAfterMs");
-async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clock = clock_node_exports }) {
+async function retry(send3, { deadlineMs, backoffMaxMs, waitMaxMs = Infinity, servers = 1, signal, clock = clock_node_exports }) {
   const { performance: performance3 } = clock;
   const end = performance3.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
@@ -860,7 +860,7 @@ async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clo
     try {
       const { answer: answer2, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
       if (isFinal) return answer2;
-      waitMs = retryAfterMs(answer2.headers.get("retry-after") ?? "");
+      waitMs = Math.min(retryAfterMs(answer2.headers.get("retry-after") ?? ""), waitMaxMs / 2);
       reason = `${answer2.url}: status ${answer2.status}`;
     } catch (error) {
       signal?.throwIfAborted();
@@ -871,7 +871,7 @@ async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clo
     }
     const backoffs = tries + 1 - servers;
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
-    waitMs = backoffs < 0 ? 0 : waitMs + jitterMs;
+    waitMs = backoffs < 0 ? 0 : Math.min(waitMs + jitterMs, waitMaxMs);
     if (performance3.now() + waitMs >= end) throw new Unavailable(reason);
     await sleep(waitMs, signal, clock);
   }
@@ -1659,7 +1659,8 @@ var Nodes = class {
       const answer2 = await this.#tryNode(node, call2, leftMs);
       return { answer: answer2, isFinal: call2.isFinal(answer2.status) };
     }, "send");
-    return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
+    const waitMaxMs = call2.canBeShed ? BACKOFF_MAX_MS : Infinity;
+    return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, waitMaxMs, servers: this.all.length, signal });
   }
   /**
    * Like `ask`, for a check. It travels with the other checks of this client.
@@ -1872,11 +1873,15 @@ function checkOpen(isOpen) {
 __name(checkOpen, "checkOpen");
 function checkStatement(statement, isLent) {
   checkOpen(isLent);
-  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
+  checkWithin(statement);
+}
+__name(checkStatement, "checkStatement");
+function checkWithin(statement) {
+  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement?.text)) {
     throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
   }
 }
-__name(checkStatement, "checkStatement");
+__name(checkWithin, "checkWithin");
 var Pooled = class {
   static {
     __name(this, "Pooled");
@@ -2153,6 +2158,7 @@ END IF; END`;
 var RECEIPTS_MIGRATION = `DO E'${CREATE.replaceAll(";", "\\x3b")}'`;
 var NOW = "extract(epoch FROM statement_timestamp())::bigint";
 var NAMED = "scope = $1 AND account = $2 AND key = $3";
+var MARKED = "scope = names[1] AND account = names[2] AND key = names[3]";
 var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
 var LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
@@ -2162,11 +2168,12 @@ var LOCATE = `SELECT ${LOCATION}`;
 var READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
 var STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
 var OUTCOME = "SELECT txid_status($1::bigint) AS status";
-var MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text)
-  WHERE scope = names[1] AND account = names[2] AND key = names[3] AND onceward_receipts.unsent = mark.unsent`;
+var MARK_SENT = `UPDATE onceward_receipts SET unsent = free.rest FROM (
+  SELECT names, rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text), onceward_receipts AS receipt
+  WHERE ${MARKED} AND receipt.unsent = mark.unsent FOR UPDATE OF receipt SKIP LOCKED) AS free WHERE ${MARKED}`;
 var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
-var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1)
+var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
   SELECT 1 AS one FROM deleted`;
 
 // src/receipts/fences.js
@@ -2174,8 +2181,9 @@ function fence(tx, state) {
   if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
   if (typeof tx?.session?.client?.query === "function") return { lent: fenceDrizzle(tx, state) };
   if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
-  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner);
-  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx);
+  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
+  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
+  else if (tx?.isTransaction) tx.client?.on("query", ({ method, sql }) => method && checkWithin(sql));
   return { lent: tx };
 }
 __name(fence, "fence");
@@ -2197,8 +2205,9 @@ function fencePrisma(tx, state) {
           /** @type {any} */
           start(object)[name](...args)
         );
-        const [nested] = args;
-        if (name === "$transaction" && typeof nested === "function") args[0] = (inner) => nested(watched2(inner));
+        const [first] = args;
+        if (/^\$(query|execute)Raw/.test(String(name))) checkWithin(Array.isArray(first) ? first[0] : first);
+        if (name === "$transaction" && typeof first === "function") args[0] = (inner) => first(watched2(inner));
         const result = value.apply(isOperation(object) ? object : watched2(object), args);
         return isOperation(result) ? watched2(result) : result;
       };
@@ -2242,18 +2251,19 @@ function fenceKysely(tx, state) {
   const executor = tx.getExecutor();
   const provide = executor.withPlugins([]);
   const provideConnection = /* @__PURE__ */ __name((consumer, ...more) => {
-    return provide.provideConnection((connection) => consumer(checked(connection, ["executeQuery", "streamQuery"], () => checkOpen(state.isOpen))), ...more);
+    return provide.provideConnection((connection) => consumer(checked(connection, ["executeQuery", "streamQuery"], ({ sql }) => checkStatement(sql, state.isOpen))), ...more);
   }, "provideConnection");
   const fenced = executor.withConnectionProvider({ provideConnection });
   for (const name of ["provideConnection", "executeQuery", "stream", "withPlugin", "withPlugins", "withPluginAtFront", "withoutPlugins"]) executor[name] = fenced[name].bind(fenced);
 }
 __name(fenceKysely, "fenceKysely");
 var afterTransaction = import_node_async_hooks.AsyncLocalStorage && new import_node_async_hooks.AsyncLocalStorage();
-function fenceTypeOrm(runner) {
+function fenceTypeOrm(runner, state) {
   const { databaseConnection: client, broadcaster, release } = runner;
   const { broadcast } = broadcaster;
   let hasEnded = false;
   runner.databaseConnection = checked(client, ["query"], (statement) => {
+    if (state.isOpen) checkWithin(statement);
     if (statement !== "ROLLBACK") checkOpen(!hasEnded || afterTransaction?.getStore() === runner);
     hasEnded ||= statement === "COMMIT" || statement === "ROLLBACK";
   });
@@ -2263,13 +2273,22 @@ function fenceTypeOrm(runner) {
     return isHeard && afterTransaction ? afterTransaction.run(runner, call2) : call2();
   };
   runner.release = async () => {
-    if (!hasEnded && !runner.isReleased) await runner.databaseConnection.query("ROLLBACK").catch(() => {
+    const isOpen = !hasEnded && !runner.isReleased;
+    hasEnded = true;
+    if (isOpen) await client.query("ROLLBACK").catch(() => {
     });
     return await release.call(runner);
   };
 }
 __name(fenceTypeOrm, "fenceTypeOrm");
-function fenceSequelize(tx) {
+function fenceSequelize(tx, state) {
+  const { connection } = tx;
+  const lent = checked(connection, ["query"], checkWithin);
+  Object.defineProperty(tx, "connection", { get: /* @__PURE__ */ __name(() => state.isOpen && !tx.finished ? lent : connection, "get") });
+  fenceSavepoints(tx);
+}
+__name(fenceSequelize, "fenceSequelize");
+function fenceSavepoints(tx) {
   const push = /* @__PURE__ */ __name((nested) => {
     let finished;
     Object.defineProperty(nested, "finished", {
@@ -2278,12 +2297,12 @@ function fenceSequelize(tx) {
         finished = value;
       }
     });
-    fenceSequelize(nested);
+    fenceSavepoints(nested);
     return Array.prototype.push.call(tx.savepoints, nested);
   }, "push");
   Object.defineProperty(tx.savepoints, "push", { configurable: true, value: push });
 }
-__name(fenceSequelize, "fenceSequelize");
+__name(fenceSavepoints, "fenceSavepoints");
 
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
@@ -2449,11 +2468,11 @@ var SWEEP_EVERY_MS2 = 6e4;
 var TICK_MS = 1e3;
 var WAIT_MAX_MS = 1e4;
 var JOBS_MAX = 1e3;
-var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: false });
+var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: false, hasFake: false });
 var { jobs } = sweeper;
 var logFailure = rareLog("warn");
 function keepSwept(nodes, database, table) {
-  if (!sharesIo) return;
+  if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return;
   const name = table === void 0 ? database : `${nodes.all[0].url} ${table}`;
   const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
   jobs.delete(name);
@@ -2462,6 +2481,10 @@ function keepSwept(nodes, database, table) {
   if (!sweeper.isLooping) void loop();
 }
 __name(keepSwept, "keepSwept");
+function noteFake() {
+  sweeper.hasFake = true;
+}
+__name(noteFake, "noteFake");
 function stopSweeping(nodes) {
   for (const [name, job] of jobs) if (job.nodes === nodes) jobs.delete(name);
 }
@@ -2927,11 +2950,12 @@ __name(reserve, "reserve");
 
 // src/middleware/origins.js
 var origins = shared("origins", /* @__PURE__ */ new WeakMap());
+var keyHeaders = shared("keyHeaders", /* @__PURE__ */ new Set(["idempotency-key"]));
 var originOf = /* @__PURE__ */ __name((request) => origins.get(request) ?? request, "originOf");
 function recognize(request) {
   const current = currentRequest?.getStore();
   if (current === void 0 || current === request || origins.has(request)) return request;
-  const identity = /* @__PURE__ */ __name(({ method, url, headers }) => `${method} ${url} ${headers.get("idempotency-key")}`, "identity");
+  const identity = /* @__PURE__ */ __name(({ method, url, headers }) => JSON.stringify([method, url, ...[...keyHeaders].map((name) => headers.get(name))]), "identity");
   if (identity(current) === identity(request)) origins.set(request, originOf(current));
   return request;
 }
@@ -3156,6 +3180,7 @@ var RunningAttempt = class {
   #timeout;
   #outbox = new Outbox();
   #isReleased = false;
+  #isReleasedOnFailure = false;
   #isKept = false;
   #hasEnded = false;
   /** @type {any} The constructor makes it a getter. */
@@ -3203,6 +3228,10 @@ var RunningAttempt = class {
   release() {
     this.#isReleased = true;
   }
+  /** For the error of an inner layer. If the application catches it and reports a success, that is stored. */
+  releaseOnFailure() {
+    this.#isReleasedOnFailure = true;
+  }
   keep() {
     this.#isKept = true;
   }
@@ -3216,6 +3245,7 @@ var RunningAttempt = class {
   async finish(status, headers, body) {
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
+    if (this.#isReleasedOnFailure && status >= 400) this.release();
     const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
     const didNothing = this.#isReleased || REDIRECTS2.includes(status) || this.#options.frees.includes(status) && !this.#isKept;
     if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
@@ -3319,6 +3349,7 @@ __name(readResult, "readResult");
 
 // src/middleware/fingerprint.js
 var WRITTEN_TYPES = ["Object", "Array", "Map", "Set"].map((name) => `[object ${name}]`);
+var outcomeFor = /* @__PURE__ */ __name((target) => `so the query and the body of ${target.split("?")[0]} count`, "outcomeFor");
 var Fingerprinter = class {
   static {
     __name(this, "Fingerprinter");
@@ -3342,7 +3373,12 @@ var Fingerprinter = class {
    */
   async of(request, incoming, body) {
     const { method, target, header } = incoming;
-    const own = bytesOf(await this.#chosen(request, incoming, body));
+    const chosen = await this.#chosen(request, incoming, body);
+    let own = bytesOf(chosen);
+    if (own && partsOf2(chosen).some(isMissing) && body.length > 0) {
+      this.#log(`fingerprint has returned undefined or NaN for a field, ${outcomeFor(target)}: its second parameter, body, is bytes, so parse it, and use null for a field that is left out`);
+      own = void 0;
+    }
     const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
     return await digest([...head, ...own ? [own] : split(body, header("content-type") ?? "")]);
   }
@@ -3356,7 +3392,7 @@ var Fingerprinter = class {
   async #chosen(request, { target, watchUnparsed }, body) {
     const choose = this.#choose;
     if (choose === void 0) return void 0;
-    const outcome = `so the query and the body of ${target.split("?")[0]} count`;
+    const outcome = outcomeFor(target);
     let hasReadUnparsed = false;
     const unwatch = body.length > 0 ? watchUnparsed(() => hasReadUnparsed = true) : void 0;
     try {
@@ -3399,17 +3435,17 @@ function bytesOf(value) {
   const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
   if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
   const { body = "" } = writeResult(value);
-  checkMembers(value);
   return utf8(body);
 }
 __name(bytesOf, "bytesOf");
-function checkMembers(value) {
-  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return;
+function partsOf2(value) {
+  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return [value];
   const type = Object.prototype.toString.call(value);
   if (!WRITTEN_TYPES.includes(type)) throw new TypeError(`fingerprint must return data for JSON, and the JSON of an ${type.slice(1, -1)} lacks its content`);
-  for (const member of Symbol.iterator in value ? value : Object.values(value)) checkMembers(member);
+  return (Symbol.iterator in value ? [...value] : Object.values(value)).flatMap(partsOf2);
 }
-__name(checkMembers, "checkMembers");
+__name(partsOf2, "partsOf");
+var isMissing = /* @__PURE__ */ __name((part) => part === void 0 || Number.isNaN(part instanceof Date ? part.getTime() : part), "isMissing");
 var isPlain = /* @__PURE__ */ __name((value) => [void 0, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name), "isPlain");
 
 // src/middleware/options.js
@@ -3484,6 +3520,7 @@ var Keeper = class {
   #options;
   #fingerprinter;
   #log = rareLog("error");
+  #hasSeenRequest = false;
   /**
    * @param {Onceward} onceward
    * @param {IdempotencyOptions<R> & ReceiptOptions} options
@@ -3498,6 +3535,7 @@ var Keeper = class {
     checkScope(scope);
     if (!(typeof keyHeader === "string" && /^[a-z\d-]+$/i.test(keyHeader))) throw new TypeError('keyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key"');
     this.keyHeader = keyHeader.toLowerCase();
+    keyHeaders.add(this.keyHeader);
     if (!isStatusList(frees)) throw new TypeError("frees must be a list of statuses, like [401, 429]");
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
@@ -3509,7 +3547,6 @@ var Keeper = class {
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 36e5)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1e3 && ttlMs <= 31536e6)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
     this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
-    if (options.database) keepSwept(this.#nodes, options.database);
   }
   /**
    * Returns the attempt if the handler is to run under a key, and `undefined` if the middleware leaves the request
@@ -3519,6 +3556,8 @@ var Keeper = class {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   begin(request, incoming) {
+    if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
+    this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then((outcome) => {
       if (outcome instanceof Reply) waive(request);
       return outcome;
@@ -3544,7 +3583,7 @@ var Keeper = class {
     try {
       return void await this.#checkAgainst(outer, request, incoming);
     } catch (error) {
-      outer.release();
+      outer.releaseOnFailure();
       waive(request);
       throw error;
     }
@@ -5334,6 +5373,9 @@ var FakeCluster = class {
   }
   #node = new FakeNode();
   messages = this.#node.messages;
+  constructor() {
+    noteFake();
+  }
   limit(policy, tokens) {
     const { specs } = this.#node.policies;
     specs.set(policy, { ...specs.get(policy), burst: tokens });

@@ -141,7 +141,9 @@ export class Nodes {
       const answer = await this.#tryNode(node, call, leftMs);
       return { answer, isFinal: call.isFinal(answer.status) };
     };
-    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
+    // A key's lease may end before the pause that a proxy asks for.
+    const waitMaxMs = call.canBeShed ? BACKOFF_MAX_MS : Infinity;
+    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, waitMaxMs, servers: this.all.length, signal });
   }
 
   /**

@@ -54,13 +54,14 @@ const retryAfterMs = (header) => Math.max((Number.isNaN(Number(header)) ? Date.p
 
 /**
  * Calls `send` with the number of the try and the time that is left, until a response is final. Each of the `servers`
- * is tried once before the first backoff: one that fails says nothing about the next.
+ * is tried once before the first backoff: one that fails says nothing about the next. No wait is longer than
+ * `waitMaxMs`, whatever `Retry-After` says.
  * @template {{ url: string, status: number, headers: Headers }} T
  * @param {(tries: number, leftMs: number) => Promise<{ answer: T, isFinal: boolean }>} send
- * @param {{ deadlineMs: number, backoffMaxMs: number, servers?: number, signal?: AbortSignal | null, clock?: Clock }} options
+ * @param {{ deadlineMs: number, backoffMaxMs: number, waitMaxMs?: number, servers?: number, signal?: AbortSignal | null, clock?: Clock }} options
  * @returns {Promise<T>}
  */
-export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signal, clock = realClock }) {
+export async function retry(send, { deadlineMs, backoffMaxMs, waitMaxMs = Infinity, servers = 1, signal, clock = realClock }) {
   const { performance } = clock;
   const end = performance.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
@@ -70,7 +71,8 @@ export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signa
     try {
       const { answer, isFinal } = await send(tries, Math.max(end - performance.now(), 1));
       if (isFinal) return answer;
-      waitMs = retryAfterMs(answer.headers.get("retry-after") ?? "");
+      // The other half is left for the jitter.
+      waitMs = Math.min(retryAfterMs(answer.headers.get("retry-after") ?? ""), waitMaxMs / 2);
       reason = `${answer.url}: status ${answer.status}`;
     } catch (error) {
       signal?.throwIfAborted();
@@ -79,7 +81,7 @@ export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signa
     const backoffs = tries + 1 - servers;
     // Clients that were told the same time don't come back at the same moment.
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
-    waitMs = backoffs < 0 ? 0 : waitMs + jitterMs;
+    waitMs = backoffs < 0 ? 0 : Math.min(waitMs + jitterMs, waitMaxMs);
     if (performance.now() + waitMs >= end) throw new Unavailable(reason);
     await sleep(waitMs, signal, clock);
   }

@@ -84,16 +84,16 @@ test("if the function throws, the whole body counts and the handler answers", as
 /** In each of these, `fingerprint` asks the framework for a body that it has not parsed yet. */
 const EARLY = {
   Express: (run) => SERVERS["Express, before its parser"]({ account, fingerprint: (request) => [request.query, { ...request.body, traceId: null }] }, run),
-  "Express, for a later parser's rawBody": (run) => SERVERS["Express, before its parser"]({ account, fingerprint: (request) => [request.rawBody] }, run),
+  "Express, for a later parser's rawBody": (run) => SERVERS["Express, before its parser"]({ account, fingerprint: (request) => [request.rawBody ?? ""] }, run),
   async Fastify(run) {
-    const onRequest = forFastify.idempotency(fake(), { account, fingerprint: (request) => [request.body?.amount] });
+    const onRequest = forFastify.idempotency(fake(), { account, fingerprint: (request) => request.body ?? {} });
     return (await Fastify().post("/", { onRequest }, async ({ body }) => run(body)).ready()).server;
   },
   Hono(run) {
     const keys = forHono.idempotency(fake(), { account, fingerprint: (context) => ({ ...context.req.valid("json") }) });
     return createAdaptorServer(new Hono().post("/", keys, validator("json", (json) => json), (context) => context.text(run(context.req.valid("json")))));
   },
-  fetch: (run) => SERVERS.fetch({ account, fingerprint: (request) => [request.body.amount] }, run),
+  fetch: (run) => SERVERS.fetch({ account, fingerprint: (request) => [request.body.amount ?? null] }, run),
 };
 const paying = (amount) => ({ method: "POST", headers: { "idempotency-key": "k", "content-type": "application/json" }, body: JSON.stringify({ amount }) });
 
@@ -106,6 +106,27 @@ for (const [name, serverOf] of Object.entries(EARLY)) {
     assert.match(lines.join(), /isn't parsed yet/);
   });
 }
+
+for (const [name, serverOf] of Object.entries(SERVERS)) {
+  test(`${name}: a result with a field that wasn't found takes no payment for another`, async (t) => {
+    const lines = logged(t);
+    for (const resultOf of [(amount) => ({ amount }), (amount) => [1, { deep: [amount] }], Number, (amount) => [new Map([[1, 2 * amount]])], (amount) => [new Date(amount)]]) {
+      const [url, statuses] = [await listen(t, await serverOf({ account, fingerprint: (_, body) => resultOf(body.amount) }, () => "paid")), []];
+      for (const amount of [5, 5, 500]) statuses.push((await fetch(url, paying(amount))).status);
+      assert.deepEqual(statuses, [200, 200, 422], `${resultOf}`);
+      assert.match(lines.splice(0).join(), /body, is bytes.* null for a field that is left out/);
+    }
+  });
+}
+
+test("null is a field that is left out, and so is undefined without a body", async (t) => {
+  const lines = logged(t);
+  for (const [left, body] of [[null, "{}"], [undefined, undefined]]) {
+    const url = await listen(t, SERVERS.fetch({ account, fingerprint: () => ({ left }) }, () => "paid"));
+    for (const trace of [1, 2]) assert.equal((await fetch(`${url}?trace=${trace}`, { ...paying(), body })).status, 200);
+  }
+  assert.deepEqual(lines, []);
+});
 
 test("behind its parser, a function may read the framework's body", async (t) => {
   const [rest, run] = [({ amount }) => [amount], () => "paid"];

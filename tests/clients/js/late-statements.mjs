@@ -53,6 +53,16 @@ const WRITERS = {
   }),
 };
 
+/** A nested transaction would release the savepoint of the test, so that stays in the outer one. */
+const inNested = (nest) => ({ run }) => [(tx, text) => (text.includes("SAVEPOINT") ? run(tx, text) : nest(tx, (inner) => run(inner, text)))];
+/** Further ways to send raw SQL. */
+const OTHER_RUNNERS = {
+  prisma: () => [(tx, text) => tx.$executeRaw(Object.assign([text], { raw: [text] }))],
+  knex: inNested((tx, work) => tx.transaction(work)),
+  typeorm: inNested((tx, work) => tx.transaction(work)),
+  sequelize: inNested((tx, work) => tx.sequelize.transaction({ transaction: tx }, work)),
+};
+
 const CALLERS = {
   once: (database, key, work) => onceward.once("late", key, work, { database }),
   middleware(database, key, work) {
@@ -63,6 +73,20 @@ const CALLERS = {
 
 for (const [kind, writersOf] of Object.entries(WRITERS)) {
   const orm = kind === "pool" ? { database: newPool() } : await orms[kind]();
+  test(`${kind} refuses raw SQL that would end the transaction`, async (t) => {
+    logged(t);
+    const runners = [orm.run ?? ((tx, text) => tx.query(text)), ...(OTHER_RUNNERS[kind]?.(orm) ?? [])];
+    for (const [run, statement] of runners.flatMap((run) => ["ROLLBACK", " rollback;", "commit", "END", "ABORT"].map((statement) => [run, statement]))) {
+      const ref = randomUUID();
+      async function work(tx) {
+        await assert.rejects(async () => run(tx, statement), (error) => /the receipt begins and ends/.test(`${error} ${error.cause}`));
+        for (const text of ["SAVEPOINT own", INSERT(ref), "ROLLBACK TO SAVEPOINT own", INSERT(ref)]) await run(tx, text);
+      }
+      await CALLERS.once(orm.database, ref, work);
+      assert.equal((await pool.query("SELECT FROM payments JOIN onceward_receipts USING (written_in) WHERE ref = $1 AND key = ref", [ref])).rowCount, 1);
+    }
+  });
+
   for (const [how, writerOf] of Object.entries(writersOf(orm))) {
     test(`${kind} sends no late statement of ${how}`, async (t) => {
       logged(t);

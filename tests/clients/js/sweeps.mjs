@@ -8,6 +8,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/fetch";
+import { FakeCluster } from "onceward-client/testing";
 import { newPool } from "./apps/manual.mjs";
 import { knex } from "./apps/orms.mjs";
 import { logged, nodes, waitUntil } from "./kit.mjs";
@@ -29,6 +30,9 @@ async function crash(schema = "public") {
   await pool.query(`INSERT INTO ${schema}.onceward_receipts VALUES ('', $1, 'k', '', '{}', '[{"eventType": "paid", "eventId": "1", "payload": {}}]', 9e9)`, [account]);
   return account;
 }
+
+/** Sends a request that needs no receipt through new middleware. */
+const visit = (onceward, database) => idempotency(onceward, { account: String, database })(() => new Response())(new Request("http://app"));
 
 const tenant = new AsyncLocalStorage();
 const ofTenant = (work) => db.transaction(async (tx) => {
@@ -55,9 +59,9 @@ function clockOf(t) {
   };
 }
 
-test("middleware sweeps without any request, again each minute, and after an outage of its database", async (t) => {
+test("middleware sweeps from its first request on, again each minute, and after an outage of its database", async (t) => {
   const [lines, skipMinutesUntil, first] = [logged(t), clockOf(t), await crash()];
-  idempotency(client(t), { account: String, database: pool });
+  await visit(client(t), pool);
   await waitUntil(() => events(first));
   await waitUntil(async () => (await pool.query("SELECT FROM onceward_receipts WHERE unsent IS NOT NULL")).rowCount === 0);
   await pool.query("ALTER TABLE onceward_receipts RENAME TO away");
@@ -73,7 +77,7 @@ test("each tenant's schema is swept once a receipt has used it, until close", as
   const [ofClosed, unused, ...used] = await Promise.all(schemas.map(crash));
   const pay = (own, schema) => tenant.run({ schema }, () => own.once(randomUUID(), "k", (tx) => void tx, { database: ofTenant }));
   await tenant.run({ schema: schemas[0] }, () => closed.once(randomUUID(), "k", (tx) => void (tx && closed.close()), { database: ofTenant }));
-  idempotency(onceward, { account: String, database: ofTenant });
+  await visit(onceward, ofTenant);
   for (const schema of schemas.slice(2)) await pay(onceward, schema);
   for (const account of used) await waitUntil(() => events(account));
   assert.deepEqual([await events(ofClosed), await events(unused), lines], [0, 0, []]);
@@ -98,8 +102,40 @@ test("events that a completion can't publish stay in the receipt, and the respon
   }
 });
 
+test("a sweep waits for no row that a frozen one has locked", async (t) => {
+  const [schema, frozen] = [await newSchema(), await pool.connect()];
+  t.after(() => frozen.release(true));
+  const [locked, free] = [await crash(schema), await crash(schema)];
+  await pool.query(`INSERT INTO ${schema}.onceward_receipts VALUES ('', '${locked}', 'old', '', '{}', NULL, 0), ('', '${free}', 'old', '', '{}', NULL, 0)`);
+  await frozen.query(`BEGIN; UPDATE ${schema}.onceward_receipts SET unsent = NULL WHERE account = '${locked}'`);
+  const impatient = (work) => ofTenant(async (tx, sql) => (await tx.raw("SET LOCAL lock_timeout = 1000"), work(tx, sql)));
+  await tenant.run({ schema }, () => client(t).sweep(impatient));
+  const left = async (account) => (await pool.query(`SELECT key, unsent IS NULL AS sent FROM ${schema}.onceward_receipts WHERE account = $1 ORDER BY key`, [account])).rows;
+  assert.deepEqual([await left(free), (await left(locked)).length], [[{ key: "k", sent: true }], 2]);
+});
+
 test("the sweep keeps no process alive", () => {
-  const code = `import { Onceward } from "onceward-client"; import { idempotency } from "onceward-client/fetch";
-    idempotency(new Onceward("http://127.0.0.1:2"), { account: String, database: () => Promise.reject(new Error()) });`;
-  execFileSync(process.execPath, ["--input-type=module", "--eval", code], { timeout: 60_000 });
+  // Knex never closes its last connections by itself. The script lasts long enough for a sweep.
+  for (const [use, end] of [["", ""], ['await handler(new Request("http://app"))', "await orm.destroy()"]]) {
+    const code = `import knex from "knex"; import { Onceward } from "onceward-client"; import { idempotency } from "onceward-client/fetch";
+      const orm = knex({ client: "pg", connection: process.env.DATABASE_URL });
+      const database = (work) => orm.transaction((tx) => work(tx, async (parts, ...values) => (await tx.raw(parts.join("?"), values)).rows));
+      const handler = idempotency(new Onceward("${nodes[0]}"), { account: String, database })(() => new Response());
+      ${use}; await new Promise((resolve) => setTimeout(resolve, 3_000)); ${end}`;
+    execFileSync(process.execPath, ["--input-type=module", "--eval", code], { timeout: 30_000 });
+  }
+});
+
+// It comes last, because a process remembers that it has made a fake.
+test("a fake cluster gets no events of the table", async (t) => {
+  const [cluster, ofFake, ofReal] = [new FakeCluster(), await newSchema(), await newSchema()];
+  const [, account] = [await crash(ofFake), await crash(ofReal)];
+  for (const fetch of [cluster.fetch, (...args) => cluster.fetch(...args)]) {
+    const onceward = client(t, { fetch });
+    await tenant.run({ schema: ofFake }, () => visit(onceward, ofTenant).then(() => onceward.once("ann", randomUUID(), (tx) => void tx, { database: ofTenant })));
+  }
+  // Tables are swept in turn, so this one comes after the fake's.
+  await tenant.run({ schema: ofReal }, () => client(t).once(account, "other", (tx) => void tx, { database: ofTenant }));
+  await waitUntil(() => events(account));
+  assert.deepEqual([...cluster.messages], []);
 });

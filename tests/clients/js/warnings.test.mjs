@@ -63,6 +63,27 @@ test("the error of an inner layer names the differences and when", async () => {
   await assert.rejects(handler(new Request("http://app/pay", posting("a"))), /POST \/pay .* differ in account, waitMs: .* when/);
 });
 
+test("a success is stored although the handler has caught the error of an inner layer", async () => {
+  const [onceward, runs] = [fake(), []];
+  const inner = idempotency(onceward, { account: () => "bob" })(assert.fail);
+  const handler = idempotency(onceward, { account: ann })(async (request) => (runs.push(await inner(request).catch(() => "caught")), new Response()));
+  for (const key of ["a", "a"]) assert.equal((await handler(new Request("http://app", posting(key)))).status, 200);
+  assert.deepEqual(runs, ["caught"]);
+});
+
+test("a request that the handler makes with another method, path or key has its own attempt", async () => {
+  for (const keyHeader of ["Idempotency-Key", "X-Own-Key"]) {
+    const requestOf = ({ method = "POST", path = "/", key = "a" }) => new Request(`http://app${path}`, { method, headers: { [keyHeader]: key } });
+    for (const change of [{ method: "PUT" }, { path: "/other" }, { key: "b" }]) {
+      const [onceward, runs] = [fake(), []];
+      const inner = idempotency(onceward, { account: () => "bob", keyHeader })((request) => (runs.push(attemptOf(request).account), new Response()));
+      const handler = idempotency(onceward, { account: ann, keyHeader })((request) => (runs.push(attemptOf(request).account), inner(requestOf(change))));
+      for (const request of [requestOf({}), requestOf({})]) assert.equal((await handler(request)).status, 200);
+      assert.deepEqual(runs, ["ann", "bob"]);
+    }
+  }
+});
+
 test("keep() stores a status that would free the key", async () => {
   for (const [keeps, expected] of [[true, 1], [false, 2]]) {
     let runs = 0;

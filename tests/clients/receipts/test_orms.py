@@ -14,8 +14,8 @@ from test_requests import DROP, assert_paid_once, assert_unpaid, forget, threads
 def test_an_orm_commits_all_or_nothing(kind, postgres, started):
     app = started(App(kind, postgres(kind)))
     failures = [({"then": "raise"}, 500), ({"status": 402}, 402), ({"status": 500}, 500)]
-    # Drizzle's COMMIT is refused before it is sent.
-    failures += [({"sql": "COMMIT"} if kind == "drizzle" else {"then": "commit"}, 500)]
+    # The first is refused before it is sent, and the second by the database.
+    failures += [({"sql": "COMMIT"}, 500), ({"then": "commit"}, 500)]
     failures += [({"sql": at_commit(f"SELECT fail({code})")}, status) for code, status in [(23514, 500), (40001, 409)]]
     failures += [({"sql": at_commit(DROP)}, 504), ({"sql": "SELECT fail(40001)"}, 409 if kind in ("drizzle", "kysely") else 500)]
     failures += [({"then": "raise", "status": 303}, 500)] if kind == "drizzle" else []
@@ -36,7 +36,7 @@ def test_an_orm_commits_all_or_nothing(kind, postgres, started):
     app.database.rows(f"UPDATE onceward_receipts SET unsent = '{event}', expires_at = 0 WHERE key = '{ref}'")
     # The sweep in the background may come first.
     assert (app.sweep()["refused"], len(messages(ref))) == (0, 2)
-    assert app.database.rows(f"SELECT 1 FROM onceward_receipts WHERE key = '{ref}'") == []
+    until(lambda: not app.database.rows(f"SELECT 1 FROM onceward_receipts WHERE key = '{ref}'"))
 
 
 @pytest.mark.parametrize("kind", IN_NODE)

@@ -45,6 +45,7 @@ export class RunningAttempt {
   #timeout;
   #outbox = new Outbox();
   #isReleased = false;
+  #isReleasedOnFailure = false;
   #isKept = false;
   #hasEnded = false;
   /** @type {any} The constructor makes it a getter. */
@@ -99,6 +100,11 @@ export class RunningAttempt {
     this.#isReleased = true;
   }
 
+  /** For the error of an inner layer. If the application catches it and reports a success, that is stored. */
+  releaseOnFailure() {
+    this.#isReleasedOnFailure = true;
+  }
+
   keep() {
     this.#isKept = true;
   }
@@ -113,6 +119,7 @@ export class RunningAttempt {
   async finish(status, headers, body) {
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
+    if (this.#isReleasedOnFailure && status >= 400) this.release();
     // Frameworks turn exceptions into responses, and half of the work may be done by then.
     const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
     const didNothing = this.#isReleased || REDIRECTS.includes(status) || (this.#options.frees.includes(status) && !this.#isKept);

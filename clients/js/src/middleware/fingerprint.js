@@ -13,6 +13,9 @@ import { rareLog } from "./log.js";
 /** The objects whose content `writeResult` covers, beside bytes and those with `toJSON`. */
 const WRITTEN_TYPES = ["Object", "Array", "Map", "Set"].map((name) => `[object ${name}]`);
 
+/** @type {(target: string) => string} */
+const outcomeFor = (target) => `so the query and the body of ${target.split("?")[0]} count`;
+
 /** @template R The framework's request. */
 export class Fingerprinter {
   #scope;
@@ -36,7 +39,12 @@ export class Fingerprinter {
    */
   async of(request, incoming, body) {
     const { method, target, header } = incoming;
-    const own = bytesOf(await this.#chosen(request, incoming, body));
+    const chosen = await this.#chosen(request, incoming, body);
+    let own = bytesOf(chosen);
+    if (own && partsOf(chosen).some(isMissing) && body.length > 0) {
+      this.#log(`fingerprint has returned undefined or NaN for a field, ${outcomeFor(target)}: its second parameter, body, is bytes, so parse it, and use null for a field that is left out`);
+      own = undefined;
+    }
     const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
     return await digest([...head, ...(own ? [own] : split(body, header("content-type") ?? ""))]);
   }
@@ -51,7 +59,7 @@ export class Fingerprinter {
   async #chosen(request, { target, watchUnparsed }, body) {
     const choose = this.#choose;
     if (choose === undefined) return undefined;
-    const outcome = `so the query and the body of ${target.split("?")[0]} count`;
+    const outcome = outcomeFor(target);
     let hasReadUnparsed = false;
     const unwatch = body.length > 0 ? watchUnparsed(() => (hasReadUnparsed = true)) : undefined;
     try {
@@ -69,7 +77,8 @@ export class Fingerprinter {
 }
 
 /**
- * Calls `onRead` when one of these properties is read before it is assigned.
+ * Calls `onRead` when one of these properties is read before it is assigned. A result like `{ ...request.body }` doesn't
+ * show that.
  * @param {object} request
  * @param {string[]} names
  * @param {() => void} onRead
@@ -109,17 +118,23 @@ function bytesOf(value) {
   const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
   if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
   const { body = "" } = writeResult(value);
-  checkMembers(value);
   return utf8(body);
 }
 
-/** @param {any} value It has no cycle. */
-function checkMembers(value) {
-  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return;
+/**
+ * Returns the single values in a result, and throws for an object whose content JSON leaves out.
+ * @param {any} value It has no cycle.
+ * @returns {unknown[]}
+ */
+function partsOf(value) {
+  if (typeof value !== "object" || value === null || value instanceof Uint8Array || typeof value.toJSON === "function") return [value];
   const type = Object.prototype.toString.call(value);
   if (!WRITTEN_TYPES.includes(type)) throw new TypeError(`fingerprint must return data for JSON, and the JSON of an ${type.slice(1, -1)} lacks its content`);
-  for (const member of Symbol.iterator in value ? value : Object.values(value)) checkMembers(member);
+  return (Symbol.iterator in value ? [...value] : Object.values(value)).flatMap(partsOf);
 }
+
+/** @type {(part: unknown) => boolean} Whether it is what a function gets from a field that it doesn't find. */
+const isMissing = (part) => part === undefined || Number.isNaN(part instanceof Date ? part.getTime() : part);
 
 /** @type {(value: object) => boolean} Parsers of forms and queries make objects without a class. */
 const isPlain = (value) => [undefined, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name);

@@ -10,6 +10,7 @@ import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { Fingerprinter } from "./fingerprint.js";
 import { rareLog } from "./log.js";
 import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
+import { keyHeaders } from "./origins.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
 
@@ -75,6 +76,7 @@ export class Keeper {
   #options;
   #fingerprinter;
   #log = rareLog("error");
+  #hasSeenRequest = false;
 
   /**
    * @param {Onceward} onceward
@@ -91,6 +93,7 @@ export class Keeper {
     // Proxies drop headers with other characters.
     if (!(typeof keyHeader === "string" && /^[a-z\d-]+$/i.test(keyHeader))) throw new TypeError('keyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key"');
     this.keyHeader = keyHeader.toLowerCase();
+    keyHeaders.add(this.keyHeader);
     if (!isStatusList(frees)) throw new TypeError("frees must be a list of statuses, like [401, 429]");
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
@@ -102,7 +105,6 @@ export class Keeper {
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 3_600_000)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1_000 && ttlMs <= 31_536_000_000)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
     this.#fingerprinter = new Fingerprinter(scope, this.#options.fingerprint);
-    if (options.database) keepSwept(this.#nodes, options.database);
   }
 
   /**
@@ -113,6 +115,8 @@ export class Keeper {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   begin(request, incoming) {
+    if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
+    this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then((outcome) => {
       if (outcome instanceof Reply) waive(request);
       return outcome;
@@ -138,7 +142,7 @@ export class Keeper {
     try {
       return void (await this.#checkAgainst(outer, request, incoming));
     } catch (error) {
-      outer.release();
+      outer.releaseOnFailure();
       waive(request);
       throw error;
     }

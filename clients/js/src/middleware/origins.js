@@ -7,6 +7,9 @@ import { shared } from "../copies.js";
 /** @type {WeakMap<object, object>} */
 const origins = shared("origins", new WeakMap());
 
+/** @type {Set<string>} The headers from which any layer takes its key. */
+export const keyHeaders = shared("keyHeaders", new Set(["idempotency-key"]));
+
 /** @type {(request: object) => object} The object under which the middleware keeps what it knows of a request. */
 export const originOf = (request) => origins.get(request) ?? request;
 
@@ -19,7 +22,7 @@ export function recognize(request) {
   const current = currentRequest?.getStore();
   if (current === undefined || current === request || origins.has(request)) return request;
   /** @type {(each: Request) => string} */
-  const identity = ({ method, url, headers }) => `${method} ${url} ${headers.get("idempotency-key")}`;
+  const identity = ({ method, url, headers }) => JSON.stringify([method, url, ...[...keyHeaders].map((name) => headers.get(name))]);
   if (identity(current) === identity(request)) origins.set(request, originOf(current));
   return request;
 }

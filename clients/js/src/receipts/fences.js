@@ -1,11 +1,11 @@
-// Keeps the statements of the work from reaching the connection after its transaction's end.
+// Keeps the statements of the work from ending its transaction, and from reaching the connection after that end.
 //
 // In `Promise.all([book(), check()])`, `book` runs on after `check` has thrown. A statement that follows the ROLLBACK
 // commits by itself, or lands in the transaction of the connection's next user. Each ORM leaves another gap for that,
 // except Knex. The pool of node-pg has its fence in pool.js.
 
 import { AsyncLocalStorage } from "#runtime";
-import { checkOpen, checkStatement } from "./pool.js";
+import { checkOpen, checkStatement, checkWithin } from "./pool.js";
 
 /** @typedef {{ isOpen: boolean, rollback(): unknown }} State */
 
@@ -23,8 +23,10 @@ export function fence(tx, state) {
   if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
   if (typeof tx?.session?.client?.query === "function") return { lent: fenceDrizzle(tx, state) };
   if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
-  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner);
-  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx);
+  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
+  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
+  // Knex reports a statement just before it sends it. Its own COMMIT and ROLLBACK have no method.
+  else if (tx?.isTransaction) tx.client?.on("query", (/** @type {{ method?: string, sql: string }} */ { method, sql }) => method && checkWithin(sql));
   return { lent: tx };
 }
 
@@ -54,8 +56,9 @@ function fencePrisma(tx, state) {
       if (typeof value !== "function" || name === "constructor") return typeof value?.findMany === "function" ? watched(value) : value;
       return (/** @type {any[]} */ ...args) => {
         if (isOperation(object) && ["then", "catch", "finally"].includes(String(name))) return /** @type {any} */ (start(object))[name](...args);
-        const [nested] = args;
-        if (name === "$transaction" && typeof nested === "function") args[0] = (/** @type {object} */ inner) => nested(watched(inner));
+        const [first] = args;
+        if (/^\$(query|execute)Raw/.test(String(name))) checkWithin(Array.isArray(first) ? first[0] : first);
+        if (name === "$transaction" && typeof first === "function") args[0] = (/** @type {object} */ inner) => first(watched(inner));
         // The methods of an extension reach the client through `this`.
         const result = value.apply(isOperation(object) ? object : watched(object), args);
         return isOperation(result) ? watched(result) : result;
@@ -125,7 +128,7 @@ function fenceKysely(tx, state) {
   const provide = executor.withPlugins([]);
   /** @type {(consumer: (connection: object) => unknown, ...more: unknown[]) => unknown} */
   const provideConnection = (consumer, ...more) => {
-    return provide.provideConnection((/** @type {object} */ connection) => consumer(checked(connection, ["executeQuery", "streamQuery"], () => checkOpen(state.isOpen))), ...more);
+    return provide.provideConnection((/** @type {object} */ connection) => consumer(checked(connection, ["executeQuery", "streamQuery"], ({ sql }) => checkStatement(sql, state.isOpen))), ...more);
   };
   const fenced = executor.withConnectionProvider({ provideConnection });
   for (const name of ["provideConnection", "executeQuery", "stream", "withPlugin", "withPlugins", "withPluginAtFront", "withoutPlugins"]) executor[name] = fenced[name].bind(fenced);
@@ -138,12 +141,14 @@ const afterTransaction = AsyncLocalStorage && new AsyncLocalStorage();
  * TypeORM checks only whether the connection is released. The manager, its repositories and its query builders all take
  * the connection from the query runner.
  * @param {any} runner
+ * @param {State} state
  */
-function fenceTypeOrm(runner) {
+function fenceTypeOrm(runner, state) {
   const { databaseConnection: client, broadcaster, release } = runner;
   const { broadcast } = broadcaster;
   let hasEnded = false;
   runner.databaseConnection = checked(client, ["query"], (statement) => {
+    if (state.isOpen) checkWithin(statement);
     // A failed COMMIT is followed by a ROLLBACK.
     if (statement !== "ROLLBACK") checkOpen(!hasEnded || afterTransaction?.getStore() === runner);
     hasEnded ||= statement === "COMMIT" || statement === "ROLLBACK";
@@ -155,9 +160,23 @@ function fenceTypeOrm(runner) {
   };
   runner.release = async () => {
     // While a nested transaction is open, TypeORM ends that one instead, and would release the connection in ours.
-    if (!hasEnded && !runner.isReleased) await runner.databaseConnection.query("ROLLBACK").catch(() => {});
+    const isOpen = !hasEnded && !runner.isReleased;
+    hasEnded = true;
+    if (isOpen) await client.query("ROLLBACK").catch(() => {});
     return await release.call(runner);
   };
+}
+
+/**
+ * Sequelize's own COMMIT and ROLLBACK follow `finished`, and its pool must get the connection itself back.
+ * @param {any} tx
+ * @param {State} state
+ */
+function fenceSequelize(tx, state) {
+  const { connection } = tx;
+  const lent = checked(connection, ["query"], checkWithin);
+  Object.defineProperty(tx, "connection", { get: () => (state.isOpen && !tx.finished ? lent : connection) });
+  fenceSavepoints(tx);
 }
 
 /**
@@ -165,7 +184,7 @@ function fenceTypeOrm(runner) {
  * finished with its parent. It adds itself to the parent's `savepoints`.
  * @param {any} tx
  */
-function fenceSequelize(tx) {
+function fenceSavepoints(tx) {
   /** @type {(nested: any) => number} */
   const push = (nested) => {
     /** @type {string | undefined} */
@@ -176,7 +195,7 @@ function fenceSequelize(tx) {
         finished = value;
       },
     });
-    fenceSequelize(nested);
+    fenceSavepoints(nested);
     return Array.prototype.push.call(tx.savepoints, nested);
   };
   Object.defineProperty(tx.savepoints, "push", { configurable: true, value: push });

@@ -27,7 +27,12 @@ export function checkOpen(isOpen) {
 /** @type {(statement: string | { text: string }, isLent: boolean) => void} */
 export function checkStatement(statement, isLent) {
   checkOpen(isLent);
-  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
+  checkWithin(statement);
+}
+
+/** @param {string | { text: string }} statement It must neither begin nor end a transaction. */
+export function checkWithin(statement) {
+  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement?.text)) {
     throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
   }
 }

@@ -17,32 +17,38 @@ import { aside } from "./transaction.js";
 /** @typedef {{ nodes: Nodes, database: Source, dueAt: number, isRunning: boolean, table?: string }} Job */
 
 const SWEEP_EVERY_MS = 60_000;
-/** How often due jobs are looked for. A script that only imports the app has exited by then, without a connection. */
+/** How often due jobs are looked for. */
 const TICK_MS = 1_000;
 /** The next table waits this long for a sweep whose database hangs. */
 const WAIT_MAX_MS = 10_000;
 /** Beyond this, the table that was used least recently is left until its next receipt. */
 const JOBS_MAX = 1_000;
 
-/** @type {{ jobs: Map<unknown, Job>, isLooping: boolean }} The jobs are in the order of their last use. */
-const sweeper = shared("sweeper", { jobs: new Map(), isLooping: false });
+/** @type {{ jobs: Map<unknown, Job>, isLooping: boolean, hasFake: boolean }} The jobs are in the order of their last use. */
+const sweeper = shared("sweeper", { jobs: new Map(), isLooping: false, hasFake: false });
 const { jobs } = sweeper;
 const logFailure = rareLog("warn");
 
 /**
- * Sweeps a table soon, and then every minute.
+ * Sweeps a table soon, and then every minute. Don't call it at setup: the connection that a sweep leaves in the pool
+ * would keep a script alive that only imports the app.
  * @param {Nodes} nodes
  * @param {Source} database
- * @param {string} [table] What `LOCATE` returns. At setup it is unknown, and the database may not be ready.
+ * @param {string} [table] What `LOCATE` returns. Only a receipt knows it. Another request may have no tenant, and so no table.
  */
 export function keepSwept(nodes, database, table) {
-  if (!sharesIo) return;
+  if (!sharesIo || (sweeper.hasFake && nodes.hasOwnFetch)) return;
   const name = table === undefined ? database : `${nodes.all[0].url} ${table}`;
   const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
   jobs.delete(name);
   jobs.set(name, Object.assign(job, { nodes, database: typeof database === "function" ? inThisContext(database) : database }));
   if (jobs.size > JOBS_MAX) jobs.delete(jobs.keys().next().value);
   if (!sweeper.isLooping) void loop();
+}
+
+/** A fake cluster would swallow real events. Tests may wrap its `fetch`, so no client with that option sweeps from here on. */
+export function noteFake() {
+  sweeper.hasFake = true;
 }
 
 /** @param {Nodes} nodes Its sweeps end. A later receipt starts them again. */

@@ -20,6 +20,7 @@ export const RECEIPTS_MIGRATION = `DO E'${CREATE.replaceAll(";", "\\x3b")}'`;
 
 const NOW = "extract(epoch FROM statement_timestamp())::bigint";
 const NAMED = "scope = $1 AND account = $2 AND key = $3";
+const MARKED = "scope = names[1] AND account = names[2] AND key = names[3]";
 const INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
 /** It tells the tables of different servers, databases and schemas apart. */
 const LOCATION = "concat_ws(' ', inet_server_addr(), inet_server_port(), current_database(), 'onceward_receipts'::regclass::oid) AS location";
@@ -33,9 +34,11 @@ export const READ = `SELECT fingerprint, response, unsent FROM onceward_receipts
 /** Under SERIALIZABLE, an UPDATE would read the index, and conflict with the receipts of other keys. */
 export const STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
 export const OUTCOME = "SELECT txid_status($1::bigint) AS status";
-export const MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text)
-  WHERE scope = names[1] AND account = names[2] AND key = names[3] AND onceward_receipts.unsent = mark.unsent`;
+/** Like DELETE, it skips the rows of another sweep, whose process may be frozen. */
+export const MARK_SENT = `UPDATE onceward_receipts SET unsent = free.rest FROM (
+  SELECT names, rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text), onceward_receipts AS receipt
+  WHERE ${MARKED} AND receipt.unsent = mark.unsent FOR UPDATE OF receipt SKIP LOCKED) AS free WHERE ${MARKED}`;
 export const UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
-export const DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1)
+export const DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
   SELECT 1 AS one FROM deleted`;

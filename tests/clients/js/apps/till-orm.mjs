@@ -21,7 +21,7 @@ async function pay(request, answer = (body, status) => Response.json(body, { sta
   if (header(request, "sql")) await run(attempt.transaction, header(request, "sql"));
   attempt.publish(header(request, "event") ?? "payment.created", payment);
   if (then === "raise") throw new Error("the handler fails");
-  if (then === "commit") await run(attempt.transaction, "COMMIT").catch(() => {});
+  if (then === "commit") await run(attempt.transaction, KIND === "knex" ? "COMMIT" : "/* unseen */ COMMIT").catch(() => {});
   if (then === "read") await run(db, "SELECT 1");
   if (then === "keep") attempt.keep();
   if (then === "die") process.kill(process.pid, "SIGKILL");
