@@ -91,14 +91,14 @@ def test_a_response_that_is_too_large_takes_no_event_with_it(onceward, account, 
 class Proxy(httpx.HTTPTransport):
     """Answers the calls that `refuses` chooses with this status, and records all."""
 
-    def __init__(self, status, refuses):
+    def __init__(self, status, refuses, headers=None):
         super().__init__()
-        self.status, self.refuses, self.requests = status, refuses, []
+        self.status, self.refuses, self.headers, self.requests = status, refuses, headers, []
 
     def handle_request(self, request):
         self.requests.append(request)
         if self.refuses(request):
-            return httpx.Response(self.status, json={"errors": ["no"]})
+            return httpx.Response(self.status, json={"errors": ["no"]}, headers=self.headers)
         return super().handle_request(request)
 
 
@@ -137,3 +137,10 @@ def test_other_calls_that_are_shed_are_retried(nodes, account, status, path):
             client.request("POST", "/api/v1/app", {"name": account, "uid": account})
             client.publish(account, "a", {})
     assert tries() == 3
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_a_long_retry_after_does_not_end_a_call_on_a_key(nodes, account, status):
+    proxy = Proxy(status, lambda _: len(proxy.requests) % 2, {"retry-after": "3600"})
+    with Onceward(nodes[:1], transport=proxy, deadline=30) as client:
+        assert client.once(account, "k", lambda: "paid") == "paid"

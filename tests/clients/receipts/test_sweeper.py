@@ -14,6 +14,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from onceward_client import AsyncOnceward, Onceward, receipts
+from onceward_client.receipts._sweeper import _sweepers
+from onceward_client.testing import FakeCluster
 
 NODES = os.environ["ONCEWARD_NODES"].split()
 Postgres = Callable[..., Database]
@@ -124,3 +126,25 @@ def test_a_public_sweep_leaves_a_table_to_the_process_that_has_it_in_its_search_
     with Onceward(NODES) as client, session_of(database) as session:
         leave_event(database, other)
         assert client.sweep(session).published == 0
+
+
+def test_a_sweep_waits_for_no_row_of_a_frozen_one(postgres: Postgres) -> None:
+    database = postgres("flask")
+    add_tenant(database)
+    leave_event(database)
+    database.rows("INSERT INTO onceward_receipts VALUES ('', '', '', '', '', NULL, 0), ('', 'a', 'k', '', '{}', NULL, 0)")
+    engine = create_engine(session_of(database).get_bind().url, connect_args={"options": "-c statement_timeout=20s"})
+    with database.connect() as frozen, frozen.transaction(), Onceward(NODES) as client:
+        frozen.execute("SELECT 1 FROM onceward_receipts FOR UPDATE")
+        database.rows("INSERT INTO onceward_receipts VALUES ('', 'b', 'k', '', '{}', NULL, 0)")
+        assert client.sweep(Session(engine)) == receipts.Swept(published=1, deleted=1)
+
+
+def test_a_fake_cluster_starts_no_sweep(postgres: Postgres) -> None:
+    async def run() -> None:
+        async with AsyncOnceward("fake", transport=FakeCluster()) as client:
+            await client.once(name(), "k", lambda: session.scalar(text("SELECT 1")), database=session)
+            assert client._nodes not in _sweepers
+
+    with session_of(postgres("flask")) as session:
+        asyncio.run(run())

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Generator
@@ -17,7 +18,7 @@ from typing import Any, TypeVar, Union
 import httpx
 
 from ._clock import monotonic
-from ._transport.exchange import Answer, Exchange
+from ._transport.exchange import SHED, Answer, Exchange
 
 # The pause before the n-th repetition is random, up to FIRST * 2 ** n and never above LONGEST.
 FIRST_PAUSE = 0.1
@@ -97,20 +98,24 @@ def repeat(
     deadline: float,
     servers: int = 1,
     longest_pause: float = LONGEST_PAUSE,
+    is_urgent: bool = False,
 ) -> Steps[A]:
     """Calls `send` with the number of the try and the seconds that are left, until an answer is final.
 
-    Each of the `servers` is tried once before the first pause: one that fails says nothing about the next.
+    Each of the `servers` is tried once before the first pause: one that fails says nothing about the next. If an urgent call
+    is shed, it waits no longer than `longest_pause`, whatever `Retry-After` says.
     """
     end = monotonic() + deadline
     tries = 0
     while True:
-        wait = 0.0
+        wait, longest_wait = 0.0, math.inf
         try:
             answer = yield from send(tries, max(end - monotonic(), 0.001))
             if is_final(answer):
                 return answer
-            wait = retry_after(answer)
+            if is_urgent and answer.status_code in (*SHED, 503):
+                longest_wait = longest_pause
+            wait = min(retry_after(answer), longest_wait / 2)
             told = f"{answer.url}: status {answer.status_code}"
         except httpx.TransportError as error:
             told = f"{error.request.url}: {error!r}"
@@ -119,8 +124,7 @@ def repeat(
         pauses = tries + 1 - servers
         # Clients that were told the same time don't come back at the same moment.
         wait += random.uniform(0, max(wait, min(longest_pause, FIRST_PAUSE * 2 ** min(pauses, 32))))
-        if pauses < 0:
-            wait = 0.0
+        wait = 0.0 if pauses < 0 else min(wait, longest_wait)
         if monotonic() + wait >= end:
             raise Unavailable(told)
         yield Pause(wait)

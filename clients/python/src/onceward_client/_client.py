@@ -65,6 +65,7 @@ class Onceward(_Calls):
         token = clean_token(token)
         self._connections = Connections(token, transport, proxy)
         self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=False)
+        self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     def close(self) -> None:
         stop_sweeping(self._nodes)
@@ -217,6 +218,7 @@ class AsyncOnceward(_Calls):
         token = clean_token(token)
         self._connections = AsyncConnections(token, transport, proxy)
         self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=True)
+        self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     async def close(self) -> None:
         await self._connections.close(self._nodes.all, self._nodes.deadline)

@@ -95,6 +95,8 @@ class Nodes:
         self.run: Callable[[Steps[Any]], Any] = connections.run
         self.warnings = Warnings()
         self.is_async = is_async
+        #: Whether a `FakeCluster` answers.
+        self.is_fake = False
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
         self.is_direct = is_direct
         #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
@@ -131,7 +133,7 @@ class Nodes:
             return outcome
 
         seconds = (self.deadline if deadline is None else deadline) + call.wait
-        return repeat(send, call.is_final, seconds, len(order), BACKOFF_MAX)
+        return repeat(send, call.is_final, seconds, len(order), BACKOFF_MAX, bool(RETRIED_IF_SHED.fullmatch(call.path)))
 
     def try_node(self, index: int, call: Call, timeout: float, expires_at: float) -> Steps[Outcome]:
         """Asks one node. A call that still waits behind others at `expires_at` is not sent."""

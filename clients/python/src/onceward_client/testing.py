@@ -19,6 +19,8 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
     If it accepts what a node refuses, it logs a warning.
     """
 
+    _is_fake_cluster = True
+
     def __init__(self) -> None:
         self._node = FakeNode()
         #: The messages that were published, by application: their event types and payloads.

@@ -13,7 +13,7 @@ from .._errors import Refused
 from .._messages import with_application
 from .._nodes import Call, Nodes
 from . import _table
-from ._transaction import Transaction, transaction_of
+from ._transaction import Transaction, is_conflict, transaction_of
 
 # The seconds for which a table says that it has a sweep of its own.
 MARK_TTL = 600
@@ -38,7 +38,7 @@ def sweep(nodes: Nodes, database: Any) -> Steps[Swept]:
 
 
 def sweep_table(nodes: Nodes, transaction: Transaction, swept: Swept) -> Steps[None]:
-    names = nobody = {"scope": "", "account": "", "key": ""}
+    names = {"scope": "", "account": "", "key": ""}
     while rows := (yield transaction.aside(_table.UNSENT, **names)):
         for scope, account, key, unsent in rows:
             names, left = {"scope": scope, "account": account, "key": key}, []
@@ -51,11 +51,21 @@ def sweep_table(nodes: Nodes, transaction: Transaction, swept: Swept) -> Steps[N
             yield transaction.aside(_table.MARK_SENT, **names, unsent=unsent, left=json.dumps(left) if left else None)
     for schema, has_others in (yield transaction.aside("{visible}")):
         if has_others and transaction.schema in ("", schema):
-            yield transaction.aside(_table.STORE, **nobody, fingerprint="", response="", unsent=None, ttl=MARK_TTL)
+            yield from _mark(transaction)
     # In SQLite, even a DELETE without rows would lock the requests out.
     if (yield transaction.aside(_table.ANY_EXPIRED)):
         while rows := (yield transaction.aside(_table.DELETE)):
             swept.deleted += len(rows)
+
+
+def _mark(transaction: Transaction) -> Steps[None]:
+    """Says that the table has a sweep of its own, unless another sweep holds that row."""
+    row = dict.fromkeys(("scope", "account", "key", "fingerprint", "response"), "")
+    try:
+        yield transaction.aside(_table.STORE, False, **row, unsent=None, ttl=MARK_TTL)
+    except Exception as error:
+        if not is_conflict(error):
+            raise
 
 
 def _publish(nodes: Nodes, account: str, message: dict[str, Any]) -> Steps[bool]:

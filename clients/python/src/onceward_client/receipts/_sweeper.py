@@ -44,7 +44,8 @@ _sweepers: weakref.WeakKeyDictionary[Nodes, dict[_Place, _Tables]] = weakref.Wea
 
 def sweep_in_background(nodes: Nodes, transaction: Transaction, schema: str | None = None) -> None:
     """Adds the table in this schema of the transaction's database."""
-    if (found := transaction.for_sweeper()) is None:
+    # A fake would consume the events that real requests have left.
+    if nodes.is_fake or (found := transaction.for_sweeper()) is None:
         return
     database, own = found
     places = _sweepers.setdefault(nodes, {})

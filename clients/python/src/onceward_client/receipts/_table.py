@@ -28,6 +28,7 @@ DIALECTS = {
         "visible": "SELECT CAST(CAST(relnamespace AS regnamespace) AS text), (SELECT count(*) > 1 FROM pg_class "
         "WHERE relname = 'onceward_receipts') FROM pg_class WHERE oid = to_regclass('onceward_receipts')",
         "schema": "(pg_identify_object(CAST('pg_class' AS regclass), tableoid, 0)).schema",
+        "unlocked": "FOR UPDATE SKIP LOCKED",
     },
     "sqlite": {
         "now": "CAST((julianday('now') - 2440587.5) * 86400 AS integer)",
@@ -35,6 +36,7 @@ DIALECTS = {
         "tables": "SELECT '', TRUE FROM sqlite_master WHERE name = 'onceward_receipts'",
         "visible": "SELECT '', FALSE FROM sqlite_master WHERE name = 'onceward_receipts'",
         "schema": "''",
+        "unlocked": "",
     },
 }
 
@@ -59,7 +61,12 @@ STORE = (
     f"{_INSERT} WHERE TRUE ON CONFLICT (scope, account, key) "
     "DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at"
 )
-MARK_SENT = f"UPDATE onceward_receipts SET unsent = :left WHERE {_NAMED} AND unsent = :unsent"
+# A sweep skips the rows of another one, whose process may be frozen.
+_AMONG = "(scope, account, key) IN (SELECT scope, account, key"
+MARK_SENT = (
+    f"UPDATE onceward_receipts SET unsent = :left WHERE {_AMONG} "
+    f"FROM onceward_receipts WHERE {_NAMED} AND unsent = :unsent {{unlocked}})"
+)
 # No account is empty, so the row with empty names can say that a table has a sweep of its own.
 HAS_OWN_SWEEP = "SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND response = ''"
 UNSENT = (
@@ -68,7 +75,7 @@ UNSENT = (
 )
 _EXPIRED = "FROM onceward_receipts WHERE expires_at < {now} AND unsent IS NULL"
 ANY_EXPIRED = f"SELECT 1 {_EXPIRED} LIMIT 1"
-DELETE = f"DELETE {_EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key {_EXPIRED} LIMIT 1000) RETURNING 1"
+DELETE = f"DELETE {_EXPIRED} AND {_AMONG} {_EXPIRED} LIMIT 1000 {{unlocked}}) RETURNING 1"
 
 
 def in_schema(statement: str, schema: str) -> str:

@@ -80,7 +80,7 @@ class Transaction(ABC):
         return False
 
     def has_changed_rows(self) -> bool:
-        """Whether a commit would change rows of the application."""
+        """Whether a commit may change rows of the application."""
         return False
 
     def was_used(self) -> bool:
@@ -97,13 +97,16 @@ class Transaction(ABC):
     def expect_more_work(self) -> None:  # noqa: B027
         """Background tasks will go on where the work has stopped."""
 
+    def keep_strays_out(self) -> None:  # noqa: B027
+        """The fence is closed. Any thread may call this."""
+
     def take_back(self) -> None:  # noqa: B027
         """The work has ended, and all its writes are to be sent."""
 
     def execute(self, statement: str, **values: Any) -> Rows:
         return self.run(statement.format_map(DIALECTS[self.dialect]), values)
 
-    def aside(self, statement: str, **values: Any) -> Work:
+    def aside(self, statement: str, waits_for_locks: bool = True, /, **values: Any) -> Work:
         """A step that commits one statement by itself. It makes no serializable transaction of the application fail."""
         other = self.another()
         other.schema = self.schema
@@ -115,6 +118,8 @@ class Transaction(ABC):
                     other.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
                     # If the database loses this commit, the next sweep repeats it.
                     other.execute("SET LOCAL synchronous_commit = off")
+                    if not waits_for_locks:
+                        other.execute("SET LOCAL lock_timeout = 1")
                 rows = other.execute(statement, **values)
                 other.commit()
                 return rows
