@@ -104,21 +104,23 @@ test("waiting for another attempt may take longer than the deadline", async () =
   assert.equal(await onceward.once(account, "k", never, { deadlineMs: 3_000 }), await first);
 });
 
-/** A client whose first `operation` gets a 504 that ends its call. It reaches its node only if it `arrives`. */
-function lossy(operation, arrives) {
+/** A client whose first `operation` gets a 504 after its deadline. It reaches its node only if it `arrives`. */
+function lossy(t, operation, arrives) {
   let isLost = false;
   const lose = async (url, init) => {
     if (isLost || !url.endsWith(operation)) return await fetch(url, init);
     isLost = true;
     if (arrives) await (await fetch(url, init)).text();
-    return new Response(null, { status: 504, headers: { "retry-after": 3_600 } });
+    const now = performance.now.bind(performance);
+    t.mock.method(performance, "now", () => now() + 30_000);
+    return new Response(null, { status: 504 });
   };
   return new Onceward(nodes[0], { fetch: lose, deadlineMs: 30_000 });
 }
 
-test("a key whose begin got no answer is freed", async () => {
+test("a key whose begin got no answer is freed", async (t) => {
   const account = randomUUID();
-  await assert.rejects(lossy("begin", true).once(account, "k", never), Unavailable);
+  await assert.rejects(lossy(t, "begin", true).once(account, "k", never), Unavailable);
   await waitFor("free", account);
 });
 
@@ -154,9 +156,9 @@ test("with takeover, work that throws ends its lease, also behind a slow renewal
   assert.equal(await onceward.once(account, "k", () => "paid", { ...options, leaseMs: 1_000 }), "paid");
 });
 
-test("a result that no node confirmed is stored later", async () => {
+test("a result that no node confirmed is stored later", async (t) => {
   const account = randomUUID();
-  await assert.rejects(lossy("complete", false).once(account, "k", () => "paid"), (error) => error instanceof CompletionPending && error.result === "paid");
+  await assert.rejects(lossy(t, "complete", false).once(account, "k", () => "paid"), (error) => error instanceof CompletionPending && error.result === "paid");
   assert.equal(await onceward.once(account, "k", never), "paid");
 });
 
