@@ -7,6 +7,7 @@ import threading
 from typing import Annotated
 from urllib.parse import parse_qs
 
+import httpx
 import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, Form, Header, HTTPException, Request, UploadFile, WebSocket
 from fastapi.middleware.cors import CORSMiddleware
@@ -301,3 +302,79 @@ def test_different_bodies_are_never_equal_because_of_who_has_read_them(app, rout
     assert statuses("/drained", lambda amount: {"content": iter([b"%d" % amount])}) == [500] * 3
     assert statuses("/form", lambda amount: {"data": {"amount": amount}}) == [200, 200, 422]
     assert statuses("/json", lambda amount: {"json": {"amount": amount}}) == [200, 200, 422]
+
+
+def in_process(app):
+    return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app")
+
+
+@pytest.mark.parametrize("end", ["lifespan", "cancel"])
+def test_a_shutdown_during_a_background_task_stores_the_response(app, keyed_router, cluster, end):
+    rows, running = [], asyncio.Queue()
+
+    async def session():
+        yield
+        rows.append(1)
+
+    async def task():
+        running.put_nowait(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    @keyed_router.post("/", dependencies=[Depends(session)])
+    async def pay(request: Request, tasks: BackgroundTasks):
+        request.state.onceward.publish("paid", {})
+        tasks.add_task(task)
+
+    async def run():
+        request, messages = asyncio.create_task(in_process(app).post("/", headers=KEYED)), asyncio.Queue()
+        runner = await running.get()
+        if end == "lifespan":
+            # Uvicorn does this after its graceful timeout, and then ends the process.
+            request.cancel()
+            for kind in "startup", "shutdown":
+                messages.put_nowait({"type": f"lifespan.{kind}"})
+            await app({"type": "lifespan"}, messages.get, asyncio.Queue().put)
+        else:
+            runner.cancel()
+            await asyncio.wait([request])
+        assert (rows, cluster.messages) == ([1], {"ann": [("paid", {})]})
+
+    app.include_router(keyed_router)
+    asyncio.run(run())
+
+
+@under_uvicorn
+def test_a_failed_commit_that_becomes_a_refusal_publishes_nothing(app, keyed_router, cluster, serve):
+    def session(idempotency_key: Annotated[str, Header()]):
+        yield
+        raise HTTPException(409)
+
+    @keyed_router.post("/", dependencies=[Depends(session, scope="function")])
+    def pay(request: Request):
+        request.state.onceward.publish(request.state.onceward.key, {})
+        if request.state.onceward.key == "declined":
+            raise HTTPException(402)
+
+    app.include_router(keyed_router)
+    http = serve(app)
+    assert ([post_key(http, key) for key in ("paid", "declined")], cluster.messages) == ([409, 402], {"ann": [("declined", {})]})
+
+
+@under_uvicorn
+def test_a_mounted_app_with_middleware_responds_before_its_background_tasks(app, fake_async, serve):
+    inner, has_response = FastAPI(), threading.Event()
+
+    def session():
+        yield
+
+    @inner.post("/", dependencies=[Depends(session)])
+    def pay(tasks: BackgroundTasks):
+        tasks.add_task(lambda: has_response.wait(10) / 0)
+
+    inner.middleware("http")(lambda request, call_next: call_next(request))
+    app.mount("/", inner)
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann, wait=100)
+    http = serve(app)
+    first = post_key(http, "k")
+    has_response.set()
+    assert (first, post_key(http, "k")) == (200, 200)

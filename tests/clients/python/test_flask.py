@@ -236,3 +236,37 @@ def test_fingerprint_can_read_the_body_from_the_environ(app, fake):
     chunked = {"headers": KEYED | {"transfer-encoding": "chunked"}, "environ_overrides": {"wsgi.input_terminated": True}}
     answers = [app.test_client().post("/", data={"amount": amount}, **chunked) for amount in (5, 5, 500)]
     assert [answers[0].text, answers[1].text, answers[2].status_code] == ["5", "5", 422]
+
+
+@pytest.mark.parametrize(("status", "events"), [(201, {}), (402, {"ann": [("done", {})]})])
+def test_a_success_that_the_clean_up_replaces_publishes_nothing(app, cluster, fake, status, events):
+    app.post("/")(lambda: request.environ["onceward.attempt"].publish("done", {}) or ("", status))
+    app.after_request(lambda response: app.response_class(status=409) if response.status_code == 201 else response)
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
+    assert (app.test_client().post("/", headers=KEYED).status_code // 100, cluster.messages) == (4, events)
+
+
+def test_a_second_app_may_register_the_bare_view(app, fake, decorators):
+    def search():
+        return "ok"
+
+    app.get("/")(decorators.limit(fake, "9/s")(search))
+    (internal := Flask("internal")).get("/")(search)
+    assert [one.test_client().get("/").status_code for one in (app, internal)] == [200, 200]
+
+
+@pytest.mark.parametrize("other", [{"REQUEST_METHOD": "PUT"}, {"PATH_INFO": "/b"}, {"HTTP_IDEMPOTENCY_KEY": "b"}, {}])
+def test_a_sub_request_never_frees_the_key_of_its_handler(app, fake, other):
+    inner, runs = wsgi.Idempotency(lambda _, start: start("200 OK", []) and [], fake, account=lambda _: "bob"), []
+
+    @app.post("/")
+    def pay():
+        try:
+            inner(request.environ | other, lambda status, _: runs.append(status))
+        except RuntimeError:
+            runs.append("refused")
+        return "paid"
+
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
+    assert [app.test_client().post("/", headers=KEYED).text for _ in range(2)] == ["paid"] * 2
+    assert runs == ["200 OK" if other else "refused"]

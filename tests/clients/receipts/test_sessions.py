@@ -24,6 +24,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session, scoped_session, selectinload
 from wallets import KINDS, RECEIPTS, Base, Debit, Note, Refusal, Shop, Tag, Wallet
 
+from onceward_client._middleware.threads import pass_queue_with_connections
 from onceward_client.fastapi import Routes
 from onceward_client.receipts._sqlalchemy.leftovers import _warn_once
 
@@ -270,6 +271,28 @@ def test_a_refusal_that_has_changed_no_row_frees_its_key(shop, kind):
 
     assert shop.outcome(kind, handler) == (402, None, UNTOUCHED)
     assert shop.outcome(kind, STEPS["add"], is_retry=True) == (200, 30, ("4242", 100, [30]))
+
+
+def test_a_refusal_that_has_called_a_function_behind_a_lock_is_stored(shop):
+    handler = refusing(["refresh", "function", "commit"], Refusal(403, is_raised=False))
+    for is_retry in False, True:
+        assert shop.outcome("fastapi closes", handler, is_retry=is_retry) == (403, None, ("4242", 100, [7]))
+
+
+def test_one_thread_passes_the_queue_for_each_connection(shop):
+    async def fan_out():
+        pass_queue_with_connections()
+        limiter, has_counted = anyio.to_thread.current_default_thread_limiter(), threading.Event()
+        with shop.engine.connect():
+            calls = [asyncio.ensure_future(anyio.to_thread.run_sync(has_counted.wait)) for _ in range(50)]
+            for _ in range(20):
+                await asyncio.sleep(0)
+            counts = limiter.borrowed_tokens, limiter.statistics().tasks_waiting
+            has_counted.set()
+            await asyncio.gather(*calls)
+        return counts
+
+    assert asyncio.run(fan_out()) == (40, 9)
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,14 @@ from typing import Any
 
 import httpx
 import pytest
-from fastapi import Depends, FastAPI, HTTPException
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Response
+from fastapi.responses import StreamingResponse
 from kit import onceward
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from wallets import Debit, Shop
 
+from onceward_client.asgi import Idempotency
 from onceward_client.fastapi import Routes
 
 
@@ -92,21 +94,50 @@ def test_a_thread_commits_nothing_behind_the_rollback_but_the_caller_goes_on(sho
     assert shop.rows(ref)[2] == [3, 4]
 
 
+@pytest.mark.parametrize("has_task", [False, True])
+@pytest.mark.parametrize("way", ["stream", "middleware"])
+def test_the_task_and_the_dependency_of_a_refusal_use_its_session(shop: Shop, way: str, has_task: bool) -> None:
+    ref, app, session = shop.new_wallet(), FastAPI(), Session(shop.engine)
+
+    def audit() -> None:
+        session.add(Debit(wallet=ref, amount=1))
+        session.commit()
+
+    def opened() -> Iterator[None]:
+        with session:
+            yield
+            audit()
+
+    @app.post("/", dependencies=[Depends(opened)])
+    def refuse(tasks: BackgroundTasks) -> Response:
+        if has_task:
+            tasks.add_task(audit)
+        return StreamingResponse(iter("a"), 403) if way == "stream" else Response(status_code=403)
+
+    if way == "middleware":
+        app.middleware("http")(lambda request, call_next: call_next(request))
+    app.add_middleware(Idempotency, shop.client, account=lambda _: ref, database=lambda _: session)
+    post = httpx.AsyncClient(transport=httpx.ASGITransport(app)).post("http://app/", headers={"idempotency-key": "k"})
+    assert (shop.loop.run_until_complete(post).status_code, shop.rows(ref)[2]) == (403, [1] * (1 + has_task))
+
+
 IN_DJANGO = """
-import asyncio, httpx, till, uuid
+import asyncio, httpx, sys, till, uuid
+from django.core.exceptions import PermissionDenied
 from till_django import Payment, app, idempotent, path, urlpatterns
 
 has_begun, has_response, tasks = asyncio.Event(), asyncio.Event(), []
+is_refusal = sys.argv[1] == "403"
 
 async def book():
-    await Payment.objects.acreate(ref="first")
+    await (Payment.objects.acount() if is_refusal else Payment.objects.acreate(ref="first"))
     has_begun.set()
     await has_response.wait()
     await Payment.objects.acreate(ref="second")
 
 async def check():
     await has_begun.wait()
-    raise ValueError
+    raise PermissionDenied if is_refusal else ValueError
 
 async def pay(request):
     tasks.append(asyncio.create_task(book()))
@@ -119,14 +150,15 @@ async def main():
     print(*await asyncio.gather(*tasks, return_exceptions=True))
     print((await http.post("http://app/pay?ref=retry", headers=headers)).status_code)
 
-urlpatterns.append(path("gather", idempotent(**till.KEYED, database="default")(pay)))
+urlpatterns.append(path("gather", idempotent(**till.KEYED | {"required": False}, database="default")(pay)))
 asyncio.run(main())
 """
 
 
-def test_a_task_of_an_async_view_commits_nothing_behind_the_rollback(postgres: Callable[..., Any]) -> None:
+@pytest.mark.parametrize("status", [b"500", b"403"])
+def test_a_task_of_an_async_view_commits_nothing_once_its_key_is_free(postgres: Callable[..., Any], status: bytes) -> None:
     database = postgres("django")
-    said = subprocess.check_output([sys.executable, "-c", IN_DJANGO], **database.options("django-async"))
+    said = subprocess.check_output([sys.executable, "-c", IN_DJANGO, status], **database.options("django-async"))
     first, error, retry = said.splitlines()
-    assert (first, retry, database.rows("SELECT ref FROM payments")) == (b"500", b"201", [("retry",)])
+    assert (first, retry, database.rows("SELECT ref FROM payments")) == (status, b"201", [("retry",)])
     assert b"wait for each" in error

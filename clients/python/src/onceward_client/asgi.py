@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._client import AsyncOnceward
 from ._middleware.admission import ATTEMPT, COST
-from ._middleware.asgi_cleanup import watch_responses
+from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
 from ._middleware.cors import layers
@@ -72,7 +72,7 @@ class Idempotency:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._keeper.start_sweep()
         if scope["type"] != "http":
-            return await self.app(scope, receive, send)
+            return await self.app(scope, storing_at_shutdown(receive), send)
         if self._keeper.database is not None:
             pass_queue_with_connections()
         own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)

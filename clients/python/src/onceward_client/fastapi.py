@@ -17,6 +17,7 @@ from starlette.requests import ClientDisconnect
 
 from ._client import AsyncOnceward
 from ._middleware.admission import ATTEMPT, COST, note_exception
+from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
 from ._middleware.attempt import Attempt
@@ -181,7 +182,7 @@ class _Hooked:
         for keeper in self._with_receipts:
             keeper.start_sweep()
         if scope["type"] != "http":
-            await self.app(scope, receive, send)
+            await self.app(scope, storing_at_shutdown(receive), send)
         elif any(name in self._key_headers for name, _ in scope["headers"]):
             await to_its_end(self._handle(scope, receive, send), scope)
         else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from http.client import responses
@@ -13,7 +14,7 @@ from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody
 from ._middleware.attempt import Attempt
 from ._middleware.cors import Layer, layers
-from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.environ import VIEW_STATUS, checked, expose, expose_cost, request_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.options import adapted, blocking
@@ -84,6 +85,10 @@ class Idempotency:
         self._run = checked(onceward)._connections.run
         given = {"account": account, **options}
         self._keeper = Keeper.of(onceward._nodes, given, adapted(given, blocking), _cors_layer(app))
+        if "flask" in sys.modules:
+            from ._middleware.flask_status import watch_views
+
+            watch_views()
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
         self._keeper.start_sweep()
@@ -119,6 +124,8 @@ class Idempotency:
         environ["HTTP_ACCEPT_ENCODING"] = "identity"
 
         def start(status: str, headers: Headers, exc_info: Any = None) -> Callable[[bytes], object]:
+            if environ.get(VIEW_STATUS, 400) < 400 <= int(status[:3]):
+                attempt._drop_messages("has failed in its clean-up")
             # A session that is closed from now on is closed by the framework, not by the handler.
             self._run(attempt._end_work(int(status[:3])))
             return response.start(status, headers, exc_info)

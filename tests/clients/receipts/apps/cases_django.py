@@ -85,6 +85,13 @@ def raising(make):
     return refuse
 
 
+BLOCKS = {
+    "bare": transaction.atomic,
+    "alias": transaction.atomic(using="default"),
+    "no savepoint": transaction.atomic(savepoint=False),
+}
+
+
 def writing(request):
     with suppress(ZeroDivisionError, DatabaseError):
         match request.GET["how"]:
@@ -98,6 +105,16 @@ def writing(request):
                 Payment.objects.create(amount=1 << 40)
             case "failed cursor":
                 connection.cursor().execute("SELECT 1 / 0")
+            case "duplicate":
+                Payment.objects.create(pk=Payment.objects.create(ref="1").pk)
+            case "read":
+                Payment.objects.filter(ref__iexact="a", amount__in=[1, 2]).count()
+            case "function":
+                connection.cursor().execute("SELECT fee()")
+            case "callproc":
+                connection.cursor().callproc("fee")
+            case how if how in BLOCKS:
+                BLOCKS[how](lambda: Payment.objects.create(ref="1"))()
             case how:
                 with transaction.atomic():
                     Payment.objects.create(ref="1").pk // (how == "block")
@@ -115,6 +132,7 @@ for view, around in product([RETURNS, RAISES, IN_REST], [lambda view: view, tran
         urlpatterns.append(path(REFUSING[-1][1:], around(one)))
 urlpatterns += [path("ninja/", api.urls), path("required", transaction.non_atomic_requests(keyed(writing)))]
 urlpatterns += [path("optional", transaction.non_atomic_requests(optional(writing)))]
+urlpatterns += [path("setting", writing), path("own", transaction.non_atomic_requests(transaction.atomic(writing)))]
 
 
 class MockingClient(TestClient):
@@ -218,14 +236,27 @@ class Cases(TransactionTestCase):
                 self.assertEqual(keyed, (statuses, rows * (2 if statuses == {401} else 1)), url)
 
     def test_a_required_key_keeps_only_what_the_view_commits_itself(self):
-        for how, rows in {"plain": 0, "get_or_create": 0, "failed block": 0, "block": 1}.items():
+        for how, rows in {"plain": 0, "get_or_create": 0, "failed block": 0, "block": 1, **dict.fromkeys(BLOCKS, 1)}.items():
             statuses = [self.post(f"/required?how={how}", how).status_code for _ in range(2)]
             self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], rows), how)
 
     def test_a_refusal_that_has_changed_no_row_frees_its_key(self):
-        for how in "no row", "failed block", "failed statement", "failed cursor":
+        for how in "no row", "failed block", "failed statement", "failed cursor", "read", "duplicate":
             answers = [self.post(f"/optional?how={how}", how) for _ in range(2)]
             self.assertEqual([(one.status_code, one.get("idempotent-replayed")) for one in answers], [(403, None)] * 2, how)
+
+    def test_a_refusal_that_has_written_through_a_function_is_stored(self):
+        connection.cursor().execute("CREATE FUNCTION fee() RETURNS void LANGUAGE sql AS 'INSERT INTO payments DEFAULT VALUES'")
+        for how in "function", "callproc":
+            statuses = [self.post(f"/optional?how={how}", how).status_code for _ in range(2)]
+            self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], 1), how)
+
+    def test_the_block_of_the_setting_is_not_the_views_own(self):
+        options = {"account": lambda _: "ann", "database": "default", "required": True}
+        with self.settings(MIDDLEWARE=["onceward_client.django.Idempotency"], ONCEWARD_IDEMPOTENCY=options):
+            for url, rows in ("/setting", 0), ("/own", 1):
+                status = self.post(f"{url}?how=plain", url).status_code
+                self.assertEqual((status, Payment.objects.all().delete()[0]), (403, rows), url)
 
 
 unittest.main()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
+from traceback import walk_tb
 from typing import Any
 
+from ..receipts._fence import leave_fences
 from .admission import ATTEMPT
 from .asgi_messages import App, Message, Receive, Scope, Send
 from .callers import variable_of_caller
@@ -13,6 +17,9 @@ from .cors import layers
 
 # The scope has the route's own response under this name, if middleware has turned that into a stream.
 _RESPONSE = "onceward.response"
+
+# The tasks that run background tasks for which a response waits, each with the end of its attempt.
+_running: dict[asyncio.Task[Any] | None, asyncio.Event] = {}
 
 
 class Sequel:
@@ -25,27 +32,75 @@ class Sequel:
         self.is_known = any(type(one).__name__ != "_StreamingResponse" for one in responses)
         #: Whether tasks or more of the body come first. The client can't wait for those.
         self.is_long = bool(self._with_tasks or message.get("more_body"))
+        self._exits: Any = scope.get("fastapi_inner_astack")
         #: Whether a dependency of FastAPI has yet to run the code after its `yield`.
-        self.has_dependencies = bool(getattr(scope.get("fastapi_inner_astack"), "_exit_callbacks", None))
+        self.has_dependencies = bool(getattr(self._exits, "_exit_callbacks", None))
 
-    def defer_errors(self, errors: list[Exception]) -> None:
+    def pass_fences(self) -> None:
+        """The tasks and dependencies of a response are not work that its handler has left running."""
+
+        async def run(tasks: Callable[[], Awaitable[None]]) -> None:
+            leave_fences()
+            await tasks()
+
+        for response in self._with_tasks:
+            response.background = partial(run, response.background)
+        if self.has_dependencies:
+            self._exits.callback(leave_fences)
+
+    def defer_errors(self, errors: list[BaseException], ended: asyncio.Event) -> None:
         """Keeps the errors of tasks from the dependencies, which would roll back the work of a response that is sent."""
 
         async def run(tasks: Callable[[], Awaitable[None]]) -> None:
+            _running[task := asyncio.current_task()] = ended
             try:
                 await tasks()
-            except Exception as error:
+            except (Exception, asyncio.CancelledError) as error:
                 errors.append(error)
+            finally:
+                _running.pop(task, None)
 
         for response in self._with_tasks:
             response.background = partial(run, response.background)
 
 
-def watch_responses(app: App) -> None:
+def storing_at_shutdown(receive: Receive) -> Receive:
+    """The `receive` of a lifespan. Uvicorn cancels what outlasts its graceful timeout, but waits only for the lifespan."""
+
+    async def receive_watched() -> Message:
+        message = await receive()
+        if message["type"] == "lifespan.shutdown":
+            loop = asyncio.get_running_loop()
+            for ended in [ended for task, ended in _running.copy().items() if task and task.get_loop() is loop and task.cancel()]:
+                await ended.wait()
+        return message
+
+    return receive_watched
+
+
+def check_cleanup(scope: Scope) -> None:
+    """Drops the events if the present exception has replaced the handler's response, as a failed commit of a dependency does."""
+    frames = (frame for frame, _ in walk_tb(sys.exc_info()[2]) if frame.f_globals.get("__name__") == "fastapi.routing")
+    if any(frame.f_locals.get("scope") is scope and "response" in frame.f_locals for frame in frames):
+        scope[ATTEMPT]._drop_messages("has failed in its clean-up")
+
+
+def watch_responses(app: Any) -> None:
     """`BaseHTTPMiddleware` passes a response on without its background tasks, so this looks behind each one."""
     for layer in list(layers(app)):
         if any(kind.__name__ == "BaseHTTPMiddleware" for kind in type(layer).__mro__):
             layer.app = _Watched(layer.app)
+        elif getattr(layer, "middleware_stack", True) is None:
+            layer.build_middleware_stack = partial(_built_and_watched, layer.build_middleware_stack)
+        elif any(kind.__module__ == "starlette.routing" and kind.__name__ == "Router" for kind in type(layer).__mro__):
+            for mount in layer.routes:
+                if hasattr(mount, "routes"):
+                    watch_responses(getattr(mount, "app", None))
+
+
+def _built_and_watched(build: Callable[[], App]) -> App:
+    watch_responses(stack := build())
+    return stack
 
 
 class _Watched:
@@ -55,10 +110,18 @@ class _Watched:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         def send_watched(message: Message) -> Awaitable[None]:
             if message["type"] == "http.response.start" and _RESPONSE not in scope:
+                check_cleanup(scope)
                 scope[_RESPONSE] = _response_of_caller()
             return send(message)
 
-        await self.app(scope, receive, send_watched if scope.get(ATTEMPT) else send)
+        if not scope.get(ATTEMPT):
+            return await self.app(scope, receive, send)
+        try:
+            await self.app(scope, receive, send_watched)
+        except Exception:
+            if _RESPONSE not in scope:
+                check_cleanup(scope)
+            raise
 
 
 def _response_of_caller() -> Any:

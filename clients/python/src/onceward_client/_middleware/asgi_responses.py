@@ -11,7 +11,7 @@ from .._attempts import BODY_BYTES_MAX
 from .._client import AsyncOnceward
 from .._connections import log
 from .admission import ATTEMPT, COST, Admission
-from .asgi_cleanup import Sequel
+from .asgi_cleanup import Sequel, check_cleanup
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
 from .idempotency import Keeper
@@ -104,6 +104,8 @@ async def attempted(
             if (reply := await run(keeper.fail(attempt, error))) is None or held.is_sent:
                 raise
             await send_reply(send, reply)
+        finally:
+            held.ended.set()
         # An application that returns without a response has failed, too.
         await run(keeper.fail(attempt))
     if held.errors_of_tasks:
@@ -146,7 +148,8 @@ class HeldResponse:
         self._body = bytearray()
         self._finished = asyncio.Event()
         self._is_replaced = False
-        self.errors_of_tasks: list[Exception] = []
+        self.errors_of_tasks: list[BaseException] = []
+        self.ended = asyncio.Event()
 
     @property
     def is_sent(self) -> bool:
@@ -165,6 +168,7 @@ class HeldResponse:
         if self._finished.is_set() or message["type"] not in ("http.response.start", "http.response.body"):
             return await self._send(message)
         if message["type"] == "http.response.start":
+            check_cleanup(self._attempt._request.raw)
             self._start = {**message, "headers": list(message.get("headers", ()))}
             return
         self._body += message.get("body", b"")
@@ -172,11 +176,12 @@ class HeldResponse:
             return
         self._last, status = message, self._start["status"]
         sequel = Sequel(self._attempt._request.raw, message)
+        sequel.pass_fences()
         if not await self._waits_for(sequel, status):
             return await self.finish()
         self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
         if sequel.is_long:
-            sequel.defer_errors(self.errors_of_tasks)
+            sequel.defer_errors(self.errors_of_tasks, self.ended)
             await self._pass_on(message, None)
 
     async def _waits_for(self, sequel: Sequel, status: int) -> bool:

@@ -48,6 +48,8 @@ class Attempt:
         #: The response that `_complete` is to store.
         self._stored: Stored | None = None
         self._is_released = self._is_kept = self._has_raised = self._has_raised_response = self._has_ended = False
+        #: Whether a layer further inside has refused to share it. Unless the handler succeeds anyway, the key is freed.
+        self._is_disputed = False
         self._stop_renewing = held.nodes.start(held.renew(keeper.lease, RENEW_MAX))
 
     def publish(self, event_type: str, payload: Any) -> None:
@@ -82,7 +84,8 @@ class Attempt:
         return False
 
     def _is_freed_by(self, status: int) -> bool:
-        return self._is_released or status in REDIRECTS or (status in self._keeper.frees and not self._is_kept)
+        is_undone = self._is_released or (self._is_disputed and status >= 400)
+        return is_undone or status in REDIRECTS or (status in self._keeper.frees and not self._is_kept)
 
     def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
         """The handler has returned. Returns whether the attempt should wait for the code that cleans up after it."""
@@ -98,16 +101,16 @@ class Attempt:
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         self._has_ended, is_freed = True, self._is_freed_by(status)
         if is_freed or status >= 500:
-            self._drop_messages(status)
+            self._drop_messages(f"was answered with {status}")
         self._stored = None if is_freed else to_stored(status, headers, body)
         if is_freed:
             self._stop_renewing()
             yield from self._free()
         return None
 
-    def _drop_messages(self, status: int) -> None:
+    def _drop_messages(self, reason: str) -> None:
         if self._messages:
-            log.warning("the events of a request that was answered with %d are not published", status)
+            log.warning("the events of a request that %s are not published", reason)
             self._messages = []
 
     def _complete(self) -> Steps[Reply | None]:
@@ -175,7 +178,7 @@ class ReceiptedAttempt(Attempt):
         self._receipt.commit_with_application(self._outcome(status, headers, body), self._messages)
 
     def _is_refusal(self, status: int) -> bool:
-        return 400 <= status < 500 and not (self._is_kept or self._is_released)
+        return 400 <= status < 500 and not (self._is_kept or self._is_released or self._is_disputed)
 
     def _may_commit_refusal(self) -> bool:
         """Where no caller can leave the key out, a handler that commits nothing itself can rely on a rollback."""
@@ -232,9 +235,9 @@ class ReceiptedAttempt(Attempt):
         if self._receipt.is_stored:
             self._stored = self._receipt.response
         else:
-            self._drop_messages(status)
+            self._drop_messages(f"was answered with {status}")
             self._stop_renewing()
-            yield from self._held.abandon()
+            yield from self._receipt.free()
         return None
 
     def _failed_commit(self, error: Exception) -> Reply:

@@ -11,6 +11,9 @@ from .messages import Request
 if TYPE_CHECKING:
     from _typeshed.wsgi import WSGIEnvironment
 
+#: The environ has the status that a view of Flask has returned under this name.
+VIEW_STATUS = "onceward.view_status"
+
 
 class _Alias(str):
     """A key that is found under a name without a dot, although its text has one.

@@ -45,6 +45,8 @@ MISMATCH = problem(
 )
 INCOMPLETE = invalid("the body of the request is incomplete")
 NO_ACCOUNT = problem(401, "unauthorized", "the request doesn't say who calls")
+# The differences of a layer that finds no account.
+_NOBODY = ["account"]
 
 
 class IdempotencyOptions(TypedDict, total=False):
@@ -156,8 +158,13 @@ class Keeper:
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
             return None
-        if outer is not None:
+        if outer is not None and _is_same(outer, request):
             return (yield from self._join(outer, request))
+        # A handler's sub-request shares the attempt if it can, and else is a request of its own.
+        if outer is not None and key in (None, outer.key) and not (yield from self._differences(outer, request)):
+            return None
+        if key is None and not self.required:
+            return None
         if key is None:
             advice = "send one that is new for each operation, and the same again with each retry"
             return invalid(f"{self.key_header} is missing: {advice}")
@@ -177,21 +184,24 @@ class Keeper:
 
     def _join(self, outer: Attempt, request: Request) -> Steps[Reply | None]:
         """Uses the attempt of a layer further outside. That layer answers the retries, so the two must agree."""
-        own, others = self._compared(), outer._keeper._compared()
-        differences = [name for name in own if own[name] != others[name]]
+        differences = yield from self._differences(outer, request)
         if not differences:
-            account = name_of((yield Work(partial(self.account, request))), "account")
-            if account == outer.account:
-                outer._requires_key |= bool(self.required)
-                return None
-            if account is None:
-                outer.release()
-                return NO_ACCOUNT
-        outer.release()
+            outer._requires_key |= bool(self.required)
+            return None
+        outer._is_disputed = True
+        if differences is _NOBODY:
+            return NO_ACCOUNT
         raise RuntimeError(
             f"{request.method} {request.path!r} is inside another idempotency layer, which differs in "
-            f"{', '.join(differences or ['account'])}: give the outer layer a `when` that leaves this route out"
+            f"{', '.join(differences)}: give the outer layer a `when` that leaves this route out"
         )
+
+    def _differences(self, outer: Attempt, request: Request) -> Steps[list[str]]:
+        own, others = self._compared(), outer._keeper._compared()
+        if differences := [name for name in own if own[name] != others[name]]:
+            return differences
+        account = name_of((yield Work(partial(self.account, request))), "account")
+        return [] if account == outer.account else _NOBODY if account is None else ["account"]
 
     def _compared(self) -> dict[str, Any]:
         names = ("scope", "lease", "ttl", "wait", "on_lease_expiry", "max_body_bytes")
@@ -265,6 +275,13 @@ class Keeper:
 
     def _too_large(self) -> Reply:
         return problem(413, "too_large", f"with an Idempotency-Key, the body may have {self.max_body_bytes} bytes")
+
+
+def _is_same(outer: Attempt, request: Request) -> bool:
+    """Whether it is the attempt's own request, whose path middleware may have rewritten in place."""
+    first, header = outer._request, outer._keeper.key_header.lower()
+    is_same_call = (first.method, first.headers.get(header)) == (request.method, request.headers.get(header))
+    return is_same_call and (first.path == request.path or state_of(first) is state_of(request))
 
 
 def _not_begun(error: Exception) -> Reply:

@@ -2,7 +2,7 @@
 
 Otherwise, all threads may wait for connections whose requests wait for threads. FastAPI needs one more thread to check the
 response of a `def` handler, while its session is still open. A receipt holds its connection for long, so the pool runs out
-sooner, and requests without a key get stuck in this way too. The pool of connections bounds the requests that pass.
+sooner, and requests without a key get stuck in this way too. One thread passes for each connection, so the pool bounds them.
 """
 
 from __future__ import annotations
@@ -47,17 +47,18 @@ def _watch_pools() -> None:
 
 
 def _passable(kind: Any) -> Any:
-    passed: set[object] = set()
+    # The tasks that have passed, each with the connections of its request.
+    passed: dict[object, set[object]] = {}
 
     async def acquire(limiter: object) -> None:
-        if _held.get():
-            passed.add(asyncio.current_task())
+        if (held := _held.get()) and sum(other is held for other in list(passed.values())) < len(held):
+            passed[asyncio.current_task()] = held
         else:
             await kind.acquire(limiter)
 
     def release(limiter: object) -> None:
         if asyncio.current_task() in passed:
-            passed.remove(asyncio.current_task())
+            del passed[asyncio.current_task()]
         else:
             kind.release(limiter)
 

@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -14,13 +15,19 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
+from ._django_blocks import is_own, watch_blocks
 from ._fence import check_fences
-from ._statements import is_write, normalized, savepoint_in
+from ._statements import is_write, may_write_unseen, normalized, savepoint_in
 from ._table import in_schema
-from ._transaction import Rows, Transaction
+from ._transaction import Rows, Transaction, state_of
+
+# The methods of a cursor that may write, and that no execute wrapper sees.
+_UNSEEN = ("callproc", "copy", "copy_expert", "copy_from")
 
 
 class DjangoTransaction(Transaction):
+    _connection: Any
+
     def __init__(self, alias: str, is_async: bool, is_in_request: bool) -> None:
         if alias not in connections:
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
@@ -30,6 +37,9 @@ class DjangoTransaction(Transaction):
         self._block: Atomic | None = None
         self._was_used = True
         self._has_changed_rows = self._has_commits = False
+        #: Whether PostgreSQL refuses all statements, because one has failed.
+        self._is_aborted = False
+        self._prepare_cursor: Any = None
         #: Those two at each savepoint of the work, by name. A rollback to the savepoint restores them.
         self._at_savepoint: dict[str, tuple[bool, bool]] = {}
 
@@ -52,6 +62,8 @@ class DjangoTransaction(Transaction):
         self._was_used = len(connections.settings) == 1
         # Django's `execute_wrapper` removes the last of the list.
         self._connection.execute_wrappers.insert(0, self._note_statement)
+        self._prepare_cursor, self._connection._prepare_cursor = self._connection._prepare_cursor, self._watched_cursor
+        watch_blocks(self._connection)
         _add_fence(self._connection)
         # A task that outlives its request gets a new connection.
         connection_created.connect(_add_fence)
@@ -59,21 +71,45 @@ class DjangoTransaction(Transaction):
     def _note_statement(self, execute: Callable[..., Any], statement: str, values: Any, many: bool, context: Any) -> Any:
         words = normalized(str(statement)).replace('"', "")
         self._was_used |= "SAVEPOINT" not in words
-        result, cursor = execute(statement, values, many, context), context["cursor"]
+        result, cursor = self._noting_errors(partial(execute, statement, values, many, context)), context["cursor"]
         if name := savepoint_in(words, "SAVEPOINT"):
             self._at_savepoint[name] = self._has_changed_rows, self._has_commits
         elif (name := savepoint_in(words, "ROLLBACK TO")) and name in self._at_savepoint:
             self._has_changed_rows, self._has_commits = self._at_savepoint[name]
         # SQLite counts the rows of a RETURNING only once they are fetched.
-        elif is_write(words) and (cursor.rowcount != 0 or (self.dialect == "sqlite" and cursor.description)):
-            self._has_changed_rows = True
-            self._has_commits |= self._is_in_own_block()
+        elif (is_write(words) and (cursor.rowcount != 0 or (self.dialect == "sqlite" and cursor.description))) or (
+            self.dialect == "postgresql" and may_write_unseen(words)
+        ):
+            self._note_write()
         return result
 
+    def _noting_errors(self, run: Callable[[], Any]) -> Any:
+        try:
+            result = run()
+        except Exception as error:
+            self._is_aborted |= self.dialect == "postgresql" and bool(state_of(error))
+            raise
+        self._is_aborted = False
+        return result
+
+    def _watched_cursor(self, raw: Any) -> Any:
+        def call(method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+            result = self._noting_errors(partial(method, *arguments, **named))
+            self._note_write()
+            return result
+
+        cursor = self._prepare_cursor(raw)
+        vars(cursor).update({name: partial(call, getattr(cursor, name)) for name in _UNSEEN if hasattr(cursor, name)})
+        return cursor
+
+    def _note_write(self) -> None:
+        self._has_changed_rows = True
+        self._has_commits |= self._is_in_own_block()
+
     def _is_in_own_block(self) -> bool:
-        """Whether the work is in an `atomic()` that would commit. Django's own blocks, as in `get_or_create`, name an alias."""
+        """Whether the work is in an `atomic` block of its own that would commit."""
         blocks = self._connection.atomic_blocks[self._depth :]
-        return bool(blocks) and blocks[0].using is None and not (self.is_inner and self._settings["ATOMIC_REQUESTS"])
+        return bool(blocks) and is_own(blocks[0]) and not (self.is_inner and self._settings["ATOMIC_REQUESTS"])
 
     def has_commits(self) -> bool:
         return self._has_commits
@@ -82,19 +118,15 @@ class DjangoTransaction(Transaction):
         return self._has_changed_rows
 
     def keeps_refusal(self) -> bool:
-        if not self._connection.needs_rollback:
-            return True
-        # Without a receipt, the mark would be on the enclosing block.
-        if self.is_inner or not self._has_changed_rows:
-            return False
         # The handlers of exceptions take this transaction for that of the setting, from which the view is exempt.
-        if self._settings["ATOMIC_REQUESTS"]:
+        if self._settings["ATOMIC_REQUESTS"] and self._has_changed_rows and not (self.is_inner or self._is_aborted):
             self._connection.set_rollback(False)
-        return True
+        return not (self._is_aborted or self._connection.needs_rollback)
 
     def _stop_watching(self) -> None:
         with suppress(ValueError):
             self._connection.execute_wrappers.remove(self._note_statement)
+            self._connection._prepare_cursor = self._prepare_cursor
 
     def was_used(self) -> bool:
         return self._was_used

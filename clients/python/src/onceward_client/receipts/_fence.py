@@ -1,4 +1,4 @@
-"""Keeps what a handler has left running from the database, once its receipt is rolled back.
+"""Keeps what a handler has left running from the database, once its key is freed.
 
 `asyncio.gather` lets the other tasks go on if one raises. Their later statements would commit without a receipt, and the retry
 would repeat them. Tasks inherit the fence with their context. The caller itself, and what it starts afterwards, may go on.
@@ -11,7 +11,7 @@ import threading
 from contextvars import ContextVar
 
 OUTLIVED = (
-    "the transaction of the receipt is rolled back, so a task or thread of its handler can't use the database: "
+    "the transaction has ended without a receipt, so a task or thread of its handler can't use the database: "
     "wait for each of them before the handler ends"
 )
 
@@ -31,6 +31,11 @@ class Fence:
 
     def _keeps_caller_out(self) -> bool:
         return self._is_closed and _caller() is not self._owner
+
+
+def leave_fences() -> None:
+    """The present task goes on with what follows its handler."""
+    _fences.set(tuple(fence for fence in _fences.get() if not fence._is_closed))
 
 
 def check_fences(database: object) -> None:

@@ -143,6 +143,8 @@ class Receipt:
     def _store(self, response: Stored | None, messages: list[Any]) -> None:
         if response is None or (self.is_refusal and not self.transaction.has_changed_rows()):
             self.transaction.execute(_table.GIVE_BACK, **self._names)
+            # A statement may wait right behind the commit.
+            self._close_fence()
         else:
             # The ids are random, because a key may be used again after its expiry.
             self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
@@ -160,13 +162,23 @@ class Receipt:
 
     def discard(self) -> Steps[None]:
         """Rolls back and frees the key. That is always safe, because a retry asks the database."""
-        if self._fence and not self.is_committed:
-            self._fence.close()
+        if not self.is_committed:
+            self._close_fence()
         try:
             yield self.transaction.step(self.transaction.rollback)
         except Exception as error:
             log.warning("the transaction of the idempotency key %r ended with an error: %s", self._held.key, error)
         yield from self._held.abandon()
+
+    def free(self) -> Steps[None]:
+        """Frees the key after a commit without the receipt."""
+        self._close_fence()
+        yield from self._held.abandon()
+
+    def _close_fence(self) -> None:
+        if self._fence:
+            self._fence.close()
+            self.transaction.keep_strays_out()
 
     def warn_if_unused(self, warnings: Warnings, route: str | None = None) -> None:
         """It must be called after a commit, or before a rollback."""

@@ -7,6 +7,11 @@ from enum import IntEnum
 
 #: From the weakest to the strongest.
 LEVELS = ("READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+# The keywords and the usual functions that may stand before a parenthesis in a statement that only reads.
+_READING = (
+    "SELECT|FROM|JOIN|ON|USING|WHERE|HAVING|BY|AND|OR|NOT|IN|AS|ANY|ALL|EXISTS|DISTINCT|UNION|WHEN|THEN|ELSE|OVER|FILTER|LIKE|"
+    "VALUES|CAST|COALESCE|NULLIF|COUNT|SUM|AVG|MIN|MAX|UPPER|LOWER|LENGTH|EXTRACT|DATE_TRUNC|NOW|STATEMENT_TIMESTAMP|SET_CONFIG"
+)
 
 
 class Effect(IntEnum):
@@ -47,6 +52,12 @@ def is_write(words: str) -> bool:
     """Whether the statement exists to change rows. A SELECT doesn't, even if it locks them or calls a function."""
     verbs = "INSERT|UPDATE|DELETE|MERGE|REPLACE|TRUNCATE|CALL|DO"
     return re.match(rf"(WITH .*[()] ?)?({verbs}) ", words) is not None
+
+
+def may_write_unseen(words: str) -> bool:
+    """Whether the statement may change rows of PostgreSQL that its row count leaves out, as `SELECT pay()` does."""
+    is_plain = re.match(r"[( ]*(SELECT|UPDATE|DELETE|SET|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*$", words)
+    return not is_plain or re.search(rf'\b(?!({_READING}) ?\()\w+"? ?\(', words) is not None
 
 
 def locks_rows(words: str) -> bool:

@@ -30,7 +30,7 @@ class Strays:
             self._threads.add(threading.current_thread())
 
     def keep_out(self) -> None:
-        """The receipt is rolled back."""
+        """The key is freed."""
         if self._session not in _kept_out:
             for name in _USES:
                 event.listen(self._session, name, partial(_check, weakref.ref(self._session)))

@@ -61,7 +61,7 @@ class Loan:
         #: Whether the work has ended with a refusal, so that nothing is committed for it.
         self._is_refused = False
         self._has_committed_for_work = self._has_tasks = False
-        self._strays = Strays(session)
+        self.strays = Strays(session)
 
     @property
     def is_at_work(self) -> bool:
@@ -177,7 +177,6 @@ class Loan:
 
     def rollback(self) -> None:
         was_used = bool(self._undo) or any(held.is_active for held in self._held)
-        self._strays.keep_out()
         try:
             self._return()
         finally:
@@ -273,7 +272,7 @@ class Loan:
 
     def _connect(self, root: Any, bind: Bind, options: Options | None) -> Connection:
         self._raise_failure()
-        self._strays.note_caller()
+        self.strays.note_caller()
         if root.is_active and bind not in root._connections:
             held = self._held_of[bind] = self._free_for(bind) or self._hold(RealTransaction(bind), None)
             held.begin(bind, options)

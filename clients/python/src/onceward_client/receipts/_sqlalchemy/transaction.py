@@ -177,6 +177,9 @@ class SessionTransaction(_OwnTransaction):
         if (settings := self.execute(_SETTINGS)) or names:
             self._carry_on = partial(_begin_with, self._session, self._binds[0], names, settings)
 
+    def keep_strays_out(self) -> None:
+        self._loan.strays.keep_out()
+
     def take_back(self) -> None:
         self._loan.take_back(commits_rest=not self._is_in_request)
 
