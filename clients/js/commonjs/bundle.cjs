@@ -3394,11 +3394,12 @@ var Fingerprinter = class {
     if (choose === void 0) return void 0;
     const outcome = outcomeFor(target);
     let hasReadUnparsed = false;
-    const unwatch = body.length > 0 ? watchUnparsed(() => hasReadUnparsed = true) : void 0;
+    const onRead = /* @__PURE__ */ __name(() => void (hasReadUnparsed = body.length > 0), "onRead");
+    const unwatch = body.length > 0 ? watchUnparsed(onRead) : void 0;
     try {
-      const result = await choose(request, body);
+      const result = await choose(request, watchedBytes(body, onRead));
       if (!hasReadUnparsed) return result;
-      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: use its second parameter, or put the middleware behind the parser`);
+      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: parse its second parameter, body, which is bytes, or put the middleware behind the parser`);
     } catch (error) {
       this.#log(`fingerprint has thrown ${Object(error).name}, ${outcome}`);
     } finally {
@@ -3407,6 +3408,16 @@ var Fingerprinter = class {
     return void 0;
   }
 };
+function watchedBytes(bytes2, onRead) {
+  return Object.setPrototypeOf(bytes2.subarray(), new Proxy(Object.getPrototypeOf(bytes2), {
+    getPrototypeOf: /* @__PURE__ */ __name((prototype) => prototype, "getPrototypeOf"),
+    get(prototype, name, view) {
+      if (typeof name === "string" && !(name in prototype) && !["then", "toJSON"].includes(name)) onRead();
+      return Reflect.get(prototype, name, view);
+    }
+  }));
+}
+__name(watchedBytes, "watchedBytes");
 function watchReads(request, names, onRead) {
   const watches = names.map((name) => {
     const [own, value] = [Object.getOwnPropertyDescriptor(request, name), Reflect.get(request, name)];

@@ -94,6 +94,8 @@ const EARLY = {
     return createAdaptorServer(new Hono().post("/", keys, validator("json", (json) => json), (context) => context.text(run(context.req.valid("json")))));
   },
   fetch: (run) => SERVERS.fetch({ account, fingerprint: (request) => [request.body.amount ?? null] }, run),
+  "the bytes in fetch": (run) => SERVERS.fetch({ account, fingerprint: (_, body) => [body.amount ?? null] }, run),
+  "the bytes in Fastify": (run) => SERVERS.Fastify({ account, fingerprint: (_, body) => `${body.amount}` }, run),
 };
 const paying = (amount) => ({ method: "POST", headers: { "idempotency-key": "k", "content-type": "application/json" }, body: JSON.stringify({ amount }) });
 
@@ -111,7 +113,7 @@ for (const [name, serverOf] of Object.entries(SERVERS)) {
   test(`${name}: a result with a field that wasn't found takes no payment for another`, async (t) => {
     const lines = logged(t);
     for (const resultOf of [(amount) => ({ amount }), (amount) => [1, { deep: [amount] }], Number, (amount) => [new Map([[1, 2 * amount]])], (amount) => [new Date(amount)]]) {
-      const [url, statuses] = [await listen(t, await serverOf({ account, fingerprint: (_, body) => resultOf(body.amount) }, () => "paid")), []];
+      const [url, statuses] = [await listen(t, await serverOf({ account, fingerprint: (request) => resultOf(request.validated?.amount) }, () => "paid")), []];
       for (const amount of [5, 5, 500]) statuses.push((await fetch(url, paying(amount))).status);
       assert.deepEqual(statuses, [200, 200, 422], `${resultOf}`);
       assert.match(lines.splice(0).join(), /body, is bytes.* null for a field that is left out/);

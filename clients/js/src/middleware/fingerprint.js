@@ -61,11 +61,12 @@ export class Fingerprinter {
     if (choose === undefined) return undefined;
     const outcome = outcomeFor(target);
     let hasReadUnparsed = false;
-    const unwatch = body.length > 0 ? watchUnparsed(() => (hasReadUnparsed = true)) : undefined;
+    const onRead = () => void (hasReadUnparsed = body.length > 0);
+    const unwatch = body.length > 0 ? watchUnparsed(onRead) : undefined;
     try {
-      const result = await choose(request, body);
+      const result = await choose(request, watchedBytes(body, onRead));
       if (!hasReadUnparsed) return result;
-      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: use its second parameter, or put the middleware behind the parser`);
+      this.#log(`fingerprint has read a body that isn't parsed yet, ${outcome}: parse its second parameter, body, which is bytes, or put the middleware behind the parser`);
     } catch (error) {
       // A body that can't be parsed should get the handler's own error.
       this.#log(`fingerprint has thrown ${Object(error).name}, ${outcome}`);
@@ -74,6 +75,23 @@ export class Fingerprinter {
     }
     return undefined;
   }
+}
+
+/**
+ * Returns a view of the bytes that calls `onRead` when it is taken for a parsed body, as in `body.amount ?? null`.
+ * @param {Uint8Array} bytes
+ * @param {() => void} onRead
+ * @returns {Uint8Array}
+ */
+function watchedBytes(bytes, onRead) {
+  return Object.setPrototypeOf(bytes.subarray(), new Proxy(Object.getPrototypeOf(bytes), {
+    getPrototypeOf: (prototype) => prototype,
+    get(prototype, name, view) {
+      // `await` and `JSON.stringify` look for these two in any object.
+      if (typeof name === "string" && !(name in prototype) && !["then", "toJSON"].includes(name)) onRead();
+      return Reflect.get(prototype, name, view);
+    },
+  }));
 }
 
 /**
