@@ -11,6 +11,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import exceptions
+
 HERE = Path(__file__).parent
 RECORD = "clients.json"
 PASSED = {"POSITIONAL_OR_KEYWORD": ["place", "name"], "POSITIONAL_ONLY": ["place"], "KEYWORD_ONLY": ["name"]}
@@ -72,7 +74,8 @@ if __name__ == "__main__":
             (HERE / release / RECORD).write_text("{\n" + ",\n".join(lines) + "\n}\n")
         case ["compare", clients]:
             today, records = describe(Path(clients).resolve()), sorted(HERE.glob(f"*/{RECORD}"))
-            found = [f"{it.parent.name}: {line}" for it in records for line in breaks(json.loads(it.read_text()), today)]
+            lines = {it.parent.name: list(breaks(json.loads(it.read_text()), today)) for it in records}
+            found = exceptions.judge(lines, exceptions.read("clients"))
             print(f"compared with {', '.join(record.parent.name for record in records)}", *found, sep="\n")
             sys.exit(bool(found))
         case _:

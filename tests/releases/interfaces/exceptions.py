@@ -1,18 +1,20 @@
 """The differences from a release that are allowed. `exceptions.toml` lists them, each with its reason."""
 
 import re
+from pathlib import Path
 
 import tomllib
 
+FILE = Path(__file__).with_name("exceptions.toml")
 
-def read(path, parts):
-    """Returns the pairs of a release and a pattern, for each part."""
-    allowed = {part: [] for part in parts}
-    for part, entries in tomllib.loads(path.read_text()).items():
-        for entry in entries:
-            if not entry.get("reason"):
-                raise ValueError(f"{path}: {entry} has no reason")
-            allowed[part] += [(release, pattern) for release in entry["releases"] for pattern in entry["breaks"]]
+
+def read(part):
+    """Returns the pairs of a release and a pattern for one part."""
+    allowed = []
+    for entry in tomllib.loads(FILE.read_text()).get(part, []):
+        if not entry.get("reason"):
+            raise ValueError(f"{FILE}: {entry} has no reason")
+        allowed += [(release, pattern) for release in entry["releases"] for pattern in entry["breaks"]]
     return allowed
 
 

@@ -28,7 +28,7 @@ def compare(program, part):
     releases = sorted(example.parent for example in HERE.glob(f"*/{settings.EXAMPLE}"))
     found = zip(releases, PARTS[part].compare(program, releases), strict=True)
     breaks = {release.name: sorted(set(lines)) for release, lines in found}
-    complaints = exceptions.judge(breaks, exceptions.read(HERE / "exceptions.toml", PARTS)[part])
+    complaints = exceptions.judge(breaks, exceptions.read(part))
     print(f"compared with {', '.join(breaks)}", *complaints, sep="\n")
     return not complaints
 

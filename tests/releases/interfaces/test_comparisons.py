@@ -82,7 +82,9 @@ class OpenApi(Case):
             ((*request, "properties", "region"), {"type": "string"}),
             ((*item, "key", "pattern"), "^a", f"{body}.checks[].key: pattern changed from none to ^a"),
         ]
-        self.assert_named(openapi, changes)
+        # A batch is a list of these requests, so each break is named there too.
+        batch = "POST /v1/limits/batch request body.requests[]"
+        self.assert_named(openapi, [(*change, *(line.replace(body, batch) for line in change[2:])) for change in changes])
 
     def test_a_response_field_is_followed_through_all_of_and_one_of(self):
         not_ready, state_hash = (*SCHEMAS, "NotReady", "allOf", 1), (*SCHEMAS, "StateHash")
@@ -160,7 +162,7 @@ class CommandLine(Case):
             ((*inputs, "--region"), {"value": "required"}),
             (
                 ("onceward policy set", "inputs", "--algorithm", "choices"),
-                ["token-bucket"],
+                ["token-bucket", "calendar", "concurrency"],
                 "onceward policy set --algorithm: the value sliding-window vanished",
             ),
         ]
