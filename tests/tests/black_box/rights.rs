@@ -348,9 +348,12 @@ async fn each_operation_requires_its_permission_and_bound_tokens_reach_only_thei
     expect(&refused, "complete with messages", 403, "forbidden");
     assert!(refused.body.contains("publish"), "{refused:?}");
     post(&api, "service", "/v1/idempotency/complete", complete).await.expect_status(200);
-    let with_app = json!({ "eventType": "t", "payload": {}, "application": { "name": "new", "uid": "new" } });
-    let refused = post(&api, "publish", "/api/v1/app/new/msg", with_app).await;
-    expect(&refused, "a message that makes its application", 403, "forbidden");
+    let with_app = |application| json!({ "eventType": "t", "payload": {}, "application": application });
+    let limited = with_app(json!({ "name": "new", "uid": "new", "rateLimit": 1 }));
+    let refused = post(&api, "publish", "/api/v1/app/new/msg", limited).await;
+    expect(&refused, "a message that configures its application", 403, "forbidden");
+    let empty = with_app(json!({ "name": "new", "uid": "new" }));
+    post(&api, "publish", "/api/v1/app/new/msg", empty).await.expect_status(202);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

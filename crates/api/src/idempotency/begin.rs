@@ -217,7 +217,7 @@ pub async fn begin(
         )),
         BeginOutcome::Retired => Err(Problem::new(
             Code::Fenced,
-            "the attempt with this attempt_id has abandoned the key for good: begin with a new attempt_id",
+            "the attempt with this attempt_id has abandoned the key with \"retire\": begin with a new attempt_id",
         )),
     }
 }
