@@ -17,7 +17,9 @@ type Attempt struct {
 	held         *heldKey
 	loan         *loan
 	stopRenewing func()
-	method, path string
+	// header and path are those of the request, which an inner layer recognises by them.
+	header http.Header
+	path   string
 
 	mu sync.Mutex
 	orders

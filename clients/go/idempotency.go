@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"reflect"
 	"strings"
 )
 
@@ -58,6 +59,7 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 	// A retry may come from a client that reads no compressed responses.
 	r.Header = r.Header.Clone()
 	r.Header.Set("Accept-Encoding", "identity")
+	attempt.header, attempt.path = r.Header, r.URL.Path
 	defer func() {
 		// net/http removes only the files of the original request.
 		if r.MultipartForm != nil {
@@ -111,8 +113,9 @@ func (k *keyLayer) refuseInside(outer *Attempt, differences []string, w http.Res
 		k.client.log().ErrorContext(r.Context(), "onceward: a route has two layers of Idempotency that differ. Give the outer layer "+
 			"a When that leaves the route out", "differences", differences, "method", r.Method, "path", r.URL.Path)
 	}
-	// A router may have cut a prefix off the path. Any other request comes from a handler, which may have done work.
-	if r.Method == outer.method && strings.HasSuffix(outer.path, r.URL.Path) {
+	// A router may have cut a prefix off the path, but passes the same map of headers on. A new request or a clone comes
+	// from a handler, which may have done work.
+	if reflect.ValueOf(r.Header).Pointer() == reflect.ValueOf(outer.header).Pointer() && strings.HasSuffix(outer.path, r.URL.Path) {
 		outer.order(func(o *orders) { o.isRefusedInside = true })
 		waive(r.Context())
 	}
@@ -135,7 +138,7 @@ func (k *keyLayer) begin(r *http.Request) (*Attempt, reply) {
 		const detail = "the first request with this %s was answered, and its answer could not be kept"
 		return nil, problemOf(http.StatusConflict, "answer_not_kept", detail, k.KeyHeader).reply()
 	}
-	return &Attempt{layer: k, held: held, method: r.Method, path: r.URL.Path, stopRenewing: held.renew(renewMax)}, reply{}
+	return &Attempt{layer: k, held: held, stopRenewing: held.renew(renewMax)}, reply{}
 }
 
 func (k *keyLayer) claim(r *http.Request) (claim, *problem) {

@@ -224,6 +224,7 @@ func TestASubRequestNeverFreesTheKeyOfItsCaller(t *testing.T) {
 		{time.Hour, "POST", "/batch", "own", "200 true 1,200 true 1,"},
 		{time.Hour, "POST", "/refund", "k", "500,500,"},
 		{time.Hour, "PUT", "/batch", "k", "500,500,"},
+		{time.Hour, "POST", "/batch", "k", "500,500,"},
 		{0, "POST", "/refund", "", "200 true 1,200 true 2,"},
 		{0, "POST", "/refund", "own", "200 true 1,200 true 1,"},
 	} {

@@ -54,8 +54,6 @@ func guessState(r *http.Request, body []byte) bodyState {
 	// Middleware that decompresses a body often leaves ContentLength as it is, with or without these headers.
 	mayBeDecoded := r.Header.Get("Content-Encoding") != "" || r.Header.Get("Content-Length") == ""
 	switch {
-	case r.ContentLength < 0 && len(body) == 0 && r.Header.Get("Content-Type") == "":
-		return bodyWhole
 	case r.ContentLength < 0 && (isBlank || r.MultipartForm != nil):
 		return bodyInDoubt
 	case isShort && isBlank && !mayBeDecoded:

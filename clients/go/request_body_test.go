@@ -77,7 +77,7 @@ func TestWhatIsLeftOfABodyIsNoFingerprint(t *testing.T) {
 				if way.isChunked {
 					want = each.withoutLength
 				}
-				same(t, want, send(payment, "Content-Type", "application/json"), send(payment, "Content-Type", "application/json"))
+				same(t, want, send(payment), send(payment))
 			})
 		}
 	}
@@ -91,7 +91,7 @@ func TestAnEmptyBodyIsNeverRefused(t *testing.T) {
 				if way.isChunked && (name == "hidden" || name == "restored") {
 					retry = 422
 				}
-				same(t, []any{200, 200}, plain(""), plain(""))
+				same(t, []any{200, retry}, plain(""), plain(""))
 				same(t, []any{200, retry}, typed("", "Content-Type", "application/json"), typed("", "Content-Type", "application/json"))
 			})
 		}

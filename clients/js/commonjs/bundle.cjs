@@ -3375,8 +3375,9 @@ var Fingerprinter = class {
     const { method, target, header } = incoming;
     const chosen = await this.#chosen(request, incoming, body);
     let own = bytesOf(chosen);
-    if (own && partsOf2(chosen).some(isMissing) && body.length > 0) {
-      this.#log(`fingerprint has returned undefined or NaN for a field, ${outcomeFor(target)}: its second parameter, body, is bytes, so parse it, and use null for a field that is left out`);
+    const parts = own ? partsOf2(chosen) : [];
+    if (parts.length > 0 && parts.every(isMissing) && body.length > 0) {
+      this.#log(`fingerprint has found none of its fields, ${outcomeFor(target)}: parse its second parameter, body, which is bytes`);
       own = void 0;
     }
     const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
@@ -3409,12 +3410,14 @@ var Fingerprinter = class {
   }
 };
 function watchedBytes(bytes2, onRead) {
+  const watch3 = /* @__PURE__ */ __name((prototype, name) => {
+    if (typeof name === "string" && !(name in prototype) && name !== "then" && toLatin1(bytes2).includes(name)) onRead();
+  }, "watch");
   return Object.setPrototypeOf(bytes2.subarray(), new Proxy(Object.getPrototypeOf(bytes2), {
     getPrototypeOf: /* @__PURE__ */ __name((prototype) => prototype, "getPrototypeOf"),
-    get(prototype, name, view) {
-      if (typeof name === "string" && !(name in prototype) && !["then", "toJSON"].includes(name)) onRead();
-      return Reflect.get(prototype, name, view);
-    }
+    get: /* @__PURE__ */ __name((prototype, name, view) => (watch3(prototype, name), Reflect.get(prototype, name, view)), "get"),
+    has: /* @__PURE__ */ __name((prototype, name) => (watch3(prototype, name), name in prototype), "has"),
+    ownKeys: /* @__PURE__ */ __name((prototype) => (onRead(), Reflect.ownKeys(prototype)), "ownKeys")
   }));
 }
 __name(watchedBytes, "watchedBytes");

@@ -95,6 +95,8 @@ const EARLY = {
   },
   fetch: (run) => SERVERS.fetch({ account, fingerprint: (request) => [request.body.amount ?? null] }, run),
   "the bytes in fetch": (run) => SERVERS.fetch({ account, fingerprint: (_, body) => [body.amount ?? null] }, run),
+  "the bytes with in": (run) => SERVERS.fetch({ account, fingerprint: (_, body) => ["amount" in body] }, run),
+  "the bytes with for-in": (run) => SERVERS.Fastify({ account, fingerprint: (_, body) => { for (const name in body) void name; return {}; } }, run),
   "the bytes in Fastify": (run) => SERVERS.Fastify({ account, fingerprint: (_, body) => `${body.amount}` }, run),
 };
 const paying = (amount) => ({ method: "POST", headers: { "idempotency-key": "k", "content-type": "application/json" }, body: JSON.stringify({ amount }) });
@@ -110,13 +112,13 @@ for (const [name, serverOf] of Object.entries(EARLY)) {
 }
 
 for (const [name, serverOf] of Object.entries(SERVERS)) {
-  test(`${name}: a result with a field that wasn't found takes no payment for another`, async (t) => {
+  test(`${name}: a result whose fields weren't found takes no payment for another`, async (t) => {
     const lines = logged(t);
-    for (const resultOf of [(amount) => ({ amount }), (amount) => [1, { deep: [amount] }], Number, (amount) => [new Map([[1, 2 * amount]])], (amount) => [new Date(amount)]]) {
+    for (const resultOf of [(amount) => ({ amount }), (amount) => [{ deep: [amount] }], Number, (amount) => [new Set([2 * amount])], (amount) => [new Date(amount)]]) {
       const [url, statuses] = [await listen(t, await serverOf({ account, fingerprint: (request) => resultOf(request.validated?.amount) }, () => "paid")), []];
       for (const amount of [5, 5, 500]) statuses.push((await fetch(url, paying(amount))).status);
       assert.deepEqual(statuses, [200, 200, 422], `${resultOf}`);
-      assert.match(lines.splice(0).join(), /body, is bytes.* null for a field that is left out/);
+      assert.match(lines.splice(0).join(), /has found none of its fields/);
     }
   });
 }
@@ -126,6 +128,16 @@ test("null is a field that is left out, and so is undefined without a body", asy
   for (const [left, body] of [[null, "{}"], [undefined, undefined]]) {
     const url = await listen(t, SERVERS.fetch({ account, fingerprint: () => ({ left }) }, () => "paid"));
     for (const trace of [1, 2]) assert.equal((await fetch(`${url}?trace=${trace}`, { ...paying(), body })).status, 200);
+  }
+  assert.deepEqual(lines, []);
+});
+
+test("a result may lack some fields, and a parser may look for its own properties in the bytes", async (t) => {
+  const lines = logged(t);
+  for (const fingerprint of [(_, body) => ({ ...JSON.parse(body), trace: undefined }), (_, body) => [body.dataView ?? JSON.parse(body).amount]]) {
+    const [url, statuses] = [await listen(t, await SERVERS.Fastify({ account, fingerprint }, () => "paid")), []];
+    for (const body of ['{"amount":5,"trace":1}', '{"amount":5,"trace":2}', '{"amount":500}']) statuses.push((await fetch(url, { ...paying(), body })).status);
+    assert.deepEqual(statuses, [200, 200, 422]);
   }
   assert.deepEqual(lines, []);
 });

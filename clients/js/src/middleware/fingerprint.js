@@ -3,7 +3,7 @@
 // The option `fingerprint` may leave out parts of the body on purpose. It must not do so by accident, because then a
 // different request gets the first one's response.
 
-import { digest, utf8 } from "../bytes.js";
+import { digest, toLatin1, utf8 } from "../bytes.js";
 import { split } from "../multipart.js";
 import { writeResult } from "../results.js";
 import { rareLog } from "./log.js";
@@ -41,8 +41,9 @@ export class Fingerprinter {
     const { method, target, header } = incoming;
     const chosen = await this.#chosen(request, incoming, body);
     let own = bytesOf(chosen);
-    if (own && partsOf(chosen).some(isMissing) && body.length > 0) {
-      this.#log(`fingerprint has returned undefined or NaN for a field, ${outcomeFor(target)}: its second parameter, body, is bytes, so parse it, and use null for a field that is left out`);
+    const parts = own ? partsOf(chosen) : [];
+    if (parts.length > 0 && parts.every(isMissing) && body.length > 0) {
+      this.#log(`fingerprint has found none of its fields, ${outcomeFor(target)}: parse its second parameter, body, which is bytes`);
       own = undefined;
     }
     const head = [this.#scope, method, own ? target.split("?")[0] : target].map(utf8);
@@ -84,13 +85,15 @@ export class Fingerprinter {
  * @returns {Uint8Array}
  */
 function watchedBytes(bytes, onRead) {
+  /** @type {(prototype: object, name: string | symbol) => void} Parsers and `await` look for properties of their own. */
+  const watch = (prototype, name) => {
+    if (typeof name === "string" && !(name in prototype) && name !== "then" && toLatin1(bytes).includes(name)) onRead();
+  };
   return Object.setPrototypeOf(bytes.subarray(), new Proxy(Object.getPrototypeOf(bytes), {
     getPrototypeOf: (prototype) => prototype,
-    get(prototype, name, view) {
-      // `await` and `JSON.stringify` look for these two in any object.
-      if (typeof name === "string" && !(name in prototype) && !["then", "toJSON"].includes(name)) onRead();
-      return Reflect.get(prototype, name, view);
-    },
+    get: (prototype, name, view) => (watch(prototype, name), Reflect.get(prototype, name, view)),
+    has: (prototype, name) => (watch(prototype, name), name in prototype),
+    ownKeys: (prototype) => (onRead(), Reflect.ownKeys(prototype)),
   }));
 }
 

@@ -123,7 +123,7 @@ async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
         (vec![form], "amount=5", 8, [200, 200]),
         (vec![form, ("content-encoding", "gzip")], "amount=5", 0, [200, 422]),
         (vec![form, ("content-encoding", "gzip")], "amount=5", 1, [200, 200]),
-        (vec![form, chunked], "amount=5", 0, [200, 422]),
+        (vec![chunked], "amount=5", 0, [200, 422]),
         (vec![form, chunked], "amount=5", 8, [200, 200]),
         (vec![form], "", 0, [200, 200]),
     ] {
@@ -143,12 +143,13 @@ async fn what_an_outer_layer_has_left_of_a_body_is_no_fingerprint() {
 }
 
 #[tokio::test]
-async fn empty_body_of_unknown_length_runs_and_is_replayed_unless_it_has_a_type() {
+async fn empty_body_of_unknown_length_runs_and_is_replayed_unless_it_may_have_been_read() {
     let cluster = FakeCluster::start().await.unwrap();
     let app = Router::new().fallback(async || ()).layer(layer(&cluster.url, "ann"));
     let (chunked, json) = (("transfer-encoding", "chunked"), ("content-type", "application/json"));
     for (version, headers, retry) in [
-        (Version::HTTP_11, vec![chunked], 200),
+        (Version::HTTP_11, vec![], 200),
+        (Version::HTTP_11, vec![chunked], 422),
         (Version::HTTP_11, vec![chunked, json], 422),
         (Version::HTTP_2, vec![], 200),
         (Version::HTTP_2, vec![json, ("content-length", "0")], 200),
