@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, command, growing, until};
 
-/// These fields count down, so they depend on the moment of the call.
-const COUNTDOWNS: [&str; 4] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms"];
+/// These fields count down, or add a countdown to the node's clock, so they depend on the moment of the call.
+const COUNTDOWNS: [&str; 5] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms", "ends_at"];
 
 #[derive(Deserialize)]
 struct RecordedExpectations {
