@@ -246,13 +246,24 @@ def test_a_success_that_the_clean_up_replaces_publishes_nothing(app, cluster, fa
     assert (app.test_client().post("/", headers=KEYED).status_code // 100, cluster.messages) == (4, events)
 
 
-def test_a_second_app_may_register_the_bare_view(app, fake, decorators):
-    def search():
-        return "ok"
+def test_a_view_that_is_wrapped_after_its_route_never_runs(app, fake, decorators):
+    @app.post("/")
+    def pay():
+        return "paid"
 
-    app.get("/")(decorators.limit(fake, "9/s")(search))
-    (internal := Flask("internal")).get("/")(search)
-    assert [one.test_client().get("/").status_code for one in (app, internal)] == [200, 200]
+    pay = decorators.idempotent(fake, account=ann)(pay)
+    assert app.test_client().post("/", headers=KEYED).status_code == 500
+
+
+@pytest.mark.parametrize("rewritten", [{"REQUEST_METHOD": "PUT"}, {"PATH_INFO": "/b"}])
+@pytest.mark.parametrize("options", [{"account": current_user}, {"account": ann, "ttl": 9}, {"account": ann}])
+def test_layers_must_agree_although_middleware_between_them_rewrites_the_request(app, fake, decorators, rewritten, options):
+    runs, inner = [], app.wsgi_app
+    view = decorators.idempotent(fake, **options)(lambda **_: runs.append(1) or g.user)
+    app.route("/<name>", methods=["POST", "PUT"])(view)
+    app.wsgi_app = wsgi.Idempotency(lambda environ, start: inner(environ | rewritten, start), fake, account=ann)
+    statuses = [app.test_client().post("/a", headers=KEYED | {"authorization": user}).status_code for user in ("bob", "cy")]
+    assert (statuses, runs) == (([200, 200], [1]) if options == {"account": ann} else ([500, 500], []))
 
 
 @pytest.mark.parametrize("other", [{"REQUEST_METHOD": "PUT"}, {"PATH_INFO": "/b"}, {"HTTP_IDEMPOTENCY_KEY": "b"}, {}])
@@ -269,4 +280,4 @@ def test_a_sub_request_never_frees_the_key_of_its_handler(app, fake, other):
 
     app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
     assert [app.test_client().post("/", headers=KEYED).text for _ in range(2)] == ["paid"] * 2
-    assert runs == ["200 OK" if other else "refused"]
+    assert runs == ["200 OK" if "HTTP_IDEMPOTENCY_KEY" in other else "refused"]

@@ -279,6 +279,25 @@ def test_a_refusal_that_has_called_a_function_behind_a_lock_is_stored(shop):
         assert shop.outcome("fastapi closes", handler, is_retry=is_retry) == (403, None, ("4242", 100, [7]))
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT round(5::NUMERIC(10, 2)), pg_advisory_xact_lock(1)",
+        "WITH one AS (SELECT 1) SELECT * FROM one",
+        "UPDATE wallets SET balance = 0 WHERE id = :ref AND balance >= 500::NUMERIC(10, 2)",
+    ],
+)
+def test_a_refusal_that_has_only_read_behind_a_lock_frees_its_key(shop, statement):
+    def handler(call):
+        STEPS["refresh"](call)
+        call.sql(statement)
+        call.session.commit()
+        return Refusal(402, is_raised=False)
+
+    assert shop.outcome("fastapi closes", handler) == (402, None, UNTOUCHED)
+    assert shop.outcome("fastapi closes", STEPS["add"], is_retry=True) == (200, 30, ("4242", 100, [30]))
+
+
 def test_one_thread_passes_the_queue_for_each_connection(shop):
     async def fan_out():
         pass_queue_with_connections()

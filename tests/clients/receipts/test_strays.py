@@ -6,14 +6,14 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import httpx
 import pytest
-from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Response
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import StreamingResponse
-from kit import onceward
+from kit import messages, onceward
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from wallets import Debit, Shop
@@ -119,6 +119,79 @@ def test_the_task_and_the_dependency_of_a_refusal_use_its_session(shop: Shop, wa
     app.add_middleware(Idempotency, shop.client, account=lambda _: ref, database=lambda _: session)
     post = httpx.AsyncClient(transport=httpx.ASGITransport(app)).post("http://app/", headers={"idempotency-key": "k"})
     assert (shop.loop.run_until_complete(post).status_code, shop.rows(ref)[2]) == (403, [1] * (1 + has_task))
+
+
+def post_to(shop: Shop, app: FastAPI) -> httpx.Response:
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(app, raise_app_exceptions=False))
+    return shop.loop.run_until_complete(http.post("http://app/", headers={"idempotency-key": "k"}))
+
+
+@pytest.mark.parametrize("way", ["tasks", "dependencies"])
+def test_a_commit_that_frees_the_key_keeps_no_later_task_or_dependency_out(shop: Shop, way: str) -> None:
+    ref, app, session = shop.new_wallet(), FastAPI(), Session(shop.engine)
+
+    def audit() -> None:
+        session.add(Debit(wallet=ref, amount=2))
+        session.commit()
+
+    def audited() -> Iterator[None]:
+        yield
+        audit()
+
+    @app.post("/", dependencies=[Depends(audited, use_cache=False)] * 2 if way == "dependencies" else [])
+    def refuse(tasks: BackgroundTasks) -> Response:
+        session.add(Debit(wallet=ref, amount=1))
+        for _ in range(2 if way == "tasks" else 0):
+            tasks.add_task(audit)
+        return Response(status_code=401)
+
+    app.add_middleware(Idempotency, shop.client, account=lambda _: ref, database=lambda _: session)
+    with session:
+        assert (post_to(shop, app).status_code, shop.rows(ref)[2]) == (401, [1, 2, 2])
+
+
+@pytest.mark.parametrize("error", [ValueError, asyncio.CancelledError])
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_failed_task_without_a_receipt_is_rolled_back_if_its_handler_has_committed(
+    shop: Shop, error: type[BaseException], commits: bool
+) -> None:
+    ref, app, routes = shop.new_wallet(), FastAPI(), Routes(shop.client)
+    routes.install(app)
+
+    async def opened() -> Any:
+        with Session(shop.engine) as session:
+            yield session
+            session.commit()
+
+    async def fail(session: Session) -> None:
+        session.add(Debit(wallet=ref, amount=2))
+        raise error
+
+    database = Depends(opened)
+
+    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref))])
+    def pay(request: Request, tasks: BackgroundTasks, session: Session = database) -> None:
+        with session.begin_nested():
+            session.add(Debit(wallet=ref, amount=1))
+        if commits:
+            session.commit()
+        request.state.onceward.publish("paid", {"n": 1})
+        tasks.add_task(fail, session)
+
+    with suppress(asyncio.CancelledError):
+        post_to(shop, app)
+    retry = post_to(shop, app)
+    assert (retry.status_code, retry.headers["idempotent-replayed"], messages(ref)) == (200, "true", [{"n": 1}])
+    assert shop.rows(ref)[2] == ([1] if commits else [1, 2])
+
+    # A receipt in the same process doesn't take Onceward's listener for the application's.
+    def commit_twice(call: Any) -> None:
+        for amount in 1, 2:
+            call.pay(amount)
+            call.session.info["notes"] = [amount]
+            call.session.commit()
+
+    assert shop.outcome("fastapi closes", commit_twice) == (200, None, ("4242", 100, [1, 2]))
 
 
 IN_DJANGO = """

@@ -109,6 +109,9 @@ def writing(request):
                 Payment.objects.create(pk=Payment.objects.create(ref="1").pk)
             case "read":
                 Payment.objects.filter(ref__iexact="a", amount__in=[1, 2]).count()
+            case "built-in":
+                connection.cursor().execute("SELECT round(5::NUMERIC(10, 2)), pg_advisory_xact_lock(1)")
+                Payment.objects.filter(ref="none").update(ref="1")
             case "function":
                 connection.cursor().execute("SELECT fee()")
             case "callproc":
@@ -241,7 +244,7 @@ class Cases(TransactionTestCase):
             self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], rows), how)
 
     def test_a_refusal_that_has_changed_no_row_frees_its_key(self):
-        for how in "no row", "failed block", "failed statement", "failed cursor", "read", "duplicate":
+        for how in "no row", "failed block", "failed statement", "failed cursor", "read", "built-in", "duplicate":
             answers = [self.post(f"/optional?how={how}", how) for _ in range(2)]
             self.assertEqual([(one.status_code, one.get("idempotent-replayed")) for one in answers], [(403, None)] * 2, how)
 

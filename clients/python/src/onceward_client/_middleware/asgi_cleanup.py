@@ -9,7 +9,6 @@ from functools import partial
 from traceback import walk_tb
 from typing import Any
 
-from ..receipts._fence import leave_fences
 from .admission import ATTEMPT
 from .asgi_messages import App, Message, Receive, Scope, Send
 from .callers import variable_of_caller
@@ -36,20 +35,20 @@ class Sequel:
         #: Whether a dependency of FastAPI has yet to run the code after its `yield`.
         self.has_dependencies = bool(getattr(self._exits, "_exit_callbacks", None))
 
-    def pass_fences(self) -> None:
+    def pass_fence(self, leave: Callable[[], None]) -> None:
         """The tasks and dependencies of a response are not work that its handler has left running."""
 
         async def run(tasks: Callable[[], Awaitable[None]]) -> None:
-            leave_fences()
+            leave()
             await tasks()
 
         for response in self._with_tasks:
             response.background = partial(run, response.background)
         if self.has_dependencies:
-            self._exits.callback(leave_fences)
+            self._exits.callback(leave)
 
-    def defer_errors(self, errors: list[BaseException], ended: asyncio.Event) -> None:
-        """Keeps the errors of tasks from the dependencies, which would roll back the work of a response that is sent."""
+    def catch_errors(self, errors: list[BaseException], ended: asyncio.Event, has_committed: bool) -> None:
+        """Until the handler's work is committed, dependencies get no error of a task: they would roll that work back."""
 
         async def run(tasks: Callable[[], Awaitable[None]]) -> None:
             _running[task := asyncio.current_task()] = ended
@@ -57,6 +56,8 @@ class Sequel:
                 await tasks()
             except (Exception, asyncio.CancelledError) as error:
                 errors.append(error)
+                if has_committed:
+                    raise
             finally:
                 _running.pop(task, None)
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from .._attempts import BODY_BYTES_MAX
 from .._client import AsyncOnceward
+from .._commits import watch_commits
 from .._connections import log
 from .admission import ATTEMPT, COST, Admission
 from .asgi_cleanup import Sequel, check_cleanup
@@ -95,11 +97,13 @@ async def attempted(
     remove_bypasses(scope)
     with attempt:
         held = HeldResponse(onceward, keeper, attempt, body, receive, send)
+        if keeper.database is None:
+            watch_commits(held.has_committed)
         try:
             yield held
             await held.finish()
         except BaseException as error:
-            if attempt._is_committed():
+            if attempt._is_committed() or (held.errors_of_tasks and held.lets_errors_pass):
                 await held.finish()
             if (reply := await run(keeper.fail(attempt, error))) is None or held.is_sent:
                 raise
@@ -150,6 +154,7 @@ class HeldResponse:
         self._is_replaced = False
         self.errors_of_tasks: list[BaseException] = []
         self.ended = asyncio.Event()
+        self.has_committed, self.lets_errors_pass = threading.Event(), False
 
     @property
     def is_sent(self) -> bool:
@@ -176,12 +181,13 @@ class HeldResponse:
             return
         self._last, status = message, self._start["status"]
         sequel = Sequel(self._attempt._request.raw, message)
-        sequel.pass_fences()
+        sequel.pass_fence(self._attempt._leave_fence)
         if not await self._waits_for(sequel, status):
             return await self.finish()
         self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
         if sequel.is_long:
-            sequel.defer_errors(self.errors_of_tasks, self.ended)
+            self.lets_errors_pass = self.has_committed.is_set()
+            sequel.catch_errors(self.errors_of_tasks, self.ended, self.lets_errors_pass)
             await self._pass_on(message, None)
 
     async def _waits_for(self, sequel: Sequel, status: int) -> bool:

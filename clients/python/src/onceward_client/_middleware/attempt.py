@@ -95,6 +95,9 @@ class Attempt:
     def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
         """This response waits, as `_end_work` has asked."""
 
+    def _leave_fence(self) -> None:
+        """The present task may use the database even if the key is freed."""
+
     def _free(self) -> Steps[None]:
         return self._held.abandon()
 
@@ -176,6 +179,9 @@ class ReceiptedAttempt(Attempt):
 
     def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
         self._receipt.commit_with_application(self._outcome(status, headers, body), self._messages)
+
+    def _leave_fence(self) -> None:
+        self._receipt.leave_fence()
 
     def _is_refusal(self, status: int) -> bool:
         return 400 <= status < 500 and not (self._is_kept or self._is_released or self._is_disputed)

@@ -10,8 +10,6 @@ from typing import Any
 
 from flask import Flask, request, signals
 
-from .callers import variables_of_callers
-
 _BYPASSED = "the view {} would run without its limit or idempotency key: put Onceward's decorators below the one of its route"
 
 _decorated: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
@@ -22,16 +20,8 @@ def watch_order(view: Callable[..., Any]) -> None:
     # Some callables have no weak references, and an old Flask lacks signals.
     with suppress(TypeError, RuntimeError):
         # Other decorators may stand between this one and the route, so this adds each function that the view wraps.
-        _add(inspect.unwrap(view, stop=_add))
+        _decorated.add(inspect.unwrap(view, stop=_decorated.add))
         signals.request_started.connect(_check)
-
-
-def _add(view: Callable[..., Any]) -> None:
-    """Under `@`, a function has no name yet. One that has its name may also be registered bare, as in a second application."""
-    name = getattr(view, "__name__", "")
-    named = [getattr(view, "__globals__", {}).get(name), *variables_of_callers(getattr(view, "__module__", ""), name)]
-    if not any(one is view for one in named):
-        _decorated.add(view)
 
 
 def _check(app: Flask, **_: object) -> None:

@@ -158,10 +158,10 @@ class Keeper:
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
             return None
-        if outer is not None and _is_same(outer, request):
+        if outer is not None and (key == outer.key or _has_key_of(outer, request)):
             return (yield from self._join(outer, request))
-        # A handler's sub-request shares the attempt if it can, and else is a request of its own.
-        if outer is not None and key in (None, outer.key) and not (yield from self._differences(outer, request)):
+        # A sub-request without a key shares the attempt if it can, and else is a request of its own.
+        if outer is not None and key is None and not (yield from self._differences(outer, request)):
             return None
         if key is None and not self.required:
             return None
@@ -186,9 +186,10 @@ class Keeper:
         """Uses the attempt of a layer further outside. That layer answers the retries, so the two must agree."""
         differences = yield from self._differences(outer, request)
         if not differences:
-            outer._requires_key |= bool(self.required)
+            outer._requires_key |= bool(self.required) and _is_same(outer, request)
             return None
-        outer._is_disputed = True
+        # Before a sub-request, the handler may have done work.
+        outer._is_disputed |= _is_same(outer, request)
         if differences is _NOBODY:
             return NO_ACCOUNT
         raise RuntimeError(
@@ -277,10 +278,15 @@ class Keeper:
         return problem(413, "too_large", f"with an Idempotency-Key, the body may have {self.max_body_bytes} bytes")
 
 
+def _has_key_of(outer: Attempt, request: Request) -> bool:
+    header = outer._keeper.key_header.lower()
+    return request.headers.get(header) == outer._request.headers.get(header)
+
+
 def _is_same(outer: Attempt, request: Request) -> bool:
     """Whether it is the attempt's own request, whose path middleware may have rewritten in place."""
-    first, header = outer._request, outer._keeper.key_header.lower()
-    is_same_call = (first.method, first.headers.get(header)) == (request.method, request.headers.get(header))
+    first = outer._request
+    is_same_call = first.method == request.method and _has_key_of(outer, request)
     return is_same_call and (first.path == request.path or state_of(first) is state_of(request))
 
 

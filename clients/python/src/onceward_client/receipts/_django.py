@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -17,7 +17,7 @@ from django.db.transaction import Atomic, atomic
 from .._calls import Work
 from ._django_blocks import is_own, watch_blocks
 from ._fence import check_fences
-from ._statements import is_write, may_write_unseen, normalized, savepoint_in
+from ._statements import is_write, may_have_written, normalized, savepoint_in
 from ._table import in_schema
 from ._transaction import Rows, Transaction, state_of
 
@@ -40,8 +40,10 @@ class DjangoTransaction(Transaction):
         #: Whether PostgreSQL refuses all statements, because one has failed.
         self._is_aborted = False
         self._prepare_cursor: Any = None
-        #: Those two at each savepoint of the work, by name. A rollback to the savepoint restores them.
-        self._at_savepoint: dict[str, tuple[bool, bool]] = {}
+        #: The statements that have reported no changed row, each with whether it was in a block of the work's own.
+        self._unsure: list[tuple[str, bool]] = []
+        #: What was known at each savepoint of the work, by name. A rollback to the savepoint restores it.
+        self._at_savepoint: dict[str, tuple[bool, bool, int]] = {}
 
     def step(self, function: Callable[[], Any]) -> Work:
         # The ORM's asynchronous calls of a request run in the same thread, so they share the transaction.
@@ -73,15 +75,29 @@ class DjangoTransaction(Transaction):
         self._was_used |= "SAVEPOINT" not in words
         result, cursor = self._noting_errors(partial(execute, statement, values, many, context)), context["cursor"]
         if name := savepoint_in(words, "SAVEPOINT"):
-            self._at_savepoint[name] = self._has_changed_rows, self._has_commits
+            self._at_savepoint[name] = self._has_changed_rows, self._has_commits, len(self._unsure)
         elif (name := savepoint_in(words, "ROLLBACK TO")) and name in self._at_savepoint:
-            self._has_changed_rows, self._has_commits = self._at_savepoint[name]
+            self._has_changed_rows, self._has_commits, count = self._at_savepoint[name]
+            del self._unsure[count:]
         # SQLite counts the rows of a RETURNING only once they are fetched.
-        elif (is_write(words) and (cursor.rowcount != 0 or (self.dialect == "sqlite" and cursor.description))) or (
-            self.dialect == "postgresql" and may_write_unseen(words)
-        ):
+        elif is_write(words) and (cursor.rowcount != 0 or (self.dialect == "sqlite" and cursor.description)):
             self._note_write()
+        elif self.dialect == "postgresql" and not self._has_commits:
+            self._unsure.append((words, self._is_in_own_block()))
         return result
+
+    def _may_have_written(self, statements: Iterable[str]) -> bool:
+        def run(statement: str) -> Rows:
+            # Django refuses statements once the transaction is marked for a rollback.
+            with self._connection.connection.cursor() as cursor:
+                cursor.execute(statement)
+                return list(cursor.fetchall())
+
+        try:
+            return may_have_written(statements, run)
+        except self._connection.Database.Error:
+            # The transaction is broken, so its commit fails.
+            return True
 
     def _noting_errors(self, run: Callable[[], Any]) -> Any:
         try:
@@ -112,12 +128,16 @@ class DjangoTransaction(Transaction):
         return bool(blocks) and is_own(blocks[0]) and not (self.is_inner and self._settings["ATOMIC_REQUESTS"])
 
     def has_commits(self) -> bool:
-        return self._has_commits
+        own = [words for words, is_own_block in self._unsure if is_own_block]
+        # Once the transaction has ended, nothing can tell.
+        return self._has_commits or (self._may_have_written(own) if self._block else any("(" in words for words in own))
 
     def has_changed_rows(self) -> bool:
         return self._has_changed_rows
 
     def keeps_refusal(self) -> bool:
+        if not (self._has_changed_rows or self._is_aborted):
+            self._has_changed_rows = self._may_have_written(words for words, _ in self._unsure)
         # The handlers of exceptions take this transaction for that of the setting, from which the view is exempt.
         if self._settings["ATOMIC_REQUESTS"] and self._has_changed_rows and not (self.is_inner or self._is_aborted):
             self._connection.set_rollback(False)

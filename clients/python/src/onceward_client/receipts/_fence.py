@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextvars import ContextVar
+from copy import copy
 
 OUTLIVED = (
     "the transaction has ended without a receipt, so a task or thread of its handler can't use the database: "
@@ -29,13 +30,14 @@ class Fence:
         self.is_at_work, self._is_closed = False, True
         _fences.set(tuple(fence for fence in _fences.get() if fence is not self))
 
+    def leave(self) -> None:
+        """The present task goes on with what follows its handler. It keeps a fence that never closes, for `has_fence`."""
+        passed = copy(self)
+        passed.is_at_work = passed._is_closed = False
+        _fences.set(tuple(passed if fence is self else fence for fence in _fences.get()))
+
     def _keeps_caller_out(self) -> bool:
         return self._is_closed and _caller() is not self._owner
-
-
-def leave_fences() -> None:
-    """The present task goes on with what follows its handler."""
-    _fences.set(tuple(fence for fence in _fences.get() if not fence._is_closed))
 
 
 def check_fences(database: object) -> None:

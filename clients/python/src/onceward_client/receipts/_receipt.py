@@ -175,6 +175,10 @@ class Receipt:
         self._close_fence()
         yield from self._held.abandon()
 
+    def leave_fence(self) -> None:
+        if self._fence:
+            self._fence.leave()
+
     def _close_fence(self) -> None:
         if self._fence:
             self._fence.close()

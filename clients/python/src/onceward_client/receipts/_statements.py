@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable
 from enum import IntEnum
+
+from ._table import NAME
+from ._transaction import Rows
 
 #: From the weakest to the strongest.
 LEVELS = ("READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
-# The keywords and the usual functions that may stand before a parenthesis in a statement that only reads.
-_READING = (
-    "SELECT|FROM|JOIN|ON|USING|WHERE|HAVING|BY|AND|OR|NOT|IN|AS|ANY|ALL|EXISTS|DISTINCT|UNION|WHEN|THEN|ELSE|OVER|FILTER|LIKE|"
-    "VALUES|CAST|COALESCE|NULLIF|COUNT|SUM|AVG|MIN|MAX|UPPER|LOWER|LENGTH|EXTRACT|DATE_TRUNC|NOW|STATEMENT_TIMESTAMP|SET_CONFIG"
+# The application's functions that may write. There is no row unless the transaction has locked a table as a write does.
+_WRITERS = f"""
+SELECT ARRAY(SELECT proname::text FROM pg_proc WHERE oid >= 16384 AND provolatile = 'v') WHERE EXISTS (
+    SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation WHERE pid = pg_backend_pid()
+    AND mode NOT IN ('AccessShareLock', 'RowShareLock') AND relkind IN ('r', 'p', 'f', 'm') AND relname <> '{NAME}'
 )
+"""
+_PLAIN = re.compile(r"[( ]*(SELECT|UPDATE|DELETE|LOCK|SET|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*$")
 
 
 class Effect(IntEnum):
@@ -54,10 +61,13 @@ def is_write(words: str) -> bool:
     return re.match(rf"(WITH .*[()] ?)?({verbs}) ", words) is not None
 
 
-def may_write_unseen(words: str) -> bool:
-    """Whether the statement may change rows of PostgreSQL that its row count leaves out, as `SELECT pay()` does."""
-    is_plain = re.match(r"[( ]*(SELECT|UPDATE|DELETE|SET|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*$", words)
-    return not is_plain or re.search(rf'\b(?!({_READING}) ?\()\w+"? ?\(', words) is not None
+def may_have_written(statements: Iterable[str], run: Callable[[str], Rows]) -> bool:
+    """Whether they may have changed rows of PostgreSQL that their row counts leave out, as `SELECT pay()` does."""
+    suspects = {words for words in statements if "(" in words or not _PLAIN.match(words)}
+    if not (suspects and (rows := run(_WRITERS))):
+        return False
+    calls = [re.compile(rf'(?<!\w){re.escape(name.upper())}"? ?\(') for name in rows[0][0]]
+    return any(not _PLAIN.match(words) or any(call.search(words) for call in calls) for words in suspects)
 
 
 def locks_rows(words: str) -> bool:

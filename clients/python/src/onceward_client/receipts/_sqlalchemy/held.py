@@ -22,7 +22,7 @@ from .._statements import (
     is_write,
     level_in,
     locks_rows,
-    may_write_unseen,
+    may_have_written,
     normalized,
     savepoint_in,
 )
@@ -76,8 +76,8 @@ class HeldConnection:
         self.was_used = False
         self.is_claimed = self._has_savepoint = self._is_read_only = self._is_ours = self._has_error = self._is_guarded = False
         self._has_adopted_writes = False
-        #: Whether the session's open transaction may have written through a function.
-        self._has_calls = False
+        #: Those of the session's open transaction.
+        self._statements: set[str] = set()
         self._effect = Effect.SETS
         self._change = Change.NONE
         #: The value of `_change` at each savepoint of the work, by name. A rollback to the savepoint restores it.
@@ -174,8 +174,10 @@ class HeldConnection:
         self.has_commits = self.has_commits or self.has_writes()
         if self.has_commits and not self.has_committed_rows:
             self.has_committed_rows = self._has_adopted_writes or self._change >= Change.AUTOFLUSHED or self.has_changed_rows()
-            # After a row lock, the database can't tell, so the receipt is stored.
-            self.has_committed_rows |= self._claim is not None and self._has_calls and self.has_writes()
+            # A row lock hides what a function has written.
+            if self._claim and not (self.has_committed_rows or self._is_silent()) and self.has_writes():
+                with self.ours():
+                    self.has_committed_rows = may_have_written(self._statements, self.real.run)
         with self.ours():
             self._end_savepoint(commits=True)
             if not self.has_commits:
@@ -224,7 +226,7 @@ class HeldConnection:
     def _end_savepoint(self, commits: bool) -> None:
         had_savepoint, self.is_active, self._has_savepoint, self._has_error = self._has_savepoint, False, False, False
         was_guarded, self._is_guarded, self._has_adopted_writes = self._is_guarded, False, False
-        self._has_calls = False
+        self._statements.clear()
         if was_guarded and commits and self.real.run(_HAS_GUARD):
             self.real.run("CLOSE onceward")
         if had_savepoint and (commits or self.has_commits or not self.real.connection.invalidated):
@@ -265,7 +267,7 @@ class HeldConnection:
         if self._is_ours:
             return
         words = normalized(statement)
-        self._has_calls |= not self._is_silent() and may_write_unseen(words)
+        self._statements.add(words)
         if name := savepoint_in(words, "SAVEPOINT"):
             self._change_at[name] = self._change
         elif name := savepoint_in(words, "ROLLBACK TO"):

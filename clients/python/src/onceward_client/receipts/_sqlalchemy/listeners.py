@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
 
+from ..._commits import note_commit
 from ..._connections import log
 
 # The others wait with `after_commit`, because they often clear what it needs.
@@ -108,7 +109,7 @@ class Listeners:
             put(new)
 
     def _fire(self, collection: Any, *arguments: Any) -> None:
-        if collection.name == "after_commit" and collection and self._is_commit_held():
+        if collection.name == "after_commit" and any(one is not note_commit for one in collection) and self._is_commit_held():
             notes = self._notes()
             if self._has_dropped_notes or not _has_all(notes, self._committed):
                 self._fail(RuntimeError(_ADVICE))
