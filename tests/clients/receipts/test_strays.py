@@ -160,6 +160,8 @@ def test_a_failed_task_without_a_receipt_is_rolled_back_if_its_handler_has_commi
 
     async def opened() -> Any:
         with Session(shop.engine) as session:
+            # A commit before the handler, as of its authentication, says nothing about the handler's rows.
+            session.commit()
             yield session
             session.commit()
 

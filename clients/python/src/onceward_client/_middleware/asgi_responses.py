@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from .._attempts import BODY_BYTES_MAX
 from .._client import AsyncOnceward
-from .._commits import watch_commits
+from .._commits import Commits
 from .._connections import log
 from .admission import ATTEMPT, COST, Admission
 from .asgi_cleanup import Sequel, check_cleanup
@@ -98,7 +97,7 @@ async def attempted(
     with attempt:
         held = HeldResponse(onceward, keeper, attempt, body, receive, send)
         if keeper.database is None:
-            watch_commits(held.has_committed)
+            held.commits.watch()
         try:
             yield held
             await held.finish()
@@ -154,7 +153,7 @@ class HeldResponse:
         self._is_replaced = False
         self.errors_of_tasks: list[BaseException] = []
         self.ended = asyncio.Event()
-        self.has_committed, self.lets_errors_pass = threading.Event(), False
+        self.commits, self.lets_errors_pass = Commits(), False
 
     @property
     def is_sent(self) -> bool:
@@ -186,7 +185,7 @@ class HeldResponse:
             return await self.finish()
         self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
         if sequel.is_long:
-            self.lets_errors_pass = self.has_committed.is_set()
+            self.lets_errors_pass = self.commits.are_complete()
             sequel.catch_errors(self.errors_of_tasks, self.ended, self.lets_errors_pass)
             await self._pass_on(message, None)
 
