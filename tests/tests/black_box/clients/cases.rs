@@ -208,7 +208,7 @@ async fn an_event_is_published_once_with_the_completion(app: &App, node: &ApiCli
     app.pay("crashed-event", "&event=order.paid&crash=1").await;
     // The cluster would refuse this type, so `publish` fails in the handler, and no success lacks its event.
     for _ in 0..2 {
-        app.expect(&app.pay("bad-event", "&event=no*type").await, 500, "");
+        assert_eq!(app.pay("bad-event", "&event=no*type").await.status, 500, "{}", app.name);
     }
     app.expect_charges("bad-event", 1);
     let messages = node.get(&format!("/api/v1/app/{}/msg", app.name)).await.expect_status(200).json();

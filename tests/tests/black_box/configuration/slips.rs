@@ -171,7 +171,7 @@ async fn unambiguous_yaml_variants_equal_their_canonical_form() {
         ("''", "!env STRIPE_SECRET", "${NAME}"),
         ("  b", "\u{a0} b", "no-break"),
         ("rate: ", "rate:\u{a0}", "no-break"),
-        ("true", "true, idempotency: ", "on_lease_expiry"),
+        ("true", "true, idempotency: ", "routes[0].exempt"),
     ] {
         shell.write("onceward.yaml", &clean.replace(old, new));
         assert!(shell.run("apply", 3).1.contains(cause), "{new}");
