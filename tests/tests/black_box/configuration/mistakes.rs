@@ -20,7 +20,11 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "onceward.yaml:33: gates.shop.routes[1].limits[0].policy must be a policy that exists",
     ),
     ("plan: pro", "plan: gold", "onceward.yaml:35: gates.shop.routes[1].limits[0].plan must be a plan that exists"),
-    ("on_lease_expiry: hold", "on_lease_expiry: retry", "onceward.yaml:36: gates.shop.routes[1].idempotency.on_lease_expiry "),
+    (
+        "on_lease_expiry: hold",
+        "on_lease_expiry: retry",
+        "onceward.yaml:36: gates.shop.routes[1].idempotency.on_lease_expiry ",
+    ),
     ("provider: stripe", "provider: ${STRIPE_SECRET}", "onceward.yaml:29: gates.shop.routes[0].receive.provider "),
     (
         "STRIPE_SECRET",
