@@ -9,7 +9,7 @@ use std::{
 
 use axum::{
     body::{Body, Bytes},
-    extract::{OriginalUri, Request},
+    extract::{NestedPath, OriginalUri, Request},
     http::{HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -71,6 +71,8 @@ pub struct Attempt {
     layer: Arc<Idempotency>,
     method: Method,
     uri: Uri,
+    /// The result of [`path_depth`] at the layer that began the attempt.
+    depth: usize,
     state: Arc<Mutex<AttemptState>>,
 }
 
@@ -251,9 +253,10 @@ impl Idempotency {
             differences = differences.join(", "),
             "a route has two idempotency layers that differ: give the outer layer a `when` that leaves the route out"
         );
-        // A nested router sees only the end of the path. Any other request comes from a handler, which may have done work.
+        // A nested router sees only the end of the path, and records what it has cut off. Any other request comes from a
+        // handler, which may have done work.
         let [outer_path, path] = [&outer.uri, &head.uri].map(|uri| uri.path().trim_end_matches('/'));
-        if head.method == outer.method && outer_path.ends_with(path) {
+        if head.method == outer.method && outer_path.ends_with(path) && path_depth(head) == outer.depth {
             outer.state().is_refused_inside = true;
         }
         let detail = "not applied: the route has two idempotency layers that differ".to_owned();
@@ -384,8 +387,8 @@ impl Idempotency {
         }
         let held = self.onceward.to_held_key(&begin, answer.token().map_err(|_| begin_refusal_to_problem(&answer))?);
         let mut renewal = held.spawn_lease_renewal(&begin, Some(RENEW_MAX));
-        let (method, uri) = (head.method.clone(), head.uri.clone());
-        let attempt = Attempt { held, layer: self.clone(), method, uri, state: Arc::default() };
+        let (method, uri, depth) = (head.method.clone(), head.uri.clone(), path_depth(&head));
+        let attempt = Attempt { held, layer: self.clone(), method, uri, depth, state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
@@ -473,4 +476,10 @@ fn begin_refusal_to_problem(answer: &Answer) -> Problem {
         }
         _ => begin_error_to_problem(answer.to_error()),
     }
+}
+
+/// Counts the segments of a request's path, with those that nested routers have cut off.
+fn path_depth(head: &Parts) -> usize {
+    let nested = head.extensions.get::<NestedPath>().map_or("", NestedPath::as_str);
+    nested.split('/').chain(head.uri.path().split('/')).filter(|segment| !segment.is_empty()).count()
 }

@@ -81,6 +81,7 @@ async fn sub_request_never_frees_the_key_of_its_caller() {
         (true, "POST", "/batch", Some("own"), 500, "200 true"),
         (true, "POST", "/refund", Some("k"), 500, "500 false"),
         (true, "PUT", "/batch", Some("k"), 500, "500 false"),
+        (true, "POST", "/", Some("k"), 500, "500 false"),
         (true, "POST", "/batch", Some("k"), 200, "500 false"),
         (false, "POST", "/refund", None, 200, "200 false"),
         (false, "POST", "/refund", Some("own"), 200, "200 true"),
