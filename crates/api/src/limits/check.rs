@@ -1,5 +1,7 @@
 //! `POST /v1/limits/check`: decides whether a request may pass. Responds with 200 or 429, and the rate-limit headers.
 
+use std::array;
+
 use axum::{
     extract::State,
     http::{HeaderMap, HeaderValue, StatusCode},
@@ -36,6 +38,8 @@ pub struct ParsedCheck {
     pub mode: CheckMode,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
+    /// An id that becomes the `request_id` if the check has a quota.
+    pub retry_id: Option<String>,
 }
 
 #[derive(ToSchema)]
@@ -53,6 +57,10 @@ pub struct CheckBody {
     /// client could reuse an admitted id and pass for free.
     #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
     request_id: Field<String>,
+    /// Instead of `request_id`, for a client that gives every check an id. If the check has a quota, it is the
+    /// `request_id`. Otherwise it is ignored, so that rates are still answered from memory.
+    #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
+    retry_id: Field<String>,
     /// Reserves the costs and holds slots for this long. It needs a `request_id`, under which you extend and settle
     /// them.
     #[schema(value_type = u64, minimum = 100, maximum = 86_400_000, required = false)]
@@ -88,7 +96,7 @@ pub struct CheckItemBody {
 
 type ChecksIn = BoundedList<Object<CheckItemBody>, CHECKS_MAX>;
 
-object!(CheckBody { checks, mode, request_id, lease_ms });
+object!(CheckBody { checks, mode, request_id, retry_id, lease_ms });
 object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired });
 
 /// Parses and validates the request body.
@@ -112,10 +120,17 @@ impl ParsedCheck {
                 None
             }
             Field::Absent | Field::Null => None,
-            given => parse_request_id(&mut validator, given),
+            given => parse_request_id(&mut validator, given, "request_id"),
         };
+        let retry_id = match body.retry_id {
+            Field::Absent | Field::Null => None,
+            given => parse_request_id(&mut validator, given, "retry_id"),
+        };
+        if request_id.is_some() && retry_id.is_some() {
+            validator.reject("retry_id", "stands instead of request_id; send only one of them");
+        }
         let items = parse_items(&mut validator, body.checks, mode, lease);
-        validator.finish(items.map(|items| ParsedCheck { mode, items, request_id }))
+        validator.finish(items.map(|items| ParsedCheck { mode, items, request_id, retry_id }))
     }
 
     /// Rejects the check if the caller lacks permission for it, or the cluster's format doesn't support it. If the
@@ -136,6 +151,9 @@ impl ParsedCheck {
             if app.service.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
             }
+        }
+        if self.retry_id.is_some() && self.items.iter().any(|item| app.may_be_quota(&item.policy)) {
+            self.request_id = self.retry_id.take();
         }
         if self.request_id.is_some() && is_tenant(app, caller) == Some(false) {
             self.items.iter_mut().for_each(|item| item.options.is_guarded = true);
@@ -289,6 +307,8 @@ pub async fn check(
 pub(super) struct DecidedCheck<'c> {
     items: &'c [CheckItem],
     answer: CheckDecision,
+    /// For each item, whether its policy denies while its shard is unavailable.
+    fails_closed: [bool; CHECKS_MAX],
     /// The error response if the check is denied, or `None` for a 200.
     pub refusal: Option<Problem>,
     reset_format: ResetFormat,
@@ -306,7 +326,9 @@ impl<'c> DecidedCheck<'c> {
         app.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != CheckMode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
-        Ok(DecidedCheck { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
+        let fails_closed = array::from_fn(|at| check.items.get(at).is_some_and(|item| app.fails_closed(&item.policy)));
+        let reset_format = app.frontend.settings.reset_format;
+        Ok(DecidedCheck { items: &check.items, answer, fails_closed, refusal, reset_format })
     }
 
     pub fn is_allowed(&self) -> bool {
@@ -316,7 +338,10 @@ impl<'c> DecidedCheck<'c> {
     pub fn results(&self) -> Vec<CheckResultBody<'_>> {
         let results = self.items.iter().zip(&self.answer.decision.results).zip(&self.answer.degraded);
         results
-            .map(|((item, result), degraded)| CheckResultBody::new(&item.policy, &item.key, result, *degraded))
+            .zip(self.fails_closed)
+            .map(|(((item, result), degraded), fails_closed)| {
+                CheckResultBody::new(&item.policy, &item.key, result, *degraded).failing_closed_if(fails_closed)
+            })
             .collect()
     }
 

@@ -121,7 +121,7 @@ pub async fn extend_leases(
 ) -> Result<Response, Problem> {
     let mut validator = Validator::default();
     let body: ExtendBody = read_object(&body, &mut validator)?;
-    let request_id = parse_request_id(&mut validator, body.request_id);
+    let request_id = parse_request_id(&mut validator, body.request_id, "request_id");
     let action = LeaseAction::Extend { lease_us: parse_lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
     let items = parse_lease_items(&mut validator, body.checks, Some(action));
     let (request_id, items) = validator.finish(request_id.zip(items))?;
@@ -152,7 +152,7 @@ pub async fn settle_leases(
 ) -> Result<Response, Problem> {
     let mut validator = Validator::default();
     let body: SettleBody = read_object(&body, &mut validator)?;
-    let request_id = parse_request_id(&mut validator, body.request_id);
+    let request_id = parse_request_id(&mut validator, body.request_id, "request_id");
     let items = parse_lease_items(&mut validator, body.checks, None);
     let (request_id, items) = validator.finish(request_id.zip(items))?;
     submit_lease_command(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await

@@ -25,7 +25,7 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        Policy, PolicyName, Rate,
+        OnUnavailable, Policy, PolicyName, Rate,
         bounds::{BURST_MAX, CHECKS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
     },
 };
@@ -35,6 +35,18 @@ use onceward_http::{
 };
 
 use crate::App;
+
+impl App {
+    /// Returns whether the named policy is a quota, or may be one that this node hasn't heard of yet.
+    pub fn may_be_quota(&self, policy: &str) -> bool {
+        !policy.starts_with('=') && self.service.cached_policy(policy).is_none_or(|it| it.spec.kind.calendar().is_some())
+    }
+
+    /// Returns whether the named policy refuses requests while its shard is unavailable.
+    fn fails_closed(&self, policy: &str) -> bool {
+        !policy.starts_with('=') && self.service.cached_policy(policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny && !it.spec.is_shadow)
+    }
+}
 
 /// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it
 /// knows its shards.
@@ -117,11 +129,11 @@ fn parse_key(validator: &mut Validator, field: Field<String>, path: impl Fn() ->
     validator.text(field.accept_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
-fn parse_request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
+fn parse_request_id(validator: &mut Validator, field: Field<String>, name: &str) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
     validator.text(
         field.accept_integer(),
-        || "request_id".to_owned(),
+        || name.to_owned(),
         REQUEST_ID_BYTES_MAX,
         "a string of 1 to 64 bytes",
     )

@@ -46,7 +46,7 @@ pub fn parse(body: &[u8]) -> Result<RefundCommand, Problem> {
     let policy = parse_policy_or_rate(&mut validator, body.policy, body.rate, str::to_owned);
     let key = parse_key(&mut validator, body.key, || "key".to_owned());
     let cost = parse_cost(&mut validator, body.cost, || "cost".to_owned(), 1, "a whole number from 1 to 1000000000000");
-    let request_id = parse_request_id(&mut validator, body.request_id);
+    let request_id = parse_request_id(&mut validator, body.request_id, "request_id");
     let command = policy.zip(key).zip(cost.zip(request_id));
     validator.finish(command.map(|((policy, key), (cost, request_id))| RefundCommand {
         policy,

@@ -56,6 +56,10 @@ pub struct CheckResultBody<'a> {
     /// The verdict of a shadow. Omitted if it has not come in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     would_refuse: Option<bool>,
+    /// In a check, `deny` if the policy fails closed, so that a client can do the same when it reaches no node. Omitted
+    /// otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_unavailable: Option<&'static str>,
 }
 
 /// The current period of a quota.
@@ -125,7 +129,12 @@ impl<'a> CheckResultBody<'a> {
             } else {
                 None
             },
+            on_unavailable: None,
         }
+    }
+
+    pub(super) fn failing_closed_if(self, fails_closed: bool) -> Self {
+        CheckResultBody { on_unavailable: fails_closed.then_some("deny"), ..self }
     }
 }
 
