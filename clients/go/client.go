@@ -50,8 +50,10 @@ type Client struct {
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
 	mayTrace   bool
 	background tasks
-	// doubts has an element for each lease that may not exist, while it is being given back.
-	doubts chan struct{}
+	// These have an element for each settlement or refund of unconfirmed items that is queued or running.
+	unconfirmedQueued, unconfirmedRunning chan struct{}
+	policies                              knownPolicies
+	rates                                 rateClaims
 	// rawRefused says whether a node or a proxy has recently refused the raw body of a response.
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
@@ -86,11 +88,14 @@ func New(config Config) (*Client, error) {
 		deadline:  cmp.Or(config.Deadline, 5*time.Second),
 		logger:    config.Logger,
 		mayTrace:  config.HTTPClient != nil,
-		doubts:    make(chan struct{}, doubtsMax),
+		policies:  knownPolicies{nodes.Cluster()},
+
+		unconfirmedQueued:  make(chan struct{}, unconfirmedQueuedMax),
+		unconfirmedRunning: make(chan struct{}, unconfirmedRunningMax),
 	}, nil
 }
 
-// Shutdown ends the background sweeps, waits for the completions and settlements that are still being retried, and closes
+// Shutdown ends the background sweeps, waits for the completions, settlements and refunds that are still being retried, and closes
 // the idle connections. Call it after your server's Shutdown. The client stays usable.
 func (c *Client) Shutdown(ctx context.Context) error {
 	defer c.transport.CloseIdle()

@@ -12,6 +12,9 @@ const costMax = 1_000_000_000_000
 
 // SetCost replaces the estimates of [RateLimitOptions.Reserve] by the real cost of the request. Call it before the
 // handler returns. If it names policies, it sets only theirs.
+//
+// The cost stands even if the client hangs up or the handler panics. Without one, a response with 2xx or 101 costs the
+// estimate, and any other costs nothing.
 func SetCost(ctx context.Context, cost int64, policies ...string) error {
 	costs, _ := ctx.Value(costsKey{}).(*costs)
 	if costs == nil {
@@ -47,10 +50,8 @@ const anyPolicy = ""
 type costs struct {
 	mu sync.Mutex
 	// policies are those with an estimate.
-	policies []string
-	amounts  map[string]int64
-	// isWaived is true if later middleware has kept the request from its handler.
-	isWaived  bool
+	policies  []string
+	amounts   map[string]int64
 	isSettled bool
 }
 
@@ -67,28 +68,13 @@ func contextWithCosts(ctx context.Context, policies []string) (context.Context, 
 	return ctx, known
 }
 
-// waive notes that the request never reaches its handler, so that its estimates come back.
-func waive(ctx context.Context) {
-	if known, _ := ctx.Value(costsKey{}).(*costs); known != nil {
-		known.mu.Lock()
-		defer known.mu.Unlock()
-		known.isWaived = true
-	}
-}
-
-// settle returns what the request pays for an estimate. A response that breaks off costs at least that.
-func (c *costs) settle(estimate item, isWhole bool) int64 {
+// settle returns the cost under a policy, if one was set. A later one comes too late.
+func (c *costs) settle(policy string) (cost int64, isSet bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isSettled = true
-	cost, isSet := c.amounts[estimate.name()]
-	if !isSet {
+	if cost, isSet = c.amounts[policy]; !isSet {
 		cost, isSet = c.amounts[anyPolicy]
 	}
-	if c.isWaived {
-		return 0
-	} else if !isSet || (!isWhole && cost < *estimate.Cost) {
-		return *estimate.Cost
-	}
-	return cost
+	return cost, isSet
 }

@@ -26,24 +26,23 @@ type endingWriter struct {
 	remaining int64
 	lastByte  []byte
 	hasEnded  bool
-	// hasLeftEarly says that the client had left before the status, and isBroken that a write has failed.
-	hasLeftEarly, isBroken bool
+	// hasLeftEarly says that the client had left before the status.
+	hasLeftEarly bool
 }
 
 // serveAndSettle runs a handler, and calls settle even if it panics.
-func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, isWhole bool)) {
-	ending, isCut := &endingWriter{ResponseWriter: w, request: r}, false
+func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int)) {
+	ending := &endingWriter{ResponseWriter: w, request: r}
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
 			status = 0
 		}
-		settle(status, !isCut && !ending.isBroken && !hasLeft(r))
+		settle(status)
 	}
 	hasReturned := false
 	defer func() {
 		if !hasReturned {
-			isCut = ending.status != 0
 			// The server, or middleware further outside, makes a 500 of a panic.
 			ending.noteStatus(http.StatusInternalServerError)
 		} else if ending.status == 0 && !c.mayHaveFailed(w, r) {
@@ -99,7 +98,6 @@ func (w *endingWriter) Write(data []byte) (int, error) {
 	}
 	written, err := w.ResponseWriter.Write(passed)
 	if err != nil {
-		w.isBroken = w.isBroken || err != http.ErrBodyNotAllowed
 		return written, err
 	}
 	return len(data), nil
@@ -123,9 +121,7 @@ func (w *endingWriter) FlushError() error {
 	if w.noteStatus(http.StatusOK); w.remaining == 0 {
 		w.end()
 	}
-	err := http.NewResponseController(w.ResponseWriter).Flush()
-	w.isBroken = w.isBroken || (err != nil && !errors.Is(err, http.ErrNotSupported))
-	return err
+	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 func (w *endingWriter) Flush() {

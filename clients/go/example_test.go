@@ -12,7 +12,7 @@ import (
 
 func ExampleClient_Check() {
 	ctx, client, user := context.Background(), newClient(), newName()
-	if err := client.PutPolicy(ctx, "go-example", map[string]any{"rate": "1/day", "burst": 2, "timeout_ms": 2000}); err != nil {
+	if err := client.PutPolicy(ctx, "go-example", map[string]any{"rate": "1/day", "burst": 2}); err != nil {
 		panic(err)
 	}
 	for range 3 {

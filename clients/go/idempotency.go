@@ -60,13 +60,15 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 	r.Header = r.Header.Clone()
 	r.Header.Set("Accept-Encoding", "identity")
 	attempt.header, attempt.path = r.Header, r.URL.Path
-	defer func() {
-		// net/http removes only the files of the original request.
-		if r.MultipartForm != nil {
-			_ = r.MultipartForm.RemoveAll()
-		}
-	}()
+	defer removeUploads(r)
 	serveAndStore(w, r, next, attempt)
+}
+
+// removeUploads deletes the temporary files of a request's copy. net/http removes only those of the original request.
+func removeUploads(r *http.Request) {
+	if r.MultipartForm != nil {
+		_ = r.MultipartForm.RemoveAll()
+	}
 }
 
 func (k *keyLayer) selects(r *http.Request) bool {

@@ -41,6 +41,8 @@ type Result struct {
 	Reason string `json:"reason"`
 	// Degraded is "local", "allowed" or "denied" if the policy's on_unavailable has decided.
 	Degraded string `json:"degraded"`
+	// OnUnavailable is "deny" if the policy fails closed.
+	OnUnavailable string `json:"on_unavailable"`
 
 	// These are set for plans, quotas and reservations.
 	Plan     string  `json:"plan"`
@@ -76,8 +78,11 @@ func (c *Client) Check(ctx context.Context, policy, key string) (Decision, error
 	return c.CheckAll(ctx, "", Limit{Policy: policy, Key: key})
 }
 
-// CheckAll takes tokens from up to 16 limits, or from none of them. Without a requestID, it is answered from memory, and
-// may count twice if its response is lost. With one, it counts once, and waits for the cluster's log.
+// CheckAll takes tokens from up to 16 limits, or from none of them.
+//
+// Without a requestID, a quota counts the check once, and is refunded in the background if it fails. Rates are answered from
+// memory, and may count twice if a response is lost. With a requestID, all limits count once, also if you repeat the call,
+// and it waits for the cluster's log.
 func (c *Client) CheckAll(ctx context.Context, requestID string, limits ...Limit) (Decision, error) {
 	items, wrong := make([]item, len(limits)), checkText("request_id", requestID)
 	for index, limit := range limits {
@@ -89,11 +94,20 @@ func (c *Client) CheckAll(ctx context.Context, requestID string, limits ...Limit
 	} else if wrong != nil {
 		return Decision{}, wrong
 	}
-	response, err := c.transport.Do(ctx, limitsCall(transport.Check, "check", items, requestID, 0), c.deadline)
-	if err != nil {
-		return Decision{}, err
+	call := limitsCall(transport.Check, "check", items, requestID, 0)
+	send := func() (*transport.Response, error) { return c.transport.Do(ctx, call, c.deadline) }
+	if requestID != "" {
+		response, err := send()
+		if err != nil {
+			return Decision{}, err
+		}
+		return c.decisionOf(response, items)
 	}
-	return decisionOf(response)
+	decision, charges, err := c.check(ctx, call, items, 0, send)
+	if !decision.Allowed {
+		charges.giveBack()
+	}
+	return decision, err
 }
 
 // An item is a limit as the API takes it.
@@ -131,8 +145,18 @@ func limitsCall(kind transport.Kind, operation string, items []item, requestID s
 	}{items, requestID, lease.Milliseconds()})
 }
 
-// decisionOf returns the refusal if the node has not decided.
-func decisionOf(response *transport.Response) (Decision, error) {
+const refundPath = "/v1/limits/refund"
+
+func refundCall(charged item, requestID string) *transport.Call {
+	return post(transport.Lease, refundPath, charged.name()+"\n"+charged.Key, struct {
+		item
+		RequestID string `json:"request_id"`
+	}{itemOf(charged.name(), charged.Key, *charged.Cost, ""), requestID})
+}
+
+// decisionOf reads the response to a check, and remembers what it says about the policies. It returns the refusal if the
+// node has not decided.
+func (c *Client) decisionOf(response *transport.Response, items []item) (Decision, error) {
 	var body struct {
 		Results []struct {
 			Result
@@ -144,13 +168,16 @@ func decisionOf(response *transport.Response) (Decision, error) {
 		return Decision{}, errorOf(response)
 	}
 	decision := Decision{Header: http.Header{}}
-	for _, given := range body.Results {
+	for index, given := range body.Results {
 		result := given.Result
 		result.ResetAfter = milliseconds(given.ResetAfterMs)
 		if given.RetryAfterMs != nil {
 			result.RetryAfter = milliseconds(*given.RetryAfterMs)
 		} else if !result.Allowed {
 			result.RetryAfter = Never
+		}
+		if index < len(items) && items[index].Policy != "" {
+			c.policies.record(items[index].Policy, result)
 		}
 		decision.Results = append(decision.Results, result)
 	}

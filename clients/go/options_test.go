@@ -28,7 +28,7 @@ func TestARateIsAcceptedIfANodeAcceptsIt(t *testing.T) {
 	for _, amount := range []string{"0", "1", "1.5", ".5", "2.", "1.000", "0.001", "1000000001", "-1", "1e3", "99999999999999999999999"} {
 		for _, rest := range []string{"/s", "/m", "/M", "/ms", "/mss", "/MIN", "/hs", " per 2 days", "r/15min", " requests / hour", "/0s", "/366d", "/year", "/secs", "/x", "/"} {
 			_, err := client.Check(ctx, amount+rest, "go-rates")
-			refusal := panicOf(func() { client.RateLimit(onceward.RateLimitOptions{Limits: []string{amount + rest}}) })
+			refusal := panicOf(func() { client.RateLimit(onceward.RateLimitOptions{Limits: []string{amount + rest}, Scope: "rates"}) })
 			if (err == nil) != (refusal == "") {
 				t.Errorf("%q: the node says %v, and the middleware %q", amount+rest, err, refusal)
 			}
@@ -43,6 +43,7 @@ func TestAWrongOptionIsNamedAtSetup(t *testing.T) {
 		"neither the name":   {Limits: []string{"My Policy"}},
 		"each of them once":  {Limits: []string{"api"}, Slots: []string{"api"}},
 		"not rates":          {Slots: rate},
+		"exclude each other": {Limits: rate, FailOpen: true, FailClosed: true},
 		"Timeout must":       {Limits: rate, Timeout: 5},
 		"Cost needs":         {Slots: []string{"api"}, Cost: func(*http.Request) int64 { return 1 }},
 		"Plan needs":         {Limits: rate, Plan: user},

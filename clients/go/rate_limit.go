@@ -7,6 +7,8 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -17,11 +19,14 @@ import (
 const keyBytesMax = 512
 
 // RateLimit returns middleware that checks limits before a request reaches its handler. Responses get the RateLimit
-// headers, and a request over a limit gets 429. It panics if an option is wrong.
+// headers, and a request over a limit gets 429. It panics if an option is wrong, or if another limiter of this client has an
+// equal rate and neither has a Scope.
 func (c *Client) RateLimit(options RateLimitOptions) func(http.Handler) http.Handler {
 	l := &limiter{client: c}
 	l.RateLimitOptions, l.reserves = options.checked()
-	if l.Scope != "" && l.Key == nil && slices.ContainsFunc(slices.Concat(l.Limits, l.Slots, l.reserves), isStoredPolicy) {
+	if names := slices.Concat(l.Limits, l.Slots, l.reserves); l.Scope == "" {
+		c.rates.claim(names, originOfLimiter())
+	} else if l.Key == nil && slices.ContainsFunc(names, isStoredPolicy) {
 		c.log().Warn("onceward: with Scope, the keys of a limit are no addresses, so no exempt address or range matches. "+
 			"Leave out Scope, and use a policy for each purpose", "scope", l.Scope)
 	}
@@ -45,13 +50,36 @@ type admission struct {
 	// key is that of all items, and isOwnKey says whether the option Key has chosen it.
 	key      string
 	isOwnKey bool
-	// lease is nil if there is nothing to settle, and costs without the option Reserve.
-	lease *lease
-	costs *costs
+	// charges is nil if there is nothing to settle or refund, and costs without the option Reserve.
+	charges *charges
+	costs   *costs
+	// outer is the nearest admission further outside that has charges.
+	outer *admission
+	// isWaived is true if later middleware has kept the request from its handler.
+	isWaived atomic.Bool
+	settled  sync.Once
+}
+
+type admissionKey struct{}
+
+// waive notes that the request never reaches its handler, so that its estimates and quotas come back. Call it before the
+// response is written.
+func waive(ctx context.Context) {
+	for a, _ := ctx.Value(admissionKey{}).(*admission); a != nil; a = a.outer {
+		// Without a lease, the admission doesn't watch the response.
+		if a.isWaived.Store(true); !a.hasLease() {
+			a.settle(0)
+		}
+	}
+}
+
+func (l *limiter) hasLease() bool {
+	return len(l.Slots)+len(l.reserves) > 0 || l.Counts != nil
 }
 
 func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handler) {
-	a := admission{limiter: l, request: r}
+	l.client.rates.noteRequest()
+	a := &admission{limiter: l, request: r}
 	if len(l.reserves) > 0 {
 		ctx, costs := contextWithCosts(r.Context(), l.reserves)
 		a.request, a.costs = r.WithContext(ctx), costs
@@ -62,16 +90,8 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		return
 	}
 	decision, err := a.check(items)
-	if errors.Is(err, transport.ErrOutage) {
-		if l.logged.outage.isDue(logEvery) {
-			l.client.log().WarnContext(r.Context(), "onceward: no node responds, so requests pass unchecked unless FailClosed is set", "error", err)
-		}
-		if !l.FailClosed {
-			next.ServeHTTP(w, a.request)
-			return
-		}
-	}
-	if !decision.Allowed {
+	if !decision.Allowed && !(errors.Is(err, transport.ErrOutage) && a.failsOpen(items, err)) {
+		a.charges.giveBack()
 		waive(r.Context())
 		if attempt := AttemptOf(r.Context()); attempt != nil {
 			attempt.Release()
@@ -79,12 +99,37 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		l.refuse(w, r, decision, err)
 		return
 	}
-	maps.Copy(w.Header(), decision.Header)
-	if a.lease == nil && l.Resets == nil {
-		next.ServeHTTP(w, a.request)
-	} else {
-		l.client.serveAndSettle(w, a.request, next, a.end)
+	maps.Copy(w.Header(), limitHeaders(w.Header(), decision))
+	if a.charges != nil {
+		a.charges.renew()
+		a.outer, _ = r.Context().Value(admissionKey{}).(*admission)
+		a.request = a.request.WithContext(context.WithValue(a.request.Context(), admissionKey{}, a))
+		defer a.settle(0)
+		if r.MultipartForm == nil {
+			defer removeUploads(a.request)
+		}
 	}
+	if (a.charges != nil && l.hasLease()) || (l.Resets != nil && err == nil) {
+		l.client.serveAndSettle(w, a.request, next, a.end)
+	} else {
+		next.ServeHTTP(w, a.request)
+	}
+}
+
+// failsOpen decides and logs whether a request passes in an outage.
+func (a *admission) failsOpen(items []item, outage error) bool {
+	closed := slices.IndexFunc(items, func(i item) bool { return a.client.policies.get(i.Policy).failsClosed })
+	failsOpen := a.FailOpen || (!a.FailClosed && closed < 0)
+	if a.logged.outage.isDue(logEvery) {
+		effect := "pass unchecked"
+		if a.FailClosed {
+			effect = "get 503, because FailClosed is set"
+		} else if !failsOpen {
+			effect = "get 503, because the policy " + items[closed].Policy + " has on_unavailable: deny"
+		}
+		a.client.log().WarnContext(a.request.Context(), "onceward: no node responds, so this limit's requests "+effect, "error", outage)
+	}
+	return failsOpen
 }
 
 // items also chooses the key.
@@ -147,48 +192,45 @@ func (a *admission) chooseKey() {
 	}
 }
 
-// check returns an empty decision with an error. It sets the lease if the items need one.
-func (a *admission) check(items []item) (Decision, error) {
-	if len(a.Slots)+len(a.reserves) > 0 || a.Counts != nil {
-		a.lease = &lease{client: a.client, ctx: context.WithoutCancel(a.request.Context()), requestID: newID(), length: a.Lease, items: items}
-		call := a.lease.checkCall()
-		decision, err := a.decide(call)
-		a.lease.take(call, decision)
-		return decision, err
-	}
-	call, asked := limitsCall(transport.Check, "check", items, "", 0), time.Now()
-	if refusal, isKnown := a.refusals.recall(call.Body, asked); isKnown {
-		return refusal, nil
-	}
-	decision, err := a.decide(call)
-	if err == nil {
-		a.refusals.note(call.Body, decision, asked, time.Now())
-	}
-	return decision, err
-}
-
 var errDeniedWithoutShard = errors.New("a policy denies while its shard is unavailable")
 
-func (a *admission) decide(call *transport.Call) (Decision, error) {
-	response, err := a.client.transport.Decide(a.request.Context(), call, a.Timeout)
-	if err != nil {
-		return Decision{}, err
-	} else if response.Status >= 500 {
-		return Decision{}, errDeniedWithoutShard
+// check returns an empty decision with an error. It sets the charges.
+func (a *admission) check(items []item) (decision Decision, err error) {
+	var lease time.Duration
+	if a.hasLease() {
+		lease = a.Lease
 	}
-	return decisionOf(response)
+	ctx, call, asked := a.request.Context(), limitsCall(transport.Check, "check", items, "", lease), time.Now()
+	withoutID := call.Body
+	if refusal, isKnown := a.refusals.recall(withoutID, asked); isKnown {
+		return refusal, nil
+	}
+	status := 0
+	decision, a.charges, err = a.client.check(ctx, call, items, lease, func() (*transport.Response, error) {
+		response, err := a.client.transport.Decide(ctx, call, a.Timeout)
+		if err == nil {
+			status = response.Status
+		}
+		return response, err
+	})
+	if status >= 500 {
+		return Decision{}, errDeniedWithoutShard
+	} else if err == nil && lease == 0 {
+		a.refusals.note(withoutID, decision, asked, time.Now())
+	}
+	return decision, err
 }
 
 func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decision, err error) {
 	switch ctx := r.Context(); {
 	case err == nil && l.Refusal != nil:
+		refusing := &refusalWriter{ResponseWriter: w, fixed: limitHeaders(w.Header(), decision).Clone()}
 		decision.Header, decision.Results = decision.Header.Clone(), slices.Clone(decision.Results)
-		refusing := &refusalWriter{ResponseWriter: w, fixed: decision.Header.Clone()}
 		l.Refusal(refusing, r, decision)
 		refusing.WriteHeader(http.StatusTooManyRequests)
 	case err == nil:
 		refusal := tooMany(decision).reply()
-		maps.Copy(refusal.header, decision.Header)
+		maps.Copy(refusal.header, limitHeaders(w.Header(), decision))
 		refusal.send(w)
 	case errors.Is(err, errDeniedWithoutShard):
 		unavailable(err.Error()).reply().send(w)
@@ -206,24 +248,41 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 	}
 }
 
-// end resets the key or settles the lease. status is 0 if it is unknown, as when the client has left before it.
-func (a *admission) end(status int, isWhole bool) {
+// end resets the key or settles the charges. status is 0 if it is unknown, as when the client has left before it.
+func (a *admission) end(status int) {
 	if slices.Contains(a.Resets, status) {
 		a.reset()
 	}
-	if a.lease == nil {
-		return
+	if a.charges != nil {
+		a.settle(status)
 	}
+}
+
+// settle has an effect only once.
+func (a *admission) settle(status int) {
+	a.settled.Do(func() {
+		a.charges.settle(func(estimate item) int64 { return a.costOf(estimate, status) }, a.isWaived.Load(), a.Timeout)
+	})
+}
+
+// costOf returns what the request pays for a leased item.
+func (a *admission) costOf(estimate item, status int) int64 {
 	// Without a status, the request counts. Otherwise a client could guess for free by hanging up.
 	isCounted := a.Counts == nil || status == 0 || slices.Contains(a.Counts, status)
-	a.lease.settle(func(estimate item) int64 {
-		if !isCounted || slices.Contains(a.Slots, estimate.name()) {
-			return 0
-		} else if slices.Contains(a.reserves, estimate.name()) {
-			return a.costs.settle(estimate, isWhole)
-		}
+	if !isCounted || slices.Contains(a.Slots, estimate.name()) {
+		return 0
+	} else if !slices.Contains(a.reserves, estimate.name()) {
 		return *estimate.Cost
-	}, a.Timeout)
+	}
+	switch cost, isSet := a.costs.settle(estimate.name()); {
+	case a.isWaived.Load():
+		return 0
+	case isSet:
+		return cost
+	case a.Counts == nil && status >= 300:
+		return 0
+	}
+	return *estimate.Cost
 }
 
 // reset clears the key. If that fails, the key only keeps its count.

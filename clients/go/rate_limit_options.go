@@ -22,12 +22,14 @@ type RateLimitOptions struct {
 	Cost func(*http.Request) int64
 	// When selects the requests that are limited. The default is all.
 	When func(*http.Request) bool
-	// Scope is a prefix for keys. Without it, equal rates and keys share a bucket, even across apps.
+	// Scope is a prefix for keys. Equal rates, keys and scopes share a bucket, even across apps. Only one limiter of a client
+	// may have a given rate without a Scope.
 	Scope string
 	// Refusal writes the body of a 429, and may add headers. The status, Retry-After and the RateLimit headers stay.
 	Refusal func(http.ResponseWriter, *http.Request, Decision)
-	// FailClosed gives requests 503 while all nodes are down. By default, they pass. Overload never lets them pass.
-	FailClosed bool
+	// While all nodes are down, FailOpen lets requests pass, and FailClosed gives them 503. By default, they get 503 if the
+	// last result that this process has heard for one of the policies had on_unavailable "deny". Overload never lets them pass.
+	FailOpen, FailClosed bool
 	// Timeout is the wait for each node, and for a settlement. The default is 1 s.
 	Timeout time.Duration
 	// Plan names the request's plan in all stored policies. The default is the assigned plan, also if Plan returns "".
@@ -60,6 +62,7 @@ func (o RateLimitOptions) checked() (_ RateLimitOptions, reserves []string) {
 	require(len(names) <= checksMax && (!hasLease || len(slices.Compact(slices.Clone(names))) == len(names)),
 		"Limits, Slots and Reserve may name up to %d policies, and each of them once", checksMax)
 	require(!slices.ContainsFunc(o.Slots, isRate), "Slots must name policies with the algorithm concurrency, not rates")
+	require(!o.FailOpen || !o.FailClosed, "FailOpen and FailClosed exclude each other")
 	require(o.Timeout == 0 || o.Timeout >= time.Millisecond, "Timeout must be at least a millisecond, like time.Second")
 	require(o.Cost == nil || len(o.Limits) > 0, "Cost needs Limits; Reserve has its own estimates, and a request takes one slot")
 	require(o.Plan == nil || slices.ContainsFunc(names, isStoredPolicy), "Plan needs a stored policy, because a rate has no plans")

@@ -16,7 +16,7 @@ import (
 // newPolicy returns the name of a policy that no node decides without its shard.
 func newPolicy(policy map[string]any) string {
 	name := newName()
-	policy["on_unavailable"], policy["timeout_ms"] = "deny", 2000
+	policy["on_unavailable"] = "deny"
 	must(0, newClient().PutPolicy(ctx, name, policy))
 	return name
 }

@@ -41,7 +41,8 @@ func policiesIn(texts ...string) (names []string) {
 		}
 		for _, rate := range rateSeparators.Split(text, -1) {
 			rate = strings.TrimSpace(rate)
-			require(isRate(rate) && isValidRate(rate), `the limit %q is neither the name of a policy (up to 63 of a-z, 0-9, "_", "." and "-") `+
+			_, isValid := parseRate(rate)
+			require(isRate(rate) && isValid, `the limit %q is neither the name of a policy (up to 63 of a-z, 0-9, "_", "." and "-") `+
 				`nor a rate like "2/s", "100/minute", "1000 per day" or "5000/15min" (from 1/365d to 1000000000/s)`, text)
 			names = append(names, rate)
 		}
@@ -49,11 +50,17 @@ func policiesIn(texts ...string) (names []string) {
 	return names
 }
 
-func isValidRate(rate string) bool {
-	parts := ratePattern.FindStringSubmatch(rate)
+// A rate is the same for all its spellings.
+type rate struct {
+	tokens int64
+	window time.Duration
+}
+
+func parseRate(text string) (_ rate, isValid bool) {
+	parts := ratePattern.FindStringSubmatch(text)
 	// M may mean a minute or a month.
 	if parts == nil || ambiguousAmount.MatchString(parts[1]) || parts[3] == "M" {
-		return false
+		return rate{}, false
 	}
 	word := strings.ToLower(parts[3])
 	unit := units[word]
@@ -65,8 +72,8 @@ func isValidRate(rate string) bool {
 	count, _ := new(big.Int).SetString(cmp.Or(parts[2], "1"), 10)
 	count.Mul(count, amount.Denom())
 	if count.BitLen() > 32 || unit == 0 || count.Int64() > int64(365*day/unit) {
-		return false
+		return rate{}, false
 	}
 	tokensMax := big.NewInt(1_000_000 * count.Int64() * unit.Milliseconds())
-	return amount.Sign() > 0 && amount.Num().Cmp(tokensMax) <= 0
+	return rate{amount.Num().Int64(), time.Duration(count.Int64()) * unit}, amount.Sign() > 0 && amount.Num().Cmp(tokensMax) <= 0
 }

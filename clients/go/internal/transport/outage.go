@@ -12,6 +12,10 @@ import (
 // roundsMax is how often a check is sent to each URL.
 const roundsMax = 3
 
+// electionWait is how long a check is repeated while nodes wait for a leader. It is a policy's default timeout_ms, which
+// outlasts an election.
+const electionWait = 2 * time.Second
+
 // The pauses between two looks at the probes double from the first to the longest.
 const (
 	lookFirst = 2 * time.Millisecond
@@ -23,18 +27,22 @@ var ErrOutage = errors.New("no node responds")
 
 // Decide sends the check of a middleware, and waits for each node for the timeout. A check that fails proves no outage,
 // so the error is [ErrOutage] only if probes confirm it. Any other error means overload.
+//
+// If a node has waited in vain for a leader, the check is repeated. A node without a majority doesn't wait.
 func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duration) (*Response, error) {
-	signs, reason := t.signsOfLife(), ""
-	for range roundsMax {
+	signs, reason, began := t.signsOfLife(), "", time.Now()
+	for round := range roundsMax {
 		var denial *Response
-		first, isBusy, isPauseAsked := t.firstNode(call), false, false
+		first, isBusy, isPauseAsked, hasWaited := t.firstNode(call), false, false, false
 		for step := range t.nodes {
 			index := (first + step) % len(t.nodes)
 			if t.nodes[index].health.isKnownSilent(timeout) {
 				reason = t.nodes[index].name + " is silent"
 				continue
 			}
+			sent := time.Now()
 			response, failed := t.try(ctx, call, index, timeout)
+			hasWaited = hasWaited || (failed == nil && response.Status >= 500 && time.Since(sent) >= timeout/2)
 			switch {
 			case failed == nil && response.Status < 500:
 				return response, nil
@@ -48,6 +56,9 @@ func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duratio
 			case !isBusy:
 				isPauseAsked, reason = isPauseAsked || failed.retryAfter > 0, failed.reason
 			}
+		}
+		if hasWaited && round+1 < roundsMax && time.Since(began) < electionWait {
+			continue
 		}
 		if denial != nil {
 			return denial, nil

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -53,7 +54,7 @@ func (c *Call) AwaitLastTry() {
 	}
 }
 
-// outlastsShedding returns whether the call is on a key, a lease or a message, where giving up can lose work.
+// outlastsShedding returns whether the call is on a key, a lease, a refund or a message, where giving up can lose work or money.
 func (c *Call) outlastsShedding() bool {
 	return c.Kind == Lease || strings.HasPrefix(c.Path, "/v1/idempotency") || strings.HasSuffix(c.Path, "/msg")
 }
@@ -108,6 +109,16 @@ func New(urls []string, token string, custom *http.Client, tlsConfig *tls.Config
 		}
 	}
 	return t, nil
+}
+
+// Cluster returns a name that is the same for all transports with these URLs.
+func (t *Transport) Cluster() string {
+	var names []string
+	for _, node := range t.nodes {
+		names = append(names, node.name)
+	}
+	slices.Sort(names)
+	return strings.Join(names, " ")
 }
 
 // CloseIdle closes the connections that no call uses.

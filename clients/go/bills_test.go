@@ -1,0 +1,213 @@
+package onceward_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"onceward"
+)
+
+const allowance = 10_000
+
+func newQuota() string {
+	name := newName()
+	must(0, newClient().PutPolicy(ctx, name, map[string]any{"algorithm": "calendar", "rate": fmt.Sprint(allowance, "/month")}))
+	return name
+}
+
+func ann(*http.Request) string { return "ann" }
+
+// spent includes what is reserved.
+func spent(policy string) int {
+	var usage struct{ Remaining int }
+	must(0, newClient().Call(ctx, http.MethodGet, "/v1/limits/"+policy+"/ann", nil, &usage))
+	return allowance - usage.Remaining
+}
+
+func estimating(policy string, estimate int64) map[string]func(*http.Request) int64 {
+	return map[string]func(*http.Request) int64{policy: func(*http.Request) int64 { return estimate }}
+}
+
+// lossyClient's first calls with checks reach a node, but get 504 with this Retry-After.
+func lossyClient(t *testing.T, lost int64, retryAfter string) *onceward.Client {
+	var calls atomic.Int64
+	return clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if (r.URL.Path == "/v1/limits/check" || r.URL.Path == "/v1/limits/batch") && calls.Add(1) <= lost {
+			next.ServeHTTP(httptest.NewRecorder(), r)
+			w.Header().Set("Onceward-Node", "1")
+			w.Header().Set("Retry-After", retryAfter)
+			w.WriteHeader(http.StatusGatewayTimeout)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}))
+}
+
+func TestACheckWhoseResponseIsLostIsChargedOnce(t *testing.T) {
+	quota, client := newQuota(), lossyClient(t, 1, "0")
+	for range 2 {
+		must(client.CheckAll(ctx, "", onceward.Limit{Policy: quota, Key: "ann", Cost: 100}))
+	}
+	must(0, client.Shutdown(ctx))
+	same(t, []any{200}, spent(quota))
+}
+
+func TestChecksWhoseOutcomeStaysUnknownAreRefunded(t *testing.T) {
+	quota, client := newQuota(), lossyClient(t, 1_000, "3600")
+	isRefunded, limit := func() bool { return spent(quota) == 0 }, onceward.Limit{Policy: quota, Key: "ann", Cost: 3}
+	concurrently(300, func(int) {
+		_, err := client.CheckAll(ctx, "", limit, limit)
+		same(t, []any{true}, errors.Is(err, onceward.ErrUnavailable))
+	})
+	until(t, isRefunded)
+	for _, slots := range [][]string{nil, {newPolicy(map[string]any{"algorithm": "concurrency", "limit": 1})}} {
+		limited := client.RateLimit(onceward.RateLimitOptions{Limits: []string{quota}, Slots: slots, Key: ann, Timeout: 30 * time.Second})
+		same(t, []any{"503 unavailable"}, told(post(serve(t, limited(counting())), "")))
+		until(t, isRefunded)
+	}
+}
+
+func TestReplaysAndRefusalsOfInnerLayersCostNoQuotaButCountForRates(t *testing.T) {
+	for name, withQuota := range map[string]func(quota string) onceward.RateLimitOptions{
+		"plain": func(quota string) onceward.RateLimitOptions {
+			return onceward.RateLimitOptions{Limits: []string{quota}}
+		},
+		"counted": func(quota string) onceward.RateLimitOptions {
+			return onceward.RateLimitOptions{Limits: []string{quota}, Counts: []int{200, 400, 422, 429}}
+		},
+		"beside an estimate": func(quota string) onceward.RateLimitOptions {
+			return onceward.RateLimitOptions{Limits: []string{quota}, Reserve: estimating(bucket(100), 7)}
+		},
+		"reserved": func(quota string) onceward.RateLimitOptions {
+			return onceward.RateLimitOptions{Reserve: estimating(quota, 1)}
+		},
+	} {
+		client, quota, outermost, rate := newClient(), newQuota(), newQuota(), bucket(allowance)
+		limit := func(options onceward.RateLimitOptions, policy string) func(http.Handler) http.Handler {
+			options.Limits, options.Key, options.Timeout = append(options.Limits, policy), ann, 30*time.Second
+			return client.RateLimit(options)
+		}
+		app := limit(onceward.RateLimitOptions{}, bucket(2))(counting())
+		app = client.Idempotency(onceward.IdempotencyOptions{Account: newUser(), Required: true})(app)
+		url := serve(t, limit(onceward.RateLimitOptions{}, outermost)(limit(withQuota(quota), rate)(app)))
+		for index, step := range []struct {
+			body, key, told string
+			charged         int
+		}{
+			{"", "a", "200 1", 1}, {"", "a", "200 1", 1}, {"other", "a", "422 fingerprint_mismatch", 1},
+			{"", "", "400 invalid_request", 1}, {"", "b", "200 2", 2}, {"", "c", "429 rate_limited", 2},
+		} {
+			got := told(post(url, step.body, "Idempotency-Key", step.key))
+			same(t, []any{name, step.told, step.charged, step.charged, index + 1}, name, got, spent(quota), spent(outermost), spent(rate))
+		}
+	}
+}
+
+func TestWithoutACostOnlyASuccessOrACountedStatusCostsTheEstimate(t *testing.T) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if cost, err := strconv.ParseInt(r.URL.RawQuery, 10, 64); err == nil {
+			must(0, onceward.SetCost(r.Context(), cost))
+		}
+		w.WriteHeader(must(strconv.Atoi(r.URL.Path[1:])))
+	})
+	for _, story := range []struct {
+		target  string
+		counts  []int
+		charged int
+	}{
+		{"/200", nil, 4000}, {"/101", nil, 4000}, {"/302", nil, 0}, {"/400", nil, 0}, {"/503", nil, 0}, {"/panic", nil, 0},
+		{"/503?10", nil, 10}, {"/panic?10", nil, 10}, {"/400", []int{400}, 4000},
+	} {
+		quota := newQuota()
+		options := onceward.RateLimitOptions{Reserve: estimating(quota, 4000), Counts: story.counts, Key: ann, Timeout: 30 * time.Second}
+		panicOf(func() {
+			newClient().RateLimit(options)(handler).ServeHTTP(httptest.NewRecorder(), post(story.target, ""))
+		})
+		same(t, []any{story.target, story.charged}, story.target, spent(quota))
+	}
+}
+
+func TestAfterAHangUpTheCostStandsEvenIfItIsSetLate(t *testing.T) {
+	for when, charged := range map[string]int{"early": 10, "late": 10, "never": 4000} {
+		quota, ended := newQuota(), make(chan struct{})
+		options := onceward.RateLimitOptions{Reserve: estimating(quota, 4000), Key: ann, Timeout: 30 * time.Second}
+		app := newClient().RateLimit(options)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if when == "early" {
+				must(0, onceward.SetCost(r.Context(), 10))
+			}
+			fmt.Fprint(w, "[DONE]")
+			w.(http.Flusher).Flush()
+			if <-r.Context().Done(); when == "late" {
+				must(0, onceward.SetCost(r.Context(), 10))
+			}
+		}))
+		url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer close(ended)
+			app.ServeHTTP(w, r)
+		}))
+		caller, hangUp := context.WithCancel(ctx)
+		must(io.ReadFull(open(post(url, "").WithContext(caller)).Body, make([]byte, len("[DONE]"))))
+		hangUp()
+		<-ended
+		same(t, []any{when, charged}, when, spent(quota))
+	}
+}
+
+func TestInAnOutageALimitFollowsTheLastResultOfItsPolicyUnlessAnOptionIsSet(t *testing.T) {
+	proxy := httptest.NewServer(httputil.NewSingleHostReverseProxy(must(url.Parse(nodes[0]))))
+	quota, usedUp, eased, listener := newQuota(), bucket(1), bucket(9), clientOf(proxy.URL)
+	for _, policy := range []string{quota, usedUp, usedUp, eased} {
+		must(listener.Check(ctx, policy, "ann"))
+	}
+	must(0, listener.PutPolicy(ctx, eased, map[string]any{"rate": "1/s"}))
+	until(t, func() bool { return must(listener.Check(ctx, eased, "ann")).OnUnavailable == "" })
+	proxy.Close()
+	for index, story := range []struct {
+		options      onceward.RateLimitOptions
+		told, logged string
+	}{
+		{onceward.RateLimitOptions{Limits: []string{usedUp}}, "503 unavailable", usedUp},
+		{onceward.RateLimitOptions{Limits: []string{"1/s", eased}, Reserve: estimating(quota, 1)}, "503 unavailable", quota},
+		{onceward.RateLimitOptions{Limits: []string{quota}, FailOpen: true}, "200 1", "pass unchecked"},
+		{onceward.RateLimitOptions{Limits: []string{eased}}, "200 1", "pass unchecked"},
+		{onceward.RateLimitOptions{Limits: []string{eased}, FailClosed: true}, "503 unavailable", "FailClosed"},
+		{onceward.RateLimitOptions{Limits: []string{"unheard"}}, "200 1", "pass unchecked"},
+	} {
+		log := &logs{}
+		client := must(onceward.New(onceward.Config{Nodes: []string{proxy.URL}, Logger: slog.New(slog.NewTextHandler(log, nil))}))
+		got := told(post(serve(t, client.RateLimit(story.options)(counting())), ""))
+		same(t, []any{index, story.told, 1}, index, got, log.count(story.logged))
+	}
+}
+
+func TestACheckIsRepeatedIfANodeHasWaitedForALeaderButNotIfItDeniesAtOnce(t *testing.T) {
+	const denied = `{"results": [{"allowed": false, "degraded": "denied"}]}`
+	for _, story := range []struct {
+		wait, timeout time.Duration
+		refusal, told string
+	}{{600 * time.Millisecond, 0, denied, "200 1"}, {600 * time.Millisecond, 0, "{}", "200 1"}, {0, time.Minute, denied, "503 unavailable"}} {
+		var checks atomic.Int64
+		node := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if w.Header().Set("Onceward-Node", "1"); strings.HasSuffix(r.URL.Path, "/check") && checks.Add(1) == 1 {
+				time.Sleep(story.wait)
+				http.Error(w, story.refusal, http.StatusServiceUnavailable)
+				return
+			}
+			fmt.Fprint(w, `{"results": [{"allowed": true}]}`)
+		}))
+		limited := clientOf(node).RateLimit(onceward.RateLimitOptions{Limits: []string{"api"}, Timeout: story.timeout})
+		same(t, []any{story.told}, told(post(serve(t, limited(counting())), "")))
+	}
+}
