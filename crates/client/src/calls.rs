@@ -98,7 +98,7 @@ impl<'a> ApiCall<'a> {
         match self.path {
             BEGIN if self.wait.is_zero() => TrafficClass::Begin,
             BEGIN => TrafficClass::WaitingBegin,
-            "/v1/limits/extend" | "/v1/limits/settle" => TrafficClass::Lease,
+            "/v1/limits/extend" | "/v1/limits/settle" | "/v1/limits/refund" => TrafficClass::Lease,
             "/v1/idempotency/extend" | COMPLETE | "/v1/idempotency/abandon" => TrafficClass::Lease,
             _ => TrafficClass::Other,
         }

@@ -3,9 +3,10 @@
 mod attempts;
 mod billing;
 mod calls;
+mod charges;
 mod keys;
+mod known_policies;
 mod leaders;
-mod leases;
 mod limits;
 #[cfg(feature = "axum")]
 pub mod middleware;
@@ -29,6 +30,7 @@ use std::{
 pub use billing::{Billing, ChargedPeriod, Credits};
 use calls::ApiCall;
 pub use keys::{Begin, Begun, Ended, OnLeaseExpiry, StoredResponse};
+use known_policies::KnownPolicies;
 use leaders::LeaderCache;
 pub use limits::{Decision, Limit, LimitResult, Period};
 pub use once::{OnceError, OnceOptions, Outcome};
@@ -39,7 +41,6 @@ pub use reservation::{Cost, InvalidCost, Reservation, ReserveError};
 pub use send_once::{BinaryAnswer, send_once, send_once_binary};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use transport::Transport;
 pub use webhooks::{Webhook, WebhookError};
 
@@ -60,7 +61,10 @@ pub struct Onceward {
     leaders: Arc<Mutex<LeaderCache>>,
     /// When a node or a proxy last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
-    unconfirmed_lease_permits: Arc<Semaphore>,
+    unconfirmed: Arc<charges::UnconfirmedQueue>,
+    known_policies: KnownPolicies,
+    #[cfg(feature = "axum")]
+    rate_claims: Arc<middleware::RateClaims>,
     tasks: tasks::TaskTracker,
 }
 
@@ -101,14 +105,17 @@ impl Onceward {
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
         let transport = Transport::new(&nodes)?;
-        let unconfirmed_lease_permits = Arc::new(Semaphore::new(leases::UNCONFIRMED_LEASES_MAX));
+        let known_policies = KnownPolicies::of_cluster(transport.node_names());
         Ok(Onceward {
             transport,
             token: None,
             deadline: Duration::from_secs(5),
             leaders: Arc::default(),
             raw_refused_at: Arc::default(),
-            unconfirmed_lease_permits,
+            unconfirmed: Arc::default(),
+            known_policies,
+            #[cfg(feature = "axum")]
+            rate_claims: Arc::default(),
             tasks: Default::default(),
         })
     }
@@ -222,8 +229,9 @@ impl Answer {
 
 /// Returns a new random request id. Send the same id with each retry, so that the cluster recognizes it.
 pub fn new_id() -> String {
-    let random = || getrandom::u64().expect("the system has randomness");
-    format!("{:016x}{:016x}", random(), random())
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the system has randomness");
+    format!("{:032x}", u128::from_ne_bytes(bytes))
 }
 
 /// Locks a mutex and ignores poisoning, as parking_lot does in the server. This spares users of the client that

@@ -6,10 +6,11 @@ use reqwest::header::HeaderMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Answer, Error, Onceward, calls::ApiCall, transport::CHECK};
+use crate::{Answer, Error, Onceward, calls::ApiCall, charges::Charges, transport::CHECK};
 
 const EXTEND: &str = "/v1/limits/extend";
 pub(crate) const SETTLE: &str = "/v1/limits/settle";
+pub(crate) const REFUND: &str = "/v1/limits/refund";
 
 /// A bucket, and the tokens to take from it.
 #[derive(Debug, Clone, Copy)]
@@ -80,6 +81,8 @@ pub struct LimitResult {
     /// Whether a shadow policy would have denied the request. It is `None` for other policies, or if the result came
     /// too late.
     pub would_refuse: Option<bool>,
+    /// In a check, `deny` if the policy fails closed.
+    pub on_unavailable: Option<String>,
 }
 
 /// The current period of a quota, as RFC 3339 instants.
@@ -108,6 +111,7 @@ struct ResultBody {
     reason: Option<String>,
     shadow: bool,
     would_refuse: Option<bool>,
+    on_unavailable: Option<String>,
 }
 
 impl From<ResultBody> for LimitResult {
@@ -128,6 +132,7 @@ impl From<ResultBody> for LimitResult {
             reason: body.reason,
             shadow: body.shadow,
             would_refuse: body.would_refuse,
+            on_unavailable: body.on_unavailable,
         }
     }
 }
@@ -151,6 +156,10 @@ impl<'a> Limit<'a> {
     /// Sets whether the cost is a reservation. With `false`, it is charged for good even though the check has a lease.
     pub fn reserve(self, reserve: bool) -> Limit<'a> {
         Limit { reserve, ..self }
+    }
+
+    fn routing_key(&self) -> String {
+        format!("{}\n{}", self.policy, self.key)
     }
 
     pub(crate) fn bucket_json(&self) -> Value {
@@ -190,6 +199,12 @@ pub(crate) fn lease_body(limits: &[Limit<'_>], request_id: &str, extension: Opti
     )
 }
 
+/// Returns the routing key and the body of a call that refunds a limit's cost.
+pub(crate) fn refund_body(limit: Limit<'_>, request_id: &str) -> (String, Value) {
+    let body = with_optional_field(limit.bucket_json(), "cost", limit.cost);
+    (limit.routing_key(), with_optional_field(body, "request_id", Some(request_id)))
+}
+
 fn routing_key_and_body(
     limits: &[Limit<'_>],
     checks: Value,
@@ -202,7 +217,7 @@ fn routing_key_and_body(
         "lease_ms",
         lease_ms,
     );
-    (limits.first().map(|limit| format!("{}\n{}", limit.policy, limit.key)).unwrap_or_default(), body)
+    (limits.first().map(Limit::routing_key).unwrap_or_default(), body)
 }
 
 fn with_optional_field(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
@@ -214,7 +229,8 @@ fn with_optional_field(mut object: Value, name: &str, value: Option<impl Into<Va
 
 impl Onceward {
     /// Checks whether a request may pass, and takes one token if it may. `policy` is the name of a stored policy, or a
-    /// rate like `100/min`. A check that is retried after a lost response may be counted twice.
+    /// rate like `100/min`. If a response is lost, a quota is still charged once, while a rate may count twice. If the
+    /// check fails or is dropped, its quotas are refunded in the background.
     pub async fn check(&self, policy: &str, key: &str) -> Result<Decision, Error> {
         self.check_all(&[Limit::new(policy, key)], None).await
     }
@@ -227,7 +243,17 @@ impl Onceward {
 
     /// Takes tokens from up to 16 limits atomically: from all of them, or from none.
     pub async fn check_all(&self, limits: &[Limit<'_>], request_id: Option<&str>) -> Result<Decision, Error> {
-        self.request_decision(CHECK, check_body(limits, request_id, None)).await
+        let (routing_key, mut body) = check_body(limits, request_id, None);
+        if request_id.is_some() {
+            return self.check_with_own_id(limits, (routing_key, body)).await;
+        }
+        let mut charges = Charges::new(self, limits, None, &mut body);
+        let decision =
+            self.check_with_charges(limits, &ApiCall::post(&routing_key, CHECK, &body), &mut charges).await?;
+        if decision.allowed {
+            charges.keep();
+        }
+        Ok(decision)
     }
 
     /// Like [`Onceward::check_all`], but takes reservations and slots under a lease, which you extend and settle
@@ -238,7 +264,7 @@ impl Onceward {
         request_id: &str,
         lease: Duration,
     ) -> Result<Decision, Error> {
-        self.request_decision(CHECK, check_body(limits, Some(request_id), Some(lease))).await
+        self.check_with_own_id(limits, check_body(limits, Some(request_id), Some(lease))).await
     }
 
     /// Extends the reservations and slots of a check, so that they last for `lease` from now.
@@ -254,6 +280,25 @@ impl Onceward {
     /// Frees the slots of a check, and replaces its estimates with the costs in `limits`.
     pub async fn settle_lease(&self, limits: &[Limit<'_>], request_id: &str) -> Result<Decision, Error> {
         self.request_decision(SETTLE, lease_body(limits, request_id, None)).await
+    }
+
+    /// Sends a check whose id the caller knows. Nothing is given back after a failure, because the caller may retry it.
+    async fn check_with_own_id(&self, limits: &[Limit<'_>], check: (String, Value)) -> Result<Decision, Error> {
+        self.request_decision(CHECK, check)
+            .await
+            .inspect(|decision| self.known_policies.record(limits, &decision.results))
+    }
+
+    pub(crate) async fn check_with_charges(
+        &self,
+        limits: &[Limit<'_>],
+        check: &ApiCall<'_>,
+        charges: &mut Charges,
+    ) -> Result<Decision, Error> {
+        let answer = self.call(check).await;
+        let decision = charges.record(limits, check, answer.as_ref().ok());
+        let answer = answer?;
+        decision.ok_or_else(|| answer.to_error())
     }
 
     async fn request_decision(&self, path: &str, (routing_key, body): (String, Value)) -> Result<Decision, Error> {

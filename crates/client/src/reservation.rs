@@ -8,14 +8,16 @@ use std::{
 
 use tracing::warn;
 
-use crate::{Decision, Error, Limit, Onceward, calls::ApiCall, leases::CheckLease, lock, transport::CHECK};
+use crate::{
+    Decision, Error, Limit, Onceward, calls::ApiCall, charges::Charges, limits::check_body, lock, transport::CHECK,
+};
 
 const COST_MAX: u64 = 1_000_000_000_000;
 
 /// A guard that holds slots and estimated costs. It settles them in the background when it is dropped.
 #[must_use = "a reservation is settled when it is dropped"]
 pub struct Reservation {
-    lease: CheckLease,
+    charges: Charges,
     decision: Decision,
     cost: Cost,
     deadline: Duration,
@@ -63,15 +65,17 @@ impl Onceward {
         if !limits.iter().any(|limit| limit.reserve) {
             return Err(ReserveError::NothingToReserve);
         }
-        let (lease, routing_key, body) = CheckLease::new(self, limits, lease);
-        let call = ApiCall::post(&routing_key, CHECK, &body);
-        let answer = self.call(&call).await?;
-        let lease = lease.keep_if_admitted(&call, Some(&answer), Duration::MAX);
-        let decision = answer.parse_decision().ok_or_else(|| answer.to_error())?;
-        let Some(lease) = lease else { return Err(ReserveError::RateLimited(Box::new(decision))) };
+        let (routing_key, mut body) = check_body(limits, None, Some(lease));
+        let mut charges = Charges::new(self, limits, Some(lease), &mut body);
+        let decision =
+            self.check_with_charges(limits, &ApiCall::post(&routing_key, CHECK, &body), &mut charges).await?;
+        if !decision.allowed {
+            return Err(ReserveError::RateLimited(Box::new(decision)));
+        }
+        charges.keep_renewing(Duration::MAX);
         let cost = Cost::default();
         limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.register_policy(limit.policy));
-        Ok(Reservation { lease, decision, cost, deadline: self.deadline })
+        Ok(Reservation { charges, decision, cost, deadline: self.deadline })
     }
 }
 
@@ -91,7 +95,7 @@ impl Reservation {
     }
 
     fn start_settlement(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.lease.settle(&|policy, estimate| self.cost.settle(policy, estimate), self.deadline)
+        self.charges.settle(&|policy, estimate| self.cost.settle(policy).unwrap_or(estimate), false, self.deadline)
     }
 }
 
@@ -120,10 +124,20 @@ impl Cost {
         self.lock_costs().by_policy.entry(policy.to_owned()).or_default();
     }
 
-    pub(crate) fn settle(&self, policy: &str, estimate: u64) -> u64 {
+    /// Returns the cost under a policy, if one was set. A later one comes too late.
+    pub(crate) fn settle(&self, policy: &str) -> Option<u64> {
         let mut amounts = self.lock_costs();
         amounts.is_settled = true;
-        amounts.by_policy.get(policy).copied().flatten().or(amounts.default_cost).unwrap_or(estimate)
+        amounts.by_policy.get(policy).copied().flatten().or(amounts.default_cost)
+    }
+
+    /// Returns whether a policy has no cost yet, and another handle may still set it.
+    #[cfg(feature = "axum")]
+    pub(crate) fn is_pending(&self) -> bool {
+        let amounts = self.lock_costs();
+        Arc::strong_count(&self.0) > 1
+            && amounts.default_cost.is_none()
+            && amounts.by_policy.values().any(Option::is_none)
     }
 
     fn lock_for_update(&self, cost: u64) -> Result<MutexGuard<'_, ReportedCosts>, InvalidCost> {

@@ -15,7 +15,7 @@ use crate::{Onceward, calls::TRY_TIMEOUT};
 pub(crate) type TaskTracker = watch::Sender<()>;
 
 impl Onceward {
-    /// Waits for the handlers whose callers have disconnected, and until their keys are completed and their leases
+    /// Waits for the handlers whose callers have disconnected, and until their keys are completed and their limits
     /// settled. Then it closes the connections. Call it after your server has stopped, and before `main` returns.
     ///
     /// It covers this client and its clones. It waits for as long as a handler runs, and up to a minute more if no node
@@ -55,7 +55,7 @@ impl Onceward {
         })
     }
 
-    /// Spawns a step that releases a key or lease that may never have been acquired. A shutdown waits only for its
+    /// Spawns a step that releases a key, a lease or a charge that may never have been acquired. A shutdown waits only for its
     /// first try.
     pub(crate) fn spawn_release(&self, step: impl Future<Output = ()> + Send + 'static) {
         let running = self.tasks.subscribe();

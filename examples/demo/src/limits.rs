@@ -44,8 +44,7 @@ pub fn endpoint_of(caller: &str) -> String {
 /// Writes the policies. They fail closed while the shard is unavailable, so every decision in this demo is exact.
 pub async fn write_policies(cluster: &DemoCluster) -> Result<()> {
     heading("The policies");
-    let limit =
-        |rate: &str, burst: u64| json!({ "rate": rate, "burst": burst, "on_unavailable": "deny", "timeout_ms": 2000 });
+    let limit = |rate: &str, burst: u64| json!({ "rate": rate, "burst": burst, "on_unavailable": "deny" });
     let mut api = limit("2/s", CAPACITY);
     api["exempt"] = json!(["health-*"]);
     for (name, policy) in [

@@ -1,6 +1,6 @@
-//! Holds the lease of an admitted request until its response ends.
+//! Holds the charges of an admitted request until its response ends.
 //!
-//! The lease is settled before the last bytes are sent. A client that has the complete response may send its next
+//! They are settled before the last bytes are sent. A client that has the complete response may send its next
 //! request at once, and must find its slot free.
 
 use std::{
@@ -9,6 +9,7 @@ use std::{
         Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::{Duration, Instant},
 };
 
 use axum::{
@@ -21,13 +22,17 @@ use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 
 use super::{InnerService, RateLimit, call_inner};
-use crate::{Cost, Error, leases::CheckLease, lock};
+use crate::{Cost, Error, charges::Charges, lock};
 
-/// A guard for an admitted request's lease. If it is dropped before the response has ended, the client has
+/// How often the settlement after a disconnect looks whether the handler has set its cost.
+const COST_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A guard for an admitted request's charges. If it is dropped before the response has ended, the client has
 /// disconnected.
 pub(super) struct Admission {
     limit: Arc<RateLimit>,
-    lease: Mutex<CheckLease>,
+    /// It is `None` once the settlement has begun.
+    charges: Mutex<Option<Charges>>,
     cost: Cost,
     status: OnceLock<StatusCode>,
     /// Whether an inner layer has responded instead of the handler.
@@ -43,18 +48,18 @@ pub(super) fn request_admissions(extensions: &Extensions) -> Vec<Arc<Admission>>
     extensions.get::<OuterAdmissions>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
 }
 
-/// Records that the request won't reach its handler, so that its estimates are refunded.
-pub(super) fn waive_estimates(admissions: &[Arc<Admission>]) {
+/// Records that the request won't reach its handler, so that its estimates and quotas are refunded.
+pub(super) fn waive_charges(admissions: &[Arc<Admission>]) {
     admissions.iter().for_each(|admission| admission.is_waived.store(true, Relaxed));
 }
 
 impl Admission {
-    pub(super) fn new(limit: Arc<RateLimit>, lease: CheckLease, cost: Cost) -> Arc<Admission> {
-        let (lease, status, is_waived) = (Mutex::new(lease), OnceLock::new(), AtomicBool::new(false));
-        Arc::new(Admission { limit, lease, cost, status, is_waived })
+    pub(super) fn new(limit: Arc<RateLimit>, charges: Charges, cost: Cost) -> Arc<Admission> {
+        let (charges, status, is_waived) = (Mutex::new(Some(charges)), OnceLock::new(), AtomicBool::new(false));
+        Arc::new(Admission { limit, charges, cost, status, is_waived })
     }
 
-    /// Runs the handler. The response body keeps the admission alive.
+    /// Runs the handler. With a lease, the response body keeps the admission alive.
     pub(super) async fn run_handler(self: Arc<Self>, next: InnerService, mut request: Request) -> Response {
         request.extensions_mut().get_or_insert_default::<OuterAdmissions>().0.push(Arc::downgrade(&self));
         let is_head = request.method() == Method::HEAD;
@@ -62,7 +67,7 @@ impl Admission {
             Ok(response) => response.into_parts(),
             Err(panic) => {
                 self.status.get_or_init(|| StatusCode::INTERNAL_SERVER_ERROR);
-                let _ = self.settle_lease(true).await;
+                let _ = self.settle().await;
                 resume_unwind(panic)
             }
         };
@@ -70,8 +75,9 @@ impl Admission {
         let declared_length =
             head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let length = declared_length.or(body.size_hint().exact());
-        if is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
-            let _ = self.settle_lease(true).await;
+        let has_lease = lock(&self.charges).as_ref().is_some_and(Charges::has_lease);
+        if !has_lease || is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
+            let _ = self.settle().await;
             return Response::from_parts(head, body);
         }
         // Set `Content-Length` explicitly, because the wrapped body has no size hint.
@@ -90,39 +96,64 @@ impl Admission {
                 Some(Err(_)) | None => true,
             };
             if is_last {
-                let is_complete = !matches!(frame, Some(Err(_)));
-                let _ = admission.settle_lease(is_complete).await;
+                let _ = admission.settle().await;
             }
             Some((frame?, (admission, body, left)))
         });
         Body::new(StreamBody::new(frames.fuse()))
     }
 
-    /// Settles the lease, and logs a failure. An incomplete response costs at least its estimate.
-    fn settle_lease(&self, is_complete: bool) -> impl Future<Output = Result<(), Error>> + use<> {
-        let RateLimit { slots, reserves, counts, timeout, .. } = &*self.limit;
-        // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
-        let is_counted =
-            counts.as_ref().zip(self.status.get()).is_none_or(|(counts, status)| counts.contains(&status.as_u16()));
-        let cost_of = |policy: &str, estimate: u64| {
-            if !is_counted || slots.iter().any(|name| name == policy) {
-                return 0;
-            }
-            if !reserves.iter().any(|(name, _)| name == policy) {
-                return estimate;
-            }
-            match self.cost.settle(policy, estimate) {
-                _ if self.is_waived.load(Relaxed) => 0,
-                cost if is_complete => cost,
-                cost => cost.max(estimate),
-            }
-        };
-        lock(&self.lease).settle(&cost_of, *timeout)
+    /// Settles the charges, and logs a failure.
+    async fn settle(&self) -> Result<(), Error> {
+        let Some(charges) = lock(&self.charges).take() else { return Ok(()) };
+        start_settlement(charges, &self.limit, &self.cost, self.status.get().copied(), self.is_waived.load(Relaxed))
+            .await
     }
 }
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        drop(self.settle_lease(false));
+        let Some(charges) = lock(&self.charges).take() else { return };
+        let (status, is_waived) = (self.status.get().copied(), self.is_waived.load(Relaxed));
+        if self.limit.reserves.is_empty() || is_waived || !self.cost.is_pending() {
+            return drop(start_settlement(charges, &self.limit, &self.cost, status, is_waived));
+        }
+        // A client may hang up at a stream's last event, just before the task that wrote it sets the cost.
+        let (limit, cost, began) = (self.limit.clone(), std::mem::take(&mut self.cost), Instant::now());
+        self.limit.checker.onceward.spawn_tracked(async move {
+            while cost.is_pending() && began.elapsed() < limit.timeout {
+                tokio::time::sleep(COST_POLL_INTERVAL).await;
+            }
+            drop(start_settlement(charges, &limit, &cost, status, is_waived));
+        });
     }
+}
+
+/// Decides what a request pays, and starts the settlement. `status` is `None` if the client has disconnected before it.
+fn start_settlement(
+    mut charges: Charges,
+    limit: &RateLimit,
+    cost: &Cost,
+    status: Option<StatusCode>,
+    is_waived: bool,
+) -> impl Future<Output = Result<(), Error>> + use<> {
+    let RateLimit { slots, reserves, counts, timeout, .. } = limit;
+    // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
+    let is_counted = counts.as_ref().zip(status).is_none_or(|(counts, status)| counts.contains(&status.as_u16()));
+    let is_success = status.is_none_or(|status| status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS);
+    let cost_of = |policy: &str, estimate: u64| {
+        if !is_counted || slots.iter().any(|name| name == policy) {
+            return 0;
+        }
+        if !reserves.iter().any(|(name, _)| name == policy) {
+            return estimate;
+        }
+        match cost.settle(policy) {
+            _ if is_waived => 0,
+            Some(cost) => cost,
+            None if is_success || counts.is_some() => estimate,
+            None => 0,
+        }
+    };
+    charges.settle(&cost_of, is_waived, *timeout)
 }

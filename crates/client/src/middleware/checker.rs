@@ -10,9 +10,9 @@ use tracing::{error, warn};
 
 use super::{denial_cache::DenialCache, problem::Problem};
 use crate::{
-    Answer, Limit, Onceward,
+    Answer, Decision, Limit, Onceward,
     calls::{ApiCall, Overloaded},
-    leases::CheckLease,
+    charges::Charges,
     limits::check_body,
     lock,
     transport::CHECK,
@@ -22,21 +22,24 @@ use crate::{
 const RENEW_MAX: Duration = Duration::from_secs(3_600);
 /// The most times that a check is sent to each URL.
 const ROUNDS_MAX: usize = 3;
+/// How long a check is repeated while nodes wait for a leader. It is a policy's default `timeout_ms`, which outlasts an
+/// election.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// The shortest interval between two log messages of the same kind.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) struct LimitChecker {
-    onceward: Onceward,
+    pub onceward: Onceward,
     refusals: Mutex<DenialCache>,
     outages: LogThrottle,
     overloads: LogThrottle,
     mistakes: LogThrottle,
 }
 
-pub(super) enum CheckOutcome {
+enum CheckOutcome {
     Answered(Answer),
-    /// No node responds at all.
-    Outage,
+    /// No node responds at all. It has the nodes with their reasons.
+    Outage(String),
     /// The nodes or this process are overloaded.
     Undecided,
 }
@@ -50,33 +53,57 @@ impl LimitChecker {
         LimitChecker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
     }
 
-    pub(super) async fn check(&self, limits: &[Limit<'_>], timeout: Duration) -> CheckOutcome {
-        let (routing_key, body) = check_body(limits, None, None);
-        let (text, asked) = (body.to_string(), Instant::now());
-        if let Some(refusal) = lock(&self.refusals).cached_denial(&text, asked) {
-            return CheckOutcome::Answered(refusal);
-        }
-        let checked = self.send_check(&mut ApiCall::post(&routing_key, CHECK, &body), timeout).await;
-        if let CheckOutcome::Answered(answer) = &checked {
-            lock(&self.refusals).record(text, answer, asked, Instant::now());
-        }
-        checked
-    }
-
-    /// Sends a check with a lease. If it is admitted, the lease is stored in `lease`.
-    pub(super) async fn check_with_lease(
+    /// Checks a request's limits. The decision is `None` if the request fails open. The charges are `None` if the
+    /// request is denied, or has nothing to settle or refund.
+    pub(super) async fn check(
         &self,
         limits: &[Limit<'_>],
-        length: Duration,
+        lease: Option<Duration>,
         timeout: Duration,
-        lease: &mut Option<CheckLease>,
-    ) -> CheckOutcome {
-        let (asked, routing_key, body) = CheckLease::new(&self.onceward, limits, length);
+        fail_open: Option<bool>,
+    ) -> Result<(Option<Decision>, Option<Charges>), Problem> {
+        let (routing_key, mut body) = check_body(limits, None, lease);
+        let (cache_key, asked) = (lease.is_none().then(|| body.to_string()), Instant::now());
+        let cached = cache_key.as_ref().and_then(|key| lock(&self.refusals).cached_denial(key, asked));
+        if let Some(denial) = cached.and_then(|answer| answer.parse_decision()) {
+            return Ok((Some(denial), None));
+        }
+        let mut charges = Charges::new(&self.onceward, limits, lease, &mut body);
         let mut call = ApiCall::post(&routing_key, CHECK, &body);
         let checked = self.send_check(&mut call, timeout).await;
         let answer = if let CheckOutcome::Answered(answer) = &checked { Some(answer) } else { None };
-        *lease = asked.keep_if_admitted(&call, answer, RENEW_MAX);
-        checked
+        let decision = charges.record(limits, &call, answer);
+        if let Some((key, answer)) = cache_key.zip(answer) {
+            lock(&self.refusals).record(key, answer, asked, Instant::now());
+        }
+        match (checked, &decision) {
+            (CheckOutcome::Answered(answer), None) => {
+                return Err(self.report_misconfigured(&answer.to_error().to_string()));
+            }
+            (CheckOutcome::Answered(Answer { status: 503, .. }), _) => {
+                return Err(Problem::unavailable("a policy denies while its shard is unavailable"));
+            }
+            (CheckOutcome::Answered(_), Some(Decision { allowed: false, .. })) => return Ok((decision, None)),
+            (CheckOutcome::Answered(_), _) => charges.keep_renewing(RENEW_MAX),
+            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => {}
+            _ => return Err(Problem::unavailable("the limit can't be checked now")),
+        }
+        Ok((decision, (!charges.is_empty()).then_some(charges)))
+    }
+
+    /// Decides and logs whether a request passes in an outage.
+    fn fails_open(&self, limits: &[Limit<'_>], fail_open: Option<bool>, nodes: &str) -> bool {
+        let closed = limits.iter().find(|limit| self.onceward.known_policies.get(limit.policy).fails_closed);
+        let fails_open = fail_open.unwrap_or(closed.is_none());
+        if self.outages.is_due() {
+            let effect = match closed.filter(|_| fail_open.is_none()) {
+                Some(limit) => format!("get 503, because the policy {} has on_unavailable: deny", limit.policy),
+                None if fails_open => "pass unchecked".to_owned(),
+                None => "get 503, because fail_open is off".to_owned(),
+            };
+            warn!(nodes, "no node of Onceward answers, so this limit's requests {effect}");
+        }
+        fails_open
     }
 
     /// Resets a key under these policies. A failure is only logged, and the key keeps its count.
@@ -91,16 +118,20 @@ impl LimitChecker {
         }
     }
 
-    /// Tries each node once. If none responds although one of them is alive, it tries them all again, for up to
-    /// [`ROUNDS_MAX`] rounds.
+    /// Tries each node once. It tries them all again, for up to [`ROUNDS_MAX`] rounds, if none responds although one
+    /// of them is alive, or if one has waited in vain for a leader. A node without a majority doesn't wait.
     async fn send_check(&self, call: &mut ApiCall<'_>, timeout: Duration) -> CheckOutcome {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
-        let liveness = transport.liveness_counter();
-        for _ in 0..ROUNDS_MAX {
+        let (liveness, began) = (transport.liveness_counter(), Instant::now());
+        for round in 1..=ROUNDS_MAX {
             let (mut last_node, mut is_busy, mut has_retry_after, mut denial) = (None, false, false, None);
+            let mut has_waited = false;
             for _ in 0..transport.node_count() {
-                match self.onceward.try_next_node(&mut last_node, call, timeout).await {
+                let sent = Instant::now();
+                let tried = self.onceward.try_next_node(&mut last_node, call, timeout).await;
+                has_waited |= matches!(tried, Ok(Ok(_))) && sent.elapsed() >= timeout / 2;
+                match tried {
                     Ok(Ok(answer)) if answer.status < 500 => return CheckOutcome::Answered(answer),
                     // The policy fails closed, and this node has no quorum. Another node may still reach one.
                     Ok(Ok(answer)) if answer.parse_decision().is_some() => denial = Some(answer),
@@ -113,6 +144,9 @@ impl LimitChecker {
                     Err(Overloaded) => return self.report_undecided("too many checks are waiting"),
                 }
             }
+            if has_waited && round < ROUNDS_MAX && began.elapsed() < ELECTION_WAIT {
+                continue;
+            }
             if let Some(denial) = denial {
                 return CheckOutcome::Answered(denial);
             }
@@ -120,10 +154,7 @@ impl LimitChecker {
                 break;
             }
             if let Some(nodes) = transport.wait_for_total_outage(liveness).await {
-                if self.outages.is_due() {
-                    warn!(nodes, "no node of Onceward answers, so requests pass unchecked unless fail_open is off");
-                }
-                return CheckOutcome::Outage;
+                return CheckOutcome::Outage(nodes);
             }
             if has_retry_after {
                 break;

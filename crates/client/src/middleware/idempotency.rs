@@ -20,7 +20,7 @@ use tracing::{error, warn};
 
 use super::{
     InnerService, RequestFn,
-    admission::{Admission, request_admissions, waive_estimates},
+    admission::{Admission, request_admissions, waive_charges},
     body_state::BodyState,
     call_inner,
     events::PendingEvents,
@@ -267,7 +267,7 @@ impl Idempotency {
         let (mut head, body) = request.into_parts();
         let outer = request_admissions(&head.extensions);
         let refuse = |problem: Problem| {
-            waive_estimates(&outer);
+            waive_charges(&outer);
             problem.into_response()
         };
         let (account, key) = match self.account_and_key(&mut head) {
@@ -376,7 +376,7 @@ impl Idempotency {
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.onceward.acquire(&begin, self.wait).await;
         if !answer.as_ref().is_ok_and(|answer| answer.status == 201) {
-            waive_estimates(outer);
+            waive_charges(outer);
         }
         let answer = answer.map_err(begin_error_to_problem)?;
         if answer.status == 200 {

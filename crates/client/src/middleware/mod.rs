@@ -7,8 +7,10 @@ mod checker;
 mod denial_cache;
 mod events;
 mod idempotency;
+mod limit_headers;
 mod policies;
 mod problem;
+mod rate_claims;
 mod rate_limit;
 mod stored_response;
 
@@ -26,6 +28,7 @@ use axum::{
 };
 use futures::future::BoxFuture;
 pub use idempotency::{Attempt, AttemptEnded, Idempotency};
+pub(crate) use rate_claims::RateClaims;
 pub use rate_limit::RateLimit;
 use tower::{Layer, Service, ServiceExt, util::BoxCloneService};
 

@@ -48,14 +48,15 @@ fn is_valid_rate(text: &str) -> bool {
     // `M` may mean a minute or a month.
     let is_ambiguous = text.trim_end().strip_suffix('M').is_some_and(|rest| !rest.ends_with(char::is_alphabetic));
     !is_ambiguous
-        && parse_rate(&text.to_ascii_lowercase()).is_some_and(|(amount, window_ms)| {
+        && parse_rate(text).is_some_and(|(amount, window_ms)| {
             (1..=365 * DAY_MS).contains(&window_ms)
                 && (1..=AMOUNT_MAX.min(AMOUNT_PER_MS_MAX * window_ms)).contains(&amount)
         })
 }
 
 /// Parses a rate into a whole number of tokens and their window in milliseconds.
-fn parse_rate(text: &str) -> Option<(u128, u128)> {
+pub(super) fn parse_rate(text: &str) -> Option<(u128, u128)> {
+    let text = text.to_ascii_lowercase();
     let (amount, window) = text.split_once('/').or_else(|| text.split_once("per"))?;
     let ((amount, noun), (every, word)) = (split_number_and_unit(amount), split_number_and_unit(window));
     let &(_, units, unit_ms) = PERIODS.iter().find(|(words, ..)| words.split(' ').any(|known| known == word))?;

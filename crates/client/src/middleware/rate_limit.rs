@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    panic::Location,
     sync::{Arc, Once},
     time::Duration,
 };
@@ -16,13 +17,14 @@ use tracing::warn;
 use super::{
     Attempt, InnerService, RequestFn,
     address::key_of_address,
-    admission::{Admission, request_admissions, waive_estimates},
+    admission::{Admission, request_admissions, waive_charges},
     call_inner,
-    checker::{CheckOutcome, LimitChecker},
-    is_valid_status_code, policies,
+    checker::LimitChecker,
+    is_valid_status_code, limit_headers, policies,
     problem::Problem,
+    rate_claims::LayerIdentity,
 };
-use crate::{Cost, Decision, Limit, Onceward, leases::CheckLease, limits::is_inline_rate, multipart::digest};
+use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline_rate, multipart::digest};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
@@ -34,16 +36,18 @@ type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>
 
 /// A layer that responds with 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
-/// Invalid options cause a panic, at the latest when the layer is applied to a service.
+/// Invalid options cause a panic, at the latest when the layer is applied to a service. So does a second layer of the
+/// same client with an equal rate and no [`scope`](RateLimit::scope). An unchanged clone is no second layer.
 #[derive(Clone)]
 pub struct RateLimit {
-    checker: Arc<LimitChecker>,
+    pub(super) checker: Arc<LimitChecker>,
+    identity: Arc<LayerIdentity>,
     policies: Vec<String>,
     key: Option<RequestFn<Option<String>>>,
     cost: Option<RequestFn<u64>>,
     when: RequestFn<bool>,
     scope: Option<String>,
-    fail_open: bool,
+    fail_open: Option<bool>,
     pub(super) timeout: Duration,
     plan: Option<RequestFn<Option<String>>>,
     pub(super) slots: Vec<String>,
@@ -69,15 +73,17 @@ impl RateLimit {
     }
 
     /// Creates a layer without a rate, for use with [`RateLimit::slots`] and [`RateLimit::reserve`].
+    #[track_caller]
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
             checker: Arc::new(LimitChecker::new(onceward)),
+            identity: onceward.rate_claims.new_identity(Location::caller()),
             policies: Vec::new(),
             key: None,
             cost: None,
             when: Arc::new(|_| true),
             scope: None,
-            fail_open: true,
+            fail_open: None,
             timeout: Duration::from_secs(1),
             plan: None,
             slots: Vec::new(),
@@ -95,41 +101,42 @@ impl RateLimit {
     #[track_caller]
     pub fn and(mut self, policy: impl Into<String>) -> RateLimit {
         self.policies.extend(policies::parse_list(&policy.into()));
-        self
+        self.changed()
     }
 
     /// Sets the function that returns a request's rate-limit key. If it returns `None`, the key is the client's
     /// address.
     pub fn key(self, key: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
-        RateLimit { key: Some(Arc::new(key)), ..self }
+        RateLimit { key: Some(Arc::new(key)), ..self.changed() }
     }
 
     /// Sets the function that returns how many tokens a request takes from the policies of `new` and `and`. If it
     /// returns 0, they are not checked.
     pub fn cost(self, cost: impl Fn(&Parts) -> u64 + Send + Sync + 'static) -> RateLimit {
-        RateLimit { cost: Some(Arc::new(cost)), ..self }
+        RateLimit { cost: Some(Arc::new(cost)), ..self.changed() }
     }
 
     /// Chooses the requests that are limited.
     pub fn when(self, when: impl Fn(&Parts) -> bool + Send + Sync + 'static) -> RateLimit {
-        RateLimit { when: Arc::new(when), ..self }
+        RateLimit { when: Arc::new(when), ..self.changed() }
     }
 
-    /// Sets a prefix for each key. Limits with the same rate and key share a bucket unless their scopes differ.
+    /// Sets a prefix for each key. Layers with the same rate, key and scope share a bucket.
     pub fn scope(self, scope: impl Into<String>) -> RateLimit {
-        RateLimit { scope: Some(scope.into()), ..self }
+        RateLimit { scope: Some(scope.into()), ..self.changed() }
     }
 
-    /// Sets whether requests pass when no node responds, which is the default. Otherwise they get 503.
+    /// Sets whether requests pass when no node responds, or get 503. By default, they get 503 if the last result that
+    /// this process has heard for one of the policies had `on_unavailable: deny`.
     pub fn fail_open(self, fail_open: bool) -> RateLimit {
-        RateLimit { fail_open, ..self }
+        RateLimit { fail_open: Some(fail_open), ..self.changed() }
     }
 
     /// Sets how long to wait for each node. Default: 1 s.
     #[track_caller]
     pub fn timeout(self, timeout: Duration) -> RateLimit {
         assert!(timeout >= Duration::from_millis(1), "timeout must be at least 1 ms");
-        RateLimit { timeout, ..self }
+        RateLimit { timeout, ..self.changed() }
     }
 
     /// Gives a 429 a body and headers of your own. The status, `Retry-After` and the `RateLimit` headers stay.
@@ -137,24 +144,24 @@ impl RateLimit {
         self,
         refusal: impl Fn(&Parts, &Decision) -> R + Send + Sync + 'static,
     ) -> RateLimit {
-        RateLimit { refusal: Arc::new(move |head, decision| refusal(head, decision).into_response()), ..self }
+        RateLimit { refusal: Arc::new(move |head, decision| refusal(head, decision).into_response()), ..self.changed() }
     }
 
     /// Sets the function that returns a request's plan, which each stored policy of this layer must have. If it returns
     /// `None`, the key's assigned plan applies.
     pub fn plan(self, plan: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
-        RateLimit { plan: Some(Arc::new(plan)), ..self }
+        RateLimit { plan: Some(Arc::new(plan)), ..self.changed() }
     }
 
     /// Makes each request hold one slot of this policy until its response ends.
     #[track_caller]
     pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
         self.slots.push(policies::assert_valid_policy(policy.into()));
-        self
+        self.changed()
     }
 
     /// Makes each request reserve an estimated cost under this policy. Its handler takes `Extension<Cost>`, and sets
-    /// the real cost.
+    /// the real cost. If it sets none, a response with 2xx or 101 costs the estimate, and any other costs nothing.
     #[track_caller]
     pub fn reserve(
         mut self,
@@ -162,13 +169,13 @@ impl RateLimit {
         estimate: impl Fn(&Parts) -> u64 + Send + Sync + 'static,
     ) -> RateLimit {
         self.reserves.push((policies::assert_valid_policy(policy.into()), Arc::new(estimate)));
-        self
+        self.changed()
     }
 
     /// Charges tokens only for responses with these statuses. Every request takes its tokens first, and any other
     /// status refunds them.
     pub fn counts(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
-        RateLimit { counts: Some(statuses.into_iter().collect()), ..self }
+        RateLimit { counts: Some(statuses.into_iter().collect()), ..self.changed() }
     }
 
     /// Resets the key after a response with one of these statuses, such as a successful login. All other statuses
@@ -176,12 +183,17 @@ impl RateLimit {
     ///
     /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota.
     pub fn resets(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
-        RateLimit { resets: Some(statuses.into_iter().collect()), ..self }
+        RateLimit { resets: Some(statuses.into_iter().collect()), ..self.changed() }
     }
 
     /// Sets how long slots and estimates stay held after this process dies. Default: 30 s.
     pub fn lease(self, lease: Duration) -> RateLimit {
-        RateLimit { lease: Some(lease), ..self }
+        RateLimit { lease: Some(lease), ..self.changed() }
+    }
+
+    /// Makes this a layer of its own, which has other options than the clones that it has had.
+    fn changed(self) -> RateLimit {
+        RateLimit { identity: self.checker.onceward.rate_claims.new_identity(self.identity.created_at), ..self }
     }
 
     pub(super) fn assert_valid_config(&self) {
@@ -215,6 +227,9 @@ impl RateLimit {
             assert!((100..=86_400_000).contains(&lease.as_millis()), "lease must be 100 ms to 24 hours");
             assert!(has_leases, "lease needs slots, reserve or counts");
         }
+        if self.scope.is_none() {
+            self.checker.onceward.rate_claims.claim(&self.identity, &names);
+        }
         if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_inline_rate(name)) {
             self.warning.call_once(|| {
                 warn!(
@@ -231,16 +246,16 @@ impl RateLimit {
         for (policy, _) in &self.reserves {
             head.extensions.get_or_insert_default::<Cost>().register_policy(policy);
         }
-        let mut lease = None;
-        let decision = match self.check_limits(&head, &mut lease).await {
-            Ok(Some(decision)) if !decision.allowed => {
+        self.checker.onceward.rate_claims.record_request();
+        let (decision, charges) = match self.check_limits(&head).await {
+            Ok((Some(decision), _)) if !decision.allowed => {
                 notify_outer_layers_of_rejection(&head);
                 let mut response = (self.refusal)(&head, &decision);
                 *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
                 response.headers_mut().extend(decision.headers);
                 return response;
             }
-            Ok(decision) => decision,
+            Ok(admitted) => admitted,
             Err(problem) => {
                 notify_outer_layers_of_rejection(&head);
                 return problem.into_response();
@@ -248,11 +263,11 @@ impl RateLimit {
         };
         let resets = self.resets.as_ref().filter(|_| decision.is_some());
         let resettable = resets.and_then(|_| self.custom_key(&head)).and_then(|_| self.request_key(&head).ok());
-        let mut response = match lease {
+        let mut response = match charges {
             None => call_inner(next, Request::from_parts(head, body)).await,
-            Some(lease) => {
+            Some(charges) => {
                 let cost = head.extensions.get::<Cost>().cloned().unwrap_or_default();
-                Admission::new(self.clone(), lease, cost).run_handler(next, Request::from_parts(head, body)).await
+                Admission::new(self.clone(), charges, cost).run_handler(next, Request::from_parts(head, body)).await
             }
         };
         if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
@@ -267,9 +282,8 @@ impl RateLimit {
                 });
             }
         }
-        // The headers of an inner rate-limit layer take precedence.
-        if let Some(decision) = decision.filter(|_| !response.headers().contains_key("ratelimit-limit")) {
-            response.headers_mut().extend(decision.headers);
+        if let Some(decision) = decision {
+            limit_headers::merge(&mut response, decision.headers);
         }
         response
     }
@@ -288,12 +302,11 @@ impl RateLimit {
         policies.chain(slots).chain(reserves).collect()
     }
 
-    /// Checks the request's limits. Returns `None` if it passes unchecked. If it is admitted with something to settle,
-    /// `lease` is set.
-    async fn check_limits(&self, head: &Parts, lease: &mut Option<CheckLease>) -> Result<Option<Decision>, Problem> {
+    /// Checks the request's limits. The decision is `None` if it passes unchecked.
+    async fn check_limits(&self, head: &Parts) -> Result<(Option<Decision>, Option<Charges>), Problem> {
         let costs = self.policy_costs(head);
         if costs.is_empty() {
-            return Ok(None);
+            return Ok((None, None));
         }
         let key = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
@@ -302,25 +315,8 @@ impl RateLimit {
             let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
             limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
         }
-        let checked = if limits.iter().any(|limit| limit.reserve) {
-            self.checker.check_with_lease(&limits, self.lease.unwrap_or(LEASE_DEFAULT), self.timeout, lease).await
-        } else {
-            self.checker.check(&limits, self.timeout).await
-        };
-        let answer = match checked {
-            CheckOutcome::Answered(answer) => answer,
-            CheckOutcome::Outage if self.fail_open => return Ok(None),
-            CheckOutcome::Outage | CheckOutcome::Undecided => {
-                return Err(Problem::unavailable("the limit can't be checked now"));
-            }
-        };
-        match answer.parse_decision() {
-            Some(_) if answer.status == 503 => {
-                Err(Problem::unavailable("a policy denies while its shard is unavailable"))
-            }
-            Some(decision) => Ok(Some(decision)),
-            None => Err(self.checker.report_misconfigured(&answer.to_error().to_string())),
-        }
+        let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
+        self.checker.check(&limits, lease, self.timeout, self.fail_open).await
     }
 
     fn custom_key(&self, head: &Parts) -> Option<String> {
@@ -344,6 +340,6 @@ impl RateLimit {
 
 /// Notifies the outer layers that the request won't reach its handler.
 fn notify_outer_layers_of_rejection(head: &Parts) {
-    waive_estimates(&request_admissions(&head.extensions));
+    waive_charges(&request_admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
 }

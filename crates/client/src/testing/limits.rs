@@ -10,6 +10,9 @@ use super::{
     problem_response, u64_or_zero,
 };
 
+/// The start and the end of every quota's only period.
+const PERIOD: [&str; 2] = ["1970-01-01T00:00:00Z", "9999-01-01T00:00:00Z"];
+
 #[derive(Default)]
 pub(super) struct FakeLimits {
     used: HashMap<BucketId, u64>,
@@ -39,6 +42,10 @@ impl FakeLimits {
     ) -> FakeResponse {
         let buckets: Vec<_> =
             array_or_empty(&body["checks"]).iter().map(|item| policies.resolve_bucket(item)).collect();
+        let mut body = body.clone();
+        if body["request_id"].is_null() && buckets.iter().any(|it| it.algorithm == "calendar") {
+            body["request_id"] = body["retry_id"].take();
+        }
         let mut ask = |shadow: Option<&BucketId>| {
             let items = array_or_empty(&body["checks"]).iter().zip(&buckets);
             let mut part = body.clone();
@@ -66,6 +73,11 @@ impl FakeLimits {
             }
             (result["allowed"], result["retry_after_ms"], result["shadow"]) = (true.into(), 0.into(), true.into());
             results.insert(index, result);
+        }
+        if let (Some(Value::Array(results)), None) = (answer.get_mut("results"), settles) {
+            for (result, _) in results.iter_mut().zip(&buckets).filter(|(_, bucket)| bucket.fails_closed) {
+                result["on_unavailable"] = "deny".into();
+            }
         }
         (status, answer)
     }
@@ -232,6 +244,9 @@ impl FakeLimits {
             "concurrency" => "slots",
             _ => "rate",
         };
+        if kind == "quota" && !bucket.is_exempt && bucket.limit.is_some() {
+            result["period"] = json!({ "start": PERIOD[0], "end": PERIOD[1] });
+        }
         let ban_ms = self.bans.get(&bucket.name);
         let tells_more =
             has_lease || ban_ms.is_some() || kind != "rate" || bucket.plan.is_some() || usage["reserved"] != 0;

@@ -27,6 +27,8 @@ pub(super) struct ResolvedBucket {
     /// has no plans or billing.
     pub is_refused: bool,
     pub is_shadow: bool,
+    /// Whether the policy's `on_unavailable` is `deny`.
+    pub fails_closed: bool,
     pub ban_ms: u64,
 }
 
@@ -53,7 +55,20 @@ impl FakePolicies {
         let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
         let (is_shadow, ban_ms) = (spec["shadow"] == true, u64_or_zero(&spec["ban_ms"]));
         let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
-        ResolvedBucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused, is_shadow, ban_ms }
+        let denies_by_default = matches!(algorithm.as_str(), "calendar" | "concurrency");
+        let fails_closed = !is_shadow && spec["on_unavailable"].as_str().map_or(denies_by_default, |it| it == "deny");
+        ResolvedBucket {
+            name,
+            algorithm,
+            limit,
+            plan,
+            is_exempt,
+            assignment,
+            is_refused,
+            is_shadow,
+            fails_closed,
+            ban_ms,
+        }
     }
 
     pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> FakeResponse {

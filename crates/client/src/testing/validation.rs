@@ -35,6 +35,8 @@ pub(super) fn find_broken_rule(state: &FakeState, method: &str, path: &[&str], b
                 ),
                 (items.iter().all(|it| !state.policies.resolve_bucket(it).is_refused), "a cost is at most the limit"),
                 (is_valid_text(&body["request_id"], 64), "a request_id has 1 to 64 bytes"),
+                (is_valid_text(&body["retry_id"], 64), "a retry_id has 1 to 64 bytes"),
+                (body["request_id"].is_null() || body["retry_id"].is_null(), "a check has a request_id or a retry_id"),
                 (is_null_or_in_range(&body["lease_ms"], 100, 86_400_000), "a lease is 100 ms to a day"),
                 (!has_lease || body["request_id"].is_string(), "a lease needs a request_id"),
                 (has_lease || is_peek || items.iter().all(|it| algorithm(it) != "concurrency"), "slots need a lease"),

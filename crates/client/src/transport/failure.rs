@@ -128,11 +128,11 @@ fn parse_retry_after(text: &str) -> Option<Duration> {
     }
 }
 
-/// Returns whether a call is on a key, a lease or a message, where giving up can lose work.
+/// Returns whether a call is on a key, a lease, a refund or a message, where giving up can lose work or money.
 pub(crate) fn outlasts_shedding(path: &str) -> bool {
     path.starts_with("/v1/idempotency")
         || path.ends_with("/msg")
-        || matches!(path, "/v1/limits/extend" | "/v1/limits/settle")
+        || matches!(path, "/v1/limits/extend" | "/v1/limits/settle" | "/v1/limits/refund")
 }
 
 impl Answer {

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod batches;
+mod bills;
+mod buckets;
 mod keys;
 mod layers;
 mod log;

@@ -2,7 +2,8 @@
 //! blocked.
 //!
 //! The prefix of a check's key selects the response: `empty` gets 429, `unknown` gets 404, `slow` waits for
-//! [`MockNode::release`], and `flaky` gets 503 from a node in [`MockMode::Flaky`]. Every other key is admitted.
+//! [`MockNode::release`], and `flaky` gets 503 from a node in [`MockMode::Flaky`]. Every other key is admitted. If a key
+//! ends in `closed`, its result says that the policy fails closed.
 
 use std::{
     convert::Infallible,
@@ -171,6 +172,9 @@ async fn decide(shared: MockState, mode: MockMode, index: usize, key: String) ->
         line["status"] = json!(if allowed { 200 } else { 429 });
         line["results"] =
             json!([{ "allowed": allowed, "limit": key.len(), "retry_after_ms": wait_ms, "degraded": degraded }]);
+        if key.ends_with("closed") {
+            line["results"][0]["on_unavailable"] = json!("deny");
+        }
     }
     line
 }

@@ -15,7 +15,7 @@ use onceward_core::limits::{PolicyName, Rate, bounds::BURST_MAX};
 use crate::{app, client, mock::DEAD_URL, status};
 
 /// Runs `set_up`, and returns its panic message if it panics.
-fn panic_message<T>(set_up: impl FnOnce() -> T) -> Option<String> {
+pub fn panic_message<T>(set_up: impl FnOnce() -> T) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(set_up)).err()?;
     panic.downcast_ref::<String>().cloned().or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
 }

@@ -1,8 +1,20 @@
 //! Tests that the rate-limit layer fails open if no node responds, and for no other reason.
 
-use std::{env, fs::File, process::Command, thread, time::Duration};
+use std::{
+    env,
+    fs::File,
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
 
+use axum::{Router, http::StatusCode};
 use futures::future::{join, join_all};
+use onceward_client::middleware::RateLimit;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpSocket},
@@ -12,7 +24,7 @@ use crate::{
     WAIT_MAX, app, client, eventually, limit,
     log::CapturedLog,
     mock::{DEAD_URL, MockMode, MockNode},
-    ping, status,
+    ping, serve, status,
 };
 
 /// A short timeout for nodes that never respond, so that a test needn't wait long for them.
@@ -111,6 +123,52 @@ async fn layer_fails_open_if_every_node_is_dead_frozen_or_down_behind_a_proxy() 
         let (open, closed) = (app(limit.clone()), app(limit.fail_open(false)));
         assert_eq!(join_all((0..200).map(|_| status(&open, "empty"))).await, [200; 200], "{urls:?}");
         assert_eq!(status(&closed, "ann").await, 503, "{urls:?}");
+    }
+}
+
+#[tokio::test]
+async fn in_an_outage_a_layer_follows_the_last_result_of_its_policy_unless_fail_open_is_set() {
+    let node = MockNode::start(MockMode::Healthy);
+    let (onceward, other) = (client(&[&node.url]), client(&[&node.url]));
+    for (policy, key) in
+        [("used-up", "empty-closed"), ("paid", "ann-closed"), ("eased", "ann-closed"), ("eased", "ann")]
+    {
+        other.check(policy, key).await.unwrap();
+    }
+    node.set(MockMode::Gone);
+    let layer = |policy| RateLimit::new(&onceward, policy).key(|_| Some("ann".to_owned()));
+    for (index, (layer, expected)) in [
+        (layer("used-up"), 503),
+        (layer("1/s").and("eased").and("paid"), 503),
+        (layer("paid").fail_open(true), 200),
+        (layer("eased"), 200),
+        (layer("eased").fail_open(false), 503),
+        (layer("unheard"), 200),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        assert_eq!(status(&app(layer.timeout(WAIT_MAX)), "ann").await, expected, "layer {index}");
+    }
+}
+
+#[tokio::test]
+async fn check_is_repeated_if_a_node_has_waited_for_a_leader_but_not_if_it_denies_at_once() {
+    const DENIED: &str = r#"{"results": [{"allowed": false, "degraded": "denied"}]}"#;
+    for (wait_ms, refusal, expected) in [(600, DENIED, 200), (600, "{}", 200), (0, DENIED, 503)] {
+        let checks = Arc::new(AtomicUsize::new(0));
+        let node = Router::new().route("/livez", axum::routing::get(async || [("onceward-node", "1")])).fallback(
+            async move || {
+                if checks.fetch_add(1, Relaxed) > 0 {
+                    return (StatusCode::OK, [("onceward-node", "1")], r#"{"results": [{"allowed": true}]}"#);
+                }
+                tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+                (StatusCode::SERVICE_UNAVAILABLE, [("onceward-node", "1")], refusal)
+            },
+        );
+        let layer = limit(&client(&[&serve(node).await]));
+        let layer = if wait_ms == 0 { layer.timeout(WAIT_MAX) } else { layer };
+        assert_eq!(status(&app(layer), "ann").await, expected, "{refusal} after {wait_ms} ms");
     }
 }
 

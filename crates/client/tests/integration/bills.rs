@@ -1,0 +1,179 @@
+//! Tests that a quota is charged for the requests that reach their handler, and for no others.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+};
+
+use axum::{
+    Extension, Router,
+    body::{Body, Bytes},
+    extract::Request,
+    http::{StatusCode, Uri},
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use futures::{StreamExt, future::join_all, stream};
+use onceward_client::{
+    Cost, Limit, Onceward,
+    middleware::{Idempotency, RateLimit},
+    testing::FakeCluster,
+};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tower::ServiceExt;
+
+use crate::{WAIT_MAX, client, eventually, serve};
+
+/// Starts a fake cluster with the quota `monthly` and the rate `api`.
+async fn start() -> (FakeCluster, Onceward) {
+    let cluster = FakeCluster::start().await.unwrap();
+    let onceward = client(&[&cluster.url]);
+    onceward.put_policy("monthly", &json!({ "algorithm": "calendar", "rate": "10000/month" })).await.unwrap();
+    onceward.put_policy("api", &json!({ "rate": "10000/day" })).await.unwrap();
+    (cluster, onceward)
+}
+
+fn of_ann(layer: RateLimit) -> RateLimit {
+    layer.key(|_| Some("ann".to_owned())).timeout(WAIT_MAX)
+}
+
+async fn spent(onceward: &Onceward, policy: &str) -> u64 {
+    10_000 - onceward.usage(policy, "ann", None).await.unwrap().remaining
+}
+
+async fn send(app: &Router, path: &str, key: Option<&str>) -> Response {
+    let request = key.iter().fold(Request::post(path), |request, key| request.header("idempotency-key", *key));
+    app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+}
+
+/// Returns a client whose first checks reach the cluster but get 504 with this `Retry-After`, and the checks' bodies.
+async fn lossy(cluster: &FakeCluster, lost: usize, retry_after: &'static str) -> (Onceward, Arc<Mutex<Vec<Value>>>) {
+    let (node, seen) = (client(&[&cluster.url]), Arc::new(Mutex::new(Vec::new())));
+    let checks = seen.clone();
+    let relay = async move |uri: Uri, body: Bytes| {
+        let body = serde_json::from_slice::<Value>(&body).unwrap_or_default();
+        let answer = node.request(reqwest::Method::POST, uri.path(), Some(&body)).await.unwrap();
+        let mut checks = checks.lock().unwrap();
+        if uri.path() == "/v1/limits/check" {
+            checks.push(body);
+            if checks.len() <= lost {
+                let headers = [("onceward-node", "1"), ("retry-after", retry_after)];
+                return (StatusCode::GATEWAY_TIMEOUT, headers).into_response();
+            }
+        }
+        (StatusCode::from_u16(answer.status).unwrap(), answer.body).into_response()
+    };
+    (client(&[&serve(Router::new().fallback(relay)).await]), seen)
+}
+
+#[tokio::test]
+async fn check_whose_response_is_lost_is_charged_once() {
+    let (cluster, onceward) = start().await;
+    let (lossy, checks) = lossy(&cluster, 1, "0").await;
+    for _ in 0..2 {
+        lossy.check_all(&[Limit::new("monthly", "ann").cost(100)], None).await.unwrap();
+    }
+    lossy.shutdown().await;
+    assert_eq!(spent(&onceward, "monthly").await, 200);
+    lossy.check("5/s", "ann").await.unwrap();
+    lossy.check_request("monthly", "ann", "own").await.unwrap();
+    assert!(checks.lock().unwrap()[3..].iter().all(|check| check.get("retry_id").is_none()));
+}
+
+#[tokio::test]
+async fn checks_whose_outcome_stays_unknown_are_refunded() {
+    let (cluster, onceward) = start().await;
+    let (lossy, _) = lossy(&cluster, usize::MAX, "3600").await;
+    let is_refunded = async || spent(&onceward, "monthly").await == 0;
+    let twice = [Limit::new("monthly", "ann").cost(3); 2];
+    assert!(join_all((0..300).map(|_| lossy.check_all(&twice, None))).await.iter().all(Result::is_err));
+    eventually("the checks are refunded", is_refunded).await;
+    for layer in [RateLimit::new(&lossy, "monthly"), RateLimit::new(&lossy, "monthly").reserve("api", |_| 5)] {
+        assert_eq!(send(&Router::new().layer(of_ann(layer)), "/", None).await.status(), 503);
+        eventually("the request is refunded", is_refunded).await;
+    }
+}
+
+#[tokio::test]
+async fn replays_and_refusals_of_inner_layers_cost_no_quota_but_count_for_rates() {
+    let layers: [fn(RateLimit) -> RateLimit; 4] = [
+        |layer| layer.and("monthly"),
+        |layer| layer.and("monthly").counts([200, 400, 422, 429]),
+        |layer| layer.and("monthly").reserve("9000/day", |_| 7),
+        |layer| layer.reserve("monthly", |_| 1),
+    ];
+    for (index, with_quota) in layers.into_iter().enumerate() {
+        let (_cluster, onceward) = start().await;
+        let app = Router::new()
+            .fallback(async || "paid")
+            .layer(of_ann(RateLimit::new(&onceward, "2/hour")))
+            .layer(Idempotency::new(&onceward, |_| Some("ann".to_owned())).required(true))
+            .layer(of_ann(with_quota(RateLimit::new(&onceward, "api"))));
+        for (count, (path, key, status, charged)) in (1..).zip([
+            ("/", Some("a"), 200, 1),
+            ("/", Some("a"), 200, 1),
+            ("/other", Some("a"), 422, 1),
+            ("/", None, 400, 1),
+            ("/", Some("b"), 200, 2),
+            ("/", Some("c"), 429, 2),
+        ]) {
+            let (head, body) = send(&app, path, key).await.into_parts();
+            axum::body::to_bytes(body, 1_000).await.unwrap();
+            let got = (head.status.as_u16(), spent(&onceward, "monthly").await, spent(&onceward, "api").await);
+            assert_eq!(got, (status, charged, count), "layer {index}, request {count}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn without_a_cost_only_a_success_or_a_counted_status_costs_the_estimate() {
+    let handler = async |Extension(cost): Extension<Cost>, uri: Uri| {
+        uri.query().inspect(|amount| cost.set(amount.parse().unwrap()).unwrap());
+        uri.path()[1..].parse::<StatusCode>().unwrap_or_else(|_| std::panic::resume_unwind(Box::new(())))
+    };
+    let (cluster, onceward) = start().await;
+    for (path, counts, charged) in [
+        ("/200", None, 4_000),
+        ("/101", None, 4_000),
+        ("/302", None, 0),
+        ("/400", None, 0),
+        ("/503", None, 0),
+        ("/panic", None, 0),
+        ("/503?10", None, 10),
+        ("/panic?10", None, 10),
+        ("/400", Some(400), 4_000),
+    ] {
+        cluster.reset();
+        let layer = of_ann(RateLimit::empty(&onceward).reserve("monthly", |_| 4_000));
+        let app = Router::new().fallback(handler).layer(counts.iter().fold(layer, |layer, it| layer.counts([*it])));
+        let _ = tokio::spawn(async move { send(&app, path, None).await }).await;
+        assert_eq!(spent(&onceward, "monthly").await, charged, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn after_a_hang_up_the_cost_stands_even_if_a_task_sets_it_late() {
+    let (cluster, onceward) = start().await;
+    for (path, charged) in [("/early", 10), ("/late", 10), ("/never", 4_000)] {
+        cluster.reset();
+        let has_left = Arc::new(Notify::new());
+        let left = has_left.clone();
+        let handler = async move |Extension(cost): Extension<Cost>| {
+            if path == "/early" {
+                cost.set(10).unwrap();
+            }
+            tokio::spawn(async move {
+                left.notified().await;
+                (path == "/late").then(|| cost.set(10))
+            });
+            Body::from_stream(stream::iter([Ok::<_, Infallible>("[DONE]")]).chain(stream::pending()))
+        };
+        let layer = of_ann(RateLimit::empty(&onceward).reserve("monthly", |_| 4_000));
+        let response = send(&Router::new().route(path, post(handler)).layer(layer), path, None).await;
+        assert_eq!(response.into_body().into_data_stream().next().await.unwrap().unwrap(), "[DONE]");
+        has_left.notify_one();
+        onceward.shutdown().await;
+        assert_eq!(spent(&onceward, "monthly").await, charged, "{path}");
+    }
+}
