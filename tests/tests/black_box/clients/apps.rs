@@ -23,6 +23,8 @@ use super::{WAIT_MAX, axum_app, bank::Bank, eventually, go, node, python, succee
 /// the middleware.
 const GUNICORN: &str =
     "gunicorn --preload --workers 4 --backlog 8192 --timeout 300 --no-control-socket --bind 127.0.0.1:PORT";
+/// The command line of Gunicorn with one process, whose threads share a client.
+pub const GUNICORN_WITH_THREADS: &str = "gunicorn --threads 32 --no-control-socket --bind 127.0.0.1:PORT";
 pub const UVICORN: &str = "uvicorn --no-access-log --lifespan off --port PORT";
 const NEXT: &str = "../node_modules/next/dist/bin/next";
 /// The name of each application, and the arguments of its Python module.
@@ -55,13 +57,15 @@ pub struct AppResponse {
 
 /// Starts all applications, or those that `ONCEWARD_APPS` names.
 pub async fn start_all(cluster: &Cluster, javascript: &Path) -> Vec<App> {
-    let mut names: Vec<_> = PYTHON.iter().map(|(name, ..)| *name).chain(OTHERS).collect();
-    if let Ok(chosen) = env::var("ONCEWARD_APPS") {
-        let known =
-            |name| *names.iter().find(|known| **known == name).unwrap_or_else(|| panic!("choose from {names:?}"));
-        names = chosen.split(' ').map(known).collect();
-    }
-    join_all(names.into_iter().map(|name| App::start(name, cluster, urls(cluster), javascript))).await
+    let names: Vec<_> = PYTHON.iter().map(|(name, ..)| *name).chain(OTHERS).collect();
+    join_all(chosen(&names).into_iter().map(|name| App::start(name, cluster, urls(cluster), javascript))).await
+}
+
+/// Returns these names, or those of them that are in `ONCEWARD_APPS`.
+pub fn chosen(names: &[&'static str]) -> Vec<&'static str> {
+    let Ok(chosen) = env::var("ONCEWARD_APPS") else { return names.to_vec() };
+    let known = |name| *names.iter().find(|known| **known == name).unwrap_or_else(|| panic!("choose from {names:?}"));
+    chosen.split(' ').map(known).collect()
 }
 
 impl App {
@@ -119,7 +123,12 @@ impl App {
     }
 
     pub fn post(&self, target: &str) -> RequestBuilder {
-        self.request(Method::POST, target).header("content-type", "application/json")
+        self.post_to(self.port, target)
+    }
+
+    /// Builds a request to a proxy in front of the application.
+    pub fn post_to(&self, port: u16, target: &str) -> RequestBuilder {
+        self.http.post(format!("http://127.0.0.1:{port}{target}")).header("content-type", "application/json")
     }
 
     /// Builds a payment request for the account that has the application's name. `order` is also its idempotency key.

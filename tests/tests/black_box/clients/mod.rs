@@ -5,6 +5,7 @@ mod apps;
 mod axum_app;
 mod balancer;
 mod bank;
+mod bills;
 mod cases;
 mod floods;
 mod go;
