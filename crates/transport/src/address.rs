@@ -59,6 +59,11 @@ async fn look_up(text: String) -> Result<Vec<SocketAddr>, Arc<io::Error>> {
     if found.is_empty() { Err(io::Error::other("the name has no address").into()) } else { Ok(found) }
 }
 
+/// Returns whether both ends of a connection have the same IP address, so that its packets stay on this machine.
+pub(crate) fn is_local(stream: &TcpStream) -> io::Result<bool> {
+    Ok(stream.local_addr()?.ip() == stream.peer_addr()?.ip())
+}
+
 /// Connects to whichever address accepts first. The attempts are staggered, so an unresponsive address doesn't use up
 /// the time of the others.
 pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {

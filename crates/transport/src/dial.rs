@@ -24,7 +24,7 @@ use crate::links::{CallError, CallRefusal, Hello, OnPart, Request, TrafficClass}
 use crate::log_limiter::{LogSubject, sanitize};
 use crate::outbox::CallQueue;
 use crate::security::{PeerAuth, certificate_name};
-use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
+use crate::stream::{FrameReader, FrameWriter, WriteHalf, buffered, split_tcp, split_tls};
 
 /// The connections that this node dials to one peer.
 pub(crate) struct PeerLinks {
@@ -238,24 +238,28 @@ async fn connect(
         stream.set_nodelay(true)?;
         handshake::dial_preamble(&mut stream, &shared.security).await?;
         let authorizer = &*shared.authorizer;
+        let name = certificate_name(peer.node);
         match &shared.security {
             PeerAuth::Hmac { secret, accepted } => {
-                let proofs = Credentials::Secret { secret, accepted: accepted.as_deref() };
-                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
-                let (read, write) = stream.into_split();
-                Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
+                let is_local = address::is_local(&stream)?;
+                let proofs = Credentials::Secret { secret, accepted: accepted.as_deref(), is_local };
+                let admitted = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
+                let halves = match admitted.keys {
+                    Some(keys) => split_tls(keys.connector().connect(name, buffered(stream)).await?),
+                    None => split_tcp(stream),
+                };
+                Ok((admitted.peer, halves))
             }
             PeerAuth::Mtls(tls) => {
-                let mut stream = tls.connector().connect(certificate_name(peer.node), stream).await?;
+                let mut stream = tls.connector().connect(name, buffered(stream)).await?;
                 let certificate = handshake::peer_leaf_certificate(stream.get_ref().1.peer_certificates())?;
                 let proofs = Credentials::Certificate(certificate);
-                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
-                let (read, write) = tokio::io::split(stream);
-                Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
+                let admitted = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
+                Ok((admitted.peer, split_tls(stream)))
             }
         }
     };
-    let (hello, read, write) =
+    let (hello, (read, write)) =
         timeout(shared.timing.handshake, attempt).await.unwrap_or(Err(HandshakeError::TimedOut))?;
     Ok((hello, FrameReader::new(read, class, shared.timing.dead_after), write))
 }

@@ -6,7 +6,7 @@
 //! The length counts what follows its own checksum. The second checksum covers head and body: TCP's 16-bit checksum
 //! sometimes misses a flipped bit, and a wrong entry that a replica has applied stays wrong. The length has its own
 //! checksum, because a reader that trusts a wrong length waits for a frame that never ends. Both checksums detect only
-//! accidental corruption. Protection against tampering needs mTLS.
+//! accidental corruption. Protection against tampering needs TLS.
 //!
 //! Decoding is a pure function of arbitrary bytes. It returns an error and never panics, and it allocates no more than
 //! the frame limit of the connection. Bodies are slices of the received bytes, not copies, and nothing here knows their

@@ -12,25 +12,33 @@
 //! dialler → listener   Proof    { mac }                    dialler proves
 //! listener → dialler   Verdict  { mac, refusal? }          listener proves, and says whether it admits
 //! dialler → listener   Verdict  { mac, refusal? }          dialler says whether it admits
+//! both                 TLS with derived keys, see below
 //! ```
 //! Each message is a MessagePack array after its length (u32 BE). A `mac` is HMAC-SHA256 with the shared secret. It
 //! covers the name of the sender's role, the Opening, the Challenge and the refusal, each after its length. Inside TLS
 //! it is absent. Because of the role's name, the proof of one side cannot serve as that of the other, and because of
 //! the nonces it cannot be used twice.
 //!
-//! The Opening and the Challenge are followed by an [`Introduction`](crate::Introduction), within their length. A
-//! reader ignores what comes after the values that it knows, so a later build can append more.
+//! The Opening and the Challenge are followed by an [`Introduction`](crate::Introduction), within their length, and by
+//! whether the sender sees a local connection: one with the same IP address at both ends. A reader ignores what comes
+//! after the values that it knows, so a later build can append more.
+//!
+//! With a secret, the connection continues in [TLS](crate::derived_keys) if both introductions name format 9 or later,
+//! unless both sides call it local. The MACs cover all of that, so nobody in between can force clear text. Each
+//! side's private key is computed like a MAC, with a role of its own.
 
 use std::io;
 
 use hmac::{Hmac, KeyInit, Mac};
 use onceward_core::cluster::NodeId;
+use onceward_core::format::Format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use crate::derived_keys::{DerivedKeys, Seed};
 use crate::limits::{HANDSHAKE_FRAME_BYTES_MAX, REFUSAL_TEXT_BYTES_MAX};
 use crate::links::{Hello, Introduction, NodeStart, PROTOCOL_VERSION, PeerAuthorizer, TrafficClass};
 use crate::log_limiter::sanitize;
@@ -56,17 +64,38 @@ pub(crate) enum HandshakeError {
 
 /// The credentials with which the two sides of a connection authenticate.
 pub(crate) enum Credentials<'a> {
-    /// This side proves that it knows `secret`. The peer may prove `secret` or `accepted`.
-    Secret { secret: &'a [u8], accepted: Option<&'a [u8]> },
+    /// This side proves that it knows `secret`. The peer may prove `secret` or `accepted`. `is_local` says that
+    /// the connection stays on the machine, as far as this side can see.
+    Secret { secret: &'a [u8], accepted: Option<&'a [u8]>, is_local: bool },
     /// TLS has verified the peer's certificate. It must still be compared with the peer's Hello.
     Certificate(CertificateDer<'static>),
 }
+
+impl Credentials<'_> {
+    fn is_local(&self) -> bool {
+        matches!(self, Credentials::Secret { is_local: true, .. })
+    }
+}
+
+/// The result of a handshake in which both sides have admitted each other.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    pub peer: Hello,
+    pub class: TrafficClass,
+    /// If there are keys, the connection must continue in TLS with them.
+    pub keys: Option<DerivedKeys>,
+}
+
+/// Nodes that support this format can derive TLS keys from their secret. A cluster that has it admits no others.
+const DERIVED_KEYS_FORMAT: Format = Format::NINE;
 
 const MAGIC: [u8; 4] = *b"1WRD";
 const PREAMBLE_BYTES: usize = 8;
 const DIALLER: &[u8] = b"onceward peer 1: dialler proves";
 const LISTENER: &[u8] = b"onceward peer 1: listener proves and decides";
 const DIALLER_VERDICT: &[u8] = b"onceward peer 1: dialler decides";
+const DIALLER_KEY: &[u8] = b"onceward peer 1: dialler's TLS key";
+const LISTENER_KEY: &[u8] = b"onceward peer 1: listener's TLS key";
 
 type Nonce = [u8; 32];
 type MacTag = [u8; 32];
@@ -164,16 +193,17 @@ pub(crate) async fn dial(
     authorizer: &dyn PeerAuthorizer,
     to: NodeId,
     class: TrafficClass,
-) -> Result<Hello, HandshakeError> {
+) -> Result<Admitted, HandshakeError> {
     let own = authorizer.hello();
     let opening = encode_with_introduction(
         &OpeningMessage { hello: own, to, class, nonce: nonce()? },
         &own,
         authorizer.start_seen(to),
+        credentials.is_local(),
     );
     send(stream, &opening).await?;
     let challenge_bytes = receive(stream).await?;
-    let (mut challenge, introduction) = decode_with_introduction::<Challenge>(&challenge_bytes)?;
+    let (mut challenge, introduction, is_local_there) = decode_with_introduction::<Challenge>(&challenge_bytes)?;
     challenge.hello.introduction = introduction;
     let transcript = Transcript { opening: &opening, challenge: &challenge_bytes };
     send(stream, &encode(&AuthProof { mac: transcript.mac(credentials, DIALLER, None) })).await?;
@@ -199,7 +229,10 @@ pub(crate) async fn dial(
         Err(format!("node {} answers at the address of node {to}: check the peer addresses", challenge.hello.node))
     };
     send_verdict(stream, &transcript, credentials, DIALLER_VERDICT, &challenge.hello, decision).await?;
-    Ok(challenge.hello)
+    let peer = challenge.hello;
+    let is_encrypted = needs_tls(&own, &peer, credentials.is_local() && is_local_there);
+    let keys = is_encrypted.then(|| transcript.derive_keys(credentials, DIALLER_KEY, LISTENER_KEY)).flatten();
+    Ok(Admitted { peer, class, keys })
 }
 
 /// Performs the listener's side of the handshake, after the preamble and any TLS handshake.
@@ -207,13 +240,14 @@ pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     credentials: &Credentials<'_>,
     authorizer: &dyn PeerAuthorizer,
-) -> Result<(Hello, TrafficClass), HandshakeError> {
+) -> Result<Admitted, HandshakeError> {
     let opening_bytes = receive(stream).await?;
-    let (mut opening, introduction) = decode_with_introduction::<OpeningMessage>(&opening_bytes)?;
+    let (mut opening, introduction, is_local_there) = decode_with_introduction::<OpeningMessage>(&opening_bytes)?;
     opening.hello.introduction = introduction;
     let own = authorizer.hello();
     let seen = authorizer.start_seen(opening.hello.node);
-    let challenge = encode_with_introduction(&Challenge { hello: own, nonce: nonce()? }, &own, seen);
+    let challenge =
+        encode_with_introduction(&Challenge { hello: own, nonce: nonce()? }, &own, seen, credentials.is_local());
     send(stream, &challenge).await?;
     let transcript = Transcript { opening: &opening_bytes, challenge: &challenge };
 
@@ -239,7 +273,13 @@ pub(crate) async fn accept(
     }
     let peer = opening.hello;
     authorizer.on_admitted(&peer).await.map_err(|reason| HandshakeError::RefusedHere { node: peer.node, reason })?;
-    Ok((peer, opening.class))
+    let is_encrypted = needs_tls(&own, &peer, credentials.is_local() && is_local_there);
+    let keys = is_encrypted.then(|| transcript.derive_keys(credentials, LISTENER_KEY, DIALLER_KEY)).flatten();
+    Ok(Admitted { peer, class: opening.class, keys })
+}
+
+fn needs_tls(own: &Hello, peer: &Hello, is_local: bool) -> bool {
+    !is_local && own.build().max_format.min(peer.build().max_format) >= DERIVED_KEYS_FORMAT
 }
 
 fn admit(peer: &Hello, authorizer: &dyn PeerAuthorizer) -> Result<(), String> {
@@ -290,6 +330,14 @@ impl Transcript<'_> {
         }
     }
 
+    /// Derives the TLS keys of this connection. With a certificate there are none, because TLS is running already.
+    fn derive_keys(&self, credentials: &Credentials<'_>, own_role: &[u8], peer_role: &[u8]) -> Option<DerivedKeys> {
+        let Credentials::Secret { secret, accepted, .. } = *credentials else { return None };
+        let seed = |secret, role| -> Seed { self.hash(secret, role, None).finalize().into_bytes().into() };
+        let of_peer = [secret].into_iter().chain(accepted).map(|secret| seed(secret, peer_role));
+        Some(DerivedKeys::new(seed(secret, own_role), of_peer))
+    }
+
     /// Verifies the peer's MAC in constant time, or checks that its certificate belongs to the node `peer`.
     fn verify(
         &self,
@@ -300,7 +348,7 @@ impl Transcript<'_> {
         peer: NodeId,
     ) -> Result<(), HandshakeError> {
         match credentials {
-            Credentials::Secret { secret, accepted } => {
+            Credentials::Secret { secret, accepted, .. } => {
                 let is_proven =
                     |secret| self.hash(secret, role, refusal).verify_slice(&mac.unwrap_or_default()).is_ok();
                 if is_proven(secret) || accepted.is_some_and(is_proven) {
@@ -325,18 +373,32 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("plain values encode")
 }
 
-/// Encodes a message, followed by the introduction of the node that sends it.
-fn encode_with_introduction(message: &impl Serialize, own: &Hello, start_seen: Option<NodeStart>) -> Vec<u8> {
+/// Encodes a message, followed by the introduction of the node that sends it, and by whether the connection is local.
+fn encode_with_introduction(
+    message: &impl Serialize,
+    own: &Hello,
+    start_seen: Option<NodeStart>,
+    is_local: bool,
+) -> Vec<u8> {
     let mut bytes = encode(message);
-    bytes.extend(own.introduction.iter().flat_map(|own| encode(&Introduction { start_seen, ..*own })));
+    if let Some(own) = own.introduction {
+        bytes.extend(encode(&Introduction { start_seen, ..own }));
+        bytes.extend(encode(&is_local));
+    }
     bytes
 }
 
 fn decode_with_introduction<T: DeserializeOwned>(
     mut bytes: &[u8],
-) -> Result<(T, Option<Introduction>), HandshakeError> {
+) -> Result<(T, Option<Introduction>, bool), HandshakeError> {
     let message = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
-    Ok((message, (!bytes.is_empty()).then(|| decode(bytes)).transpose()?))
+    let introduction = decode_appended(&mut bytes)?;
+    Ok((message, introduction, decode_appended(&mut bytes)?.unwrap_or(false)))
+}
+
+/// Takes the next value from `bytes`. Returns `None` at their end, because older releases send fewer values.
+fn decode_appended<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<Option<T>, HandshakeError> {
+    (!bytes.is_empty()).then(|| rmp_serde::from_read(bytes).map_err(decode_error)).transpose()
 }
 
 fn decode_error(_: rmp_serde::decode::Error) -> HandshakeError {

@@ -14,7 +14,8 @@
 //! s, and 10 s of silence close the connection.
 //!
 //! A connection begins with *mutual authentication*: an HMAC challenge-response on a shared secret, or mutual TLS. Each
-//! side's [`PeerAuthorizer`] then decides whether to admit the other.
+//! side's [`PeerAuthorizer`] then decides whether to admit the other. With a secret, a connection that leaves the
+//! machine then *upgrades to TLS*, with keys that are derived from the secret.
 //!
 //! After that, calls are *multiplexed* as length-prefixed frames with checksums. A [`Request`] gets an id and waits in
 //! a bounded queue. The connection's writer takes it from there, marks it as sent, and writes it with its remaining
@@ -33,6 +34,7 @@
 //! # Invariants
 //!
 //! - No request is handled before both sides have authenticated and admitted each other.
+//! - Between nodes that support format 9, no frame leaves the machine unencrypted.
 //! - A call that fails as not sent or refused was not executed, and never will be.
 //! - A peer can occupy only bounded memory. A connection handles at most 2,048 requests at once, with 64 MiB of bodies,
 //!   and refuses further ones. Requests that wait for a shard count toward the limits of its queue instead.
@@ -47,7 +49,7 @@
 //! # Files
 //!
 //! - [`links`]: the public types and traits, which [`tcp`] implements.
-//! - [`handshake`], [`security`]: authentication.
+//! - [`handshake`], [`security`], [`derived_keys`]: authentication and encryption.
 //! - [`dial`], [`listen`]: the calling and the serving side of a connection.
 //! - [`outbox`]: the queues, which decide whether a call was sent.
 //! - [`frame`], [`stream`]: the wire format, and the socket I/O.
@@ -60,6 +62,7 @@ pub mod limits;
 mod address;
 mod context;
 mod delay;
+mod derived_keys;
 mod dial;
 mod error;
 mod handshake;

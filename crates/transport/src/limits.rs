@@ -39,6 +39,8 @@ pub const READ_BYTES: usize = 32 << 10;
 /// The least free buffer space for a read. It is small because bodies keep the buffer that they were read into alive,
 /// so little of it should stay unused.
 pub const READ_BYTES_MIN: usize = 4 << 10;
+/// How many bytes a TLS connection reads from its socket at once: about four of the largest records.
+pub const TLS_READ_BYTES: usize = 64 << 10;
 
 /// How many requests of one connection may be in a handler or have a response queued. Further ones are refused. A
 /// request that only waits for its shard doesn't count: shards have limits of their own, and a busy shard must not

@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::address;
 use crate::context::LinkContext;
 use crate::delay::DelayEstimator;
 use crate::frame::{Frame, body_bytes_max};
@@ -23,7 +24,7 @@ use crate::links::{CallRefusal, CallerHandle, Hello, InboundRequest, Peer, Refus
 use crate::log_limiter::{LogSubject, sanitize};
 use crate::outbox::{RequestPermits, ResponseQueue};
 use crate::security::PeerAuth;
-use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
+use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf, buffered, split_tcp, split_tls};
 
 /// The backoff after a failure to accept a connection, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -63,7 +64,7 @@ async fn handle_connection(
     };
     drop(permit);
     match authenticated.unwrap_or(Err(HandshakeError::TimedOut)) {
-        Ok((hello, class, read, write)) => {
+        Ok((hello, class, (read, write))) => {
             let reader = FrameReader::new(read, class, shared.timing.dead_after);
             let reason = serve(&shared, &own, Peer { hello, address }, class, reader, write).await;
             tracing::debug!(node = %hello.node, peer = %address, lane = %class, "connection over: {reason}");
@@ -78,28 +79,26 @@ async fn handle_connection(
 async fn authenticate(
     shared: &LinkContext,
     mut stream: TcpStream,
-) -> Result<(Hello, TrafficClass, ReadHalf, WriteHalf), HandshakeError> {
+) -> Result<(Hello, TrafficClass, (ReadHalf, WriteHalf)), HandshakeError> {
     stream.set_nodelay(true)?;
     handshake::accept_preamble(&mut stream, &shared.security).await?;
     let authorizer = &*shared.authorizer;
     match &shared.security {
         PeerAuth::Hmac { secret, accepted } => {
-            let (hello, class) = handshake::accept(
-                &mut stream,
-                &Credentials::Secret { secret, accepted: accepted.as_deref() },
-                authorizer,
-            )
-            .await?;
-            let (read, write) = stream.into_split();
-            Ok((hello, class, Box::new(read), Box::new(write)))
+            let is_local = address::is_local(&stream)?;
+            let proofs = Credentials::Secret { secret, accepted: accepted.as_deref(), is_local };
+            let admitted = handshake::accept(&mut stream, &proofs, authorizer).await?;
+            let halves = match admitted.keys {
+                Some(keys) => split_tls(keys.acceptor().accept(buffered(stream)).await?),
+                None => split_tcp(stream),
+            };
+            Ok((admitted.peer, admitted.class, halves))
         }
         PeerAuth::Mtls(tls) => {
-            let mut stream = tls.acceptor().accept(stream).await?;
+            let mut stream = tls.acceptor().accept(buffered(stream)).await?;
             let certificate = handshake::peer_leaf_certificate(stream.get_ref().1.peer_certificates())?;
-            let (hello, class) =
-                handshake::accept(&mut stream, &Credentials::Certificate(certificate), authorizer).await?;
-            let (read, write) = tokio::io::split(stream);
-            Ok((hello, class, Box::new(read), Box::new(write)))
+            let admitted = handshake::accept(&mut stream, &Credentials::Certificate(certificate), authorizer).await?;
+            Ok((admitted.peer, admitted.class, split_tls(stream)))
         }
     }
 }

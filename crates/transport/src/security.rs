@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
-use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, version::TLS13};
+use tokio_rustls::rustls::{
+    self, ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier, version::TLS13,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::error::TransportError;
@@ -21,9 +22,8 @@ use crate::limits::SECRET_BYTES_MIN;
 /// How the nodes of a cluster authenticate each other. All nodes must have the same setting.
 #[derive(Clone)]
 pub enum PeerAuth {
-    /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. Connections are
-    /// not encrypted, and not protected against an attacker who can modify packets in transit. Use it on loopback and
-    /// in trusted networks.
+    /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. If both support
+    /// format 9, a connection that leaves the machine continues in TLS 1.3, with keys that are derived from the secret.
     Hmac {
         /// The shared secret, of at least [`SECRET_BYTES_MIN`] bytes.
         secret: Vec<u8>,
@@ -79,10 +79,9 @@ impl PeerTls {
             roots.add(certificate).map_err(|error| tls_error(format!("authority: {error}")))?;
         }
         let roots = Arc::new(roots);
-        let provider = onceward_tls::crypto_provider();
         Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsAcceptorAndConnector {
-            acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone(), provider.clone())?,
-            connector: connector(chain, key, roots, provider)?,
+            acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone())?,
+            connector: connector(chain, key, roots)?,
         }))))
     }
 
@@ -100,19 +99,27 @@ impl PeerTls {
     }
 }
 
+/// Begins the TLS configuration of a listener. Peers speak only TLS 1.3.
+pub(crate) fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    let builder = ServerConfig::builder_with_provider(onceward_tls::crypto_provider());
+    builder.with_protocol_versions(&[&TLS13]).expect("the provider has TLS 1.3")
+}
+
+/// Begins the TLS configuration of a dialler.
+pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(onceward_tls::crypto_provider());
+    builder.with_protocol_versions(&[&TLS13]).expect("the provider has TLS 1.3")
+}
+
 fn acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
 ) -> Result<TlsAcceptor, TransportError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().map_err(tls_error)?;
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(tls_error)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(tls_error)?;
+    let provider = onceward_tls::crypto_provider();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build().map_err(tls_error)?;
+    let config =
+        server_builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).map_err(tls_error)?;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
@@ -120,14 +127,8 @@ fn connector(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
 ) -> Result<TlsConnector, TransportError> {
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(tls_error)?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .map_err(tls_error)?;
+    let config = client_builder().with_root_certificates(roots).with_client_auth_cert(chain, key).map_err(tls_error)?;
     Ok(TlsConnector::from(Arc::new(config)))
 }
 

@@ -9,16 +9,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sleep, timeout};
 
 use crate::frame::{Frame, FrameDecoder};
-use crate::limits::{COPIED_BODY_BYTES_MAX, LAST_WRITES_TIMEOUT, READ_BYTES, READ_BYTES_MIN};
+use crate::limits::{COPIED_BODY_BYTES_MAX, LAST_WRITES_TIMEOUT, READ_BYTES, READ_BYTES_MIN, TLS_READ_BYTES};
 use crate::links::TrafficClass;
 use crate::outbox::Outbox;
 
 pub(crate) type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
+
+pub(crate) fn split_tcp(stream: TcpStream) -> (ReadHalf, WriteHalf) {
+    let (read, write) = stream.into_split();
+    (Box::new(read), Box::new(write))
+}
+
+pub(crate) fn split_tls(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (ReadHalf, WriteHalf) {
+    let (read, write) = tokio::io::split(stream);
+    (Box::new(read), Box::new(write))
+}
+
+/// Prepares a socket for TLS. Without a buffer, rustls would make a system call for each 4 KiB that it reads.
+pub(crate) fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
+    BufReader::with_capacity(TLS_READ_BYTES, stream)
+}
 
 /// Reads frames from a connection. It fails if the peer sends nothing for `dead_after`.
 pub(crate) struct FrameReader {
@@ -56,9 +72,10 @@ impl FrameReader {
             tokio::select! {
                 biased;
                 read = self.half.read_buf(&mut self.received) => match read {
-                    Ok(0) => return Err("it closed the connection".to_owned()),
-                    Ok(_) => self.last_received = Instant::now(),
-                    Err(error) => return Err(error.to_string()),
+                    Ok(1..) => self.last_received = Instant::now(),
+                    // TLS reports an unexpected end if the peer's process has died.
+                    Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error.to_string()),
+                    Ok(0) | Err(_) => return Err("it closed the connection".to_owned()),
                 },
                 () = &mut self.idle_timer => {
                     let dead_at = self.last_received + self.dead_after;

@@ -30,6 +30,7 @@ mod disturbances;
 mod docs;
 mod edits;
 mod elections;
+mod encrypted_links;
 mod envoy;
 mod event_types;
 mod expiry;

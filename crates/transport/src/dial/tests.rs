@@ -58,10 +58,8 @@ async fn fake_peer() -> (String, mpsc::Receiver<(TrafficClass, TcpStream)>) {
         let security = PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None };
         while let Ok((mut stream, _)) = listener.accept().await {
             handshake::accept_preamble(&mut stream, &security).await.unwrap();
-            let (_, class) =
-                handshake::accept(&mut stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll(2))
-                    .await
-                    .unwrap();
+            let proofs = Credentials::Secret { secret: SECRET, accepted: None, is_local: true };
+            let class = handshake::accept(&mut stream, &proofs, &AdmitAll(2)).await.unwrap().class;
             if sender.send((class, stream)).await.is_err() {
                 return;
             }
@@ -211,7 +209,7 @@ async fn garbage_before_or_after_the_handshake_does_not_affect_other_connections
             _ => {
                 let security = PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None };
                 handshake::dial_preamble(&mut stream, &security).await.unwrap();
-                let proofs = Credentials::Secret { secret: SECRET, accepted: None };
+                let proofs = Credentials::Secret { secret: SECRET, accepted: None, is_local: true };
                 handshake::dial(&mut stream, &proofs, &AdmitAll(3), NodeId(1), TrafficClass::Data).await.unwrap();
             }
         }

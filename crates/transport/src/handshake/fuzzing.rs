@@ -30,6 +30,7 @@ impl PeerAuthorizer for AdmitAll {
 }
 
 const SECRET: &[u8] = b"a secret that no stranger knows";
+const CREDENTIALS: Credentials<'static> = Credentials::Secret { secret: SECRET, accepted: None, is_local: false };
 
 /// Simulates a client without the secret that dials this node and sends `input`.
 ///
@@ -39,7 +40,7 @@ pub fn stranger_dials(mut input: &[u8]) {
     let stream = &mut tokio::io::join(&mut input, tokio::io::sink());
     let admitted = block_on(async {
         accept_preamble(stream, &PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        accept(stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll).await
+        accept(stream, &CREDENTIALS, &AdmitAll).await
     });
     assert_refused(admitted);
 }
@@ -52,8 +53,7 @@ pub fn stranger_answers(mut input: &[u8]) {
     let stream = &mut tokio::io::join(&mut input, tokio::io::sink());
     let admitted = block_on(async {
         dial_preamble(stream, &PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        dial(stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll, NodeId(2), TrafficClass::Data)
-            .await
+        dial(stream, &CREDENTIALS, &AdmitAll, NodeId(2), TrafficClass::Data).await
     });
     assert_refused(admitted);
 }

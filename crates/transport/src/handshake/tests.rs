@@ -40,8 +40,10 @@ fn hello(node: u16) -> Hello {
     }
 }
 
-const SECRET: Credentials<'static> = Credentials::Secret { secret: b"a secret of the cluster", accepted: None };
-const OTHER: Credentials<'static> = Credentials::Secret { secret: b"a secret of another one", accepted: None };
+const SECRET: Credentials<'static> =
+    Credentials::Secret { secret: b"a secret of the cluster", accepted: None, is_local: false };
+const OTHER: Credentials<'static> =
+    Credentials::Secret { secret: b"a secret of another one", accepted: None, is_local: false };
 
 type Dialled = Result<Hello, HandshakeError>;
 type Accepted = Result<(Hello, TrafficClass), HandshakeError>;
@@ -53,10 +55,11 @@ async fn run_handshake(
     secrets: (&Credentials<'_>, &Credentials<'_>),
 ) -> (Dialled, Accepted) {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    tokio::join!(
+    let (dialled, accepted) = tokio::join!(
         dial(&mut left, secrets.0, dialler, NodeId(to), TrafficClass::Control),
         accept(&mut right, secrets.1, listener)
-    )
+    );
+    (dialled.map(|admitted| admitted.peer), accepted.map(|admitted| (admitted.peer, admitted.class)))
 }
 
 #[test]
@@ -194,7 +197,7 @@ async fn oversized_handshake_frame_is_rejected_without_being_read() {
 
 #[tokio::test]
 async fn build_info_reaches_the_peer_and_is_ignored_by_the_format_2_release() {
-    let build = crate::BuildInfo { version: [0, 2, 0], max_format: onceward_core::format::Format::THREE };
+    let build = crate::BuildInfo { version: [0, 2, 0], max_format: Format::THREE };
     let newer = Hello { introduction: Some(Introduction { build, start: 7, start_seen: None }), ..hello(1) };
     let (one, two) = (TestAuthorizer { hello: newer, ..TestAuthorizer::for_node(1) }, TestAuthorizer::for_node(2));
     assert_eq!(run_handshake(&one, &two, 2, (&SECRET, &SECRET)).await.1.unwrap().0, newer);
@@ -203,8 +206,107 @@ async fn build_info_reaches_the_peer_and_is_ignored_by_the_format_2_release() {
     assert_eq!(accepted.unwrap().0.build().version_string(), "0.1.0");
 
     let challenge = Challenge { hello: newer, nonce: [1; 32] };
-    let bytes = encode_with_introduction(&challenge, &newer, Some(NodeStart { incarnation: 3, number: 9 }));
+    let bytes = encode_with_introduction(&challenge, &newer, Some(NodeStart { incarnation: 3, number: 9 }), false);
     assert_eq!(decode::<Challenge>(&bytes).unwrap().hello, hello(1));
     let appended: String = bytes[encode(&challenge).len()..].iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(appended, "939293000200030792c4100000000000000000000000000000000309");
+    assert_eq!(appended, "939293000200030792c4100000000000000000000000000000000309c2");
+}
+
+fn supporting(node: u16, max_format: Format) -> TestAuthorizer {
+    let introduction = Introduction { build: crate::BuildInfo::of_this_binary(max_format), start: 7, start_seen: None };
+    TestAuthorizer {
+        hello: Hello { introduction: Some(introduction), ..hello(node) },
+        ..TestAuthorizer::for_node(node)
+    }
+}
+
+/// Runs a handshake between nodes with these newest formats, and returns the keys of the dialler and the listener.
+async fn keys_of(formats: [Format; 2], credentials: [&Credentials<'_>; 2]) -> [Option<DerivedKeys>; 2] {
+    let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
+    let (one, two) = (supporting(1, formats[0]), supporting(2, formats[1]));
+    let (dialled, accepted) = tokio::join!(
+        dial(&mut left, credentials[0], &one, NodeId(2), TrafficClass::Data),
+        accept(&mut right, credentials[1], &two)
+    );
+    [dialled.unwrap().keys, accepted.unwrap().keys]
+}
+
+async fn completes_tls(dialler: Option<DerivedKeys>, listener: Option<DerivedKeys>) -> bool {
+    let (left, right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
+    let connect = dialler.unwrap().connector().connect(crate::security::certificate_name(NodeId(2)), left);
+    let (dialled, accepted) = tokio::join!(connect, listener.unwrap().acceptor().accept(right));
+    dialled.is_ok() && accepted.is_ok()
+}
+
+#[tokio::test]
+async fn connection_is_encrypted_unless_a_side_is_too_old_or_both_call_it_local() {
+    let sides = [Format::EIGHT, Format::NINE, Format(10)].map(|format| [(format, false), (format, true)]).concat();
+    for (one, two) in sides.iter().flat_map(|one| sides.iter().map(move |two| (one, two))) {
+        let [first, second] =
+            [one.1, two.1].map(|is_local| Credentials::Secret { secret: b"a secret", accepted: None, is_local });
+        let keys = keys_of([one.0, two.0], [&first, &second]).await;
+        let is_clear = one.0 == Format::EIGHT || two.0 == Format::EIGHT || (one.1 && two.1);
+        assert_eq!(keys.map(|keys| keys.is_none()), [is_clear; 2], "{one:?} dials {two:?}");
+    }
+}
+
+#[tokio::test]
+async fn derived_keys_match_between_neighbouring_steps_of_a_rotation() {
+    let (old, new): (&[u8], &[u8]) = (b"the old secret", b"the new secret");
+    let steps = [(old, None), (old, Some(new)), (new, Some(old)), (new, None)]
+        .map(|(secret, accepted)| Credentials::Secret { secret, accepted, is_local: false });
+    for pair in steps.windows(2) {
+        for credentials in [[&pair[0], &pair[1]], [&pair[1], &pair[0]]] {
+            let [dialler, listener] = keys_of([Format::NINE; 2], credentials).await;
+            assert!(completes_tls(dialler, listener).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn derived_keys_fit_neither_another_connection_nor_the_other_role() {
+    let keys = || keys_of([Format::NINE; 2], [&SECRET; 2]);
+    let ([dialler, _], [_, listener]) = (keys().await, keys().await);
+    assert!(!completes_tls(dialler, listener).await);
+    let transcript = Transcript { opening: b"opening", challenge: b"challenge" };
+    let of_dialler = || transcript.derive_keys(&SECRET, DIALLER_KEY, LISTENER_KEY);
+    assert!(!completes_tls(of_dialler(), of_dialler()).await);
+}
+
+/// The seeds were computed with Python's `hmac`.
+#[tokio::test]
+async fn derived_keys_match_those_of_another_implementation() {
+    let seed = |hex: &str| std::array::from_fn(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap());
+    let dialler = seed("39a4ec4640cfd4b21bf62cf7b574e01fa520cc0d9b0b66aa1e837c1f78370b9b");
+    let listener = seed("a752e68eaf672fa9bda7bd36fd86d34ae62bf5a6a6219335902f478952f5a10a");
+    let transcript = Transcript { opening: b"opening", challenge: b"challenge" };
+    let derived = transcript.derive_keys(&SECRET, DIALLER_KEY, LISTENER_KEY);
+    assert!(completes_tls(derived, Some(DerivedKeys::new(listener, [dialler]))).await);
+}
+
+/// A proxy rewrites what follows the Opening and the Challenge, so that each side would choose clear text.
+#[tokio::test]
+async fn handshake_that_was_changed_to_ask_for_clear_text_fails_authentication() {
+    let local = Credentials::Secret { secret: b"a secret of the cluster", accepted: None, is_local: true };
+    for (shown, is_local) in
+        [(supporting(1, Format::EIGHT).hello, false), (hello(1), false), (supporting(1, Format::NINE).hello, true)]
+    {
+        let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
+        let (mut right, mut heard_right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
+        let (one, two) = (supporting(1, Format::NINE), supporting(2, Format::NINE));
+        let proxy = async {
+            let opening: OpeningMessage = decode(&receive(&mut heard_left).await.unwrap()).unwrap();
+            send(&mut heard_right, &encode_with_introduction(&opening, &shown, None, is_local)).await.unwrap();
+            let challenge: Challenge = decode(&receive(&mut heard_right).await.unwrap()).unwrap();
+            send(&mut heard_left, &encode_with_introduction(&challenge, &shown, None, is_local)).await.unwrap();
+            relay_frame(&mut heard_left, &mut heard_right).await;
+            relay_frame(&mut heard_right, &mut heard_left).await;
+        };
+        let (dialled, accepted, ()) = tokio::join!(
+            dial(&mut left, &SECRET, &one, NodeId(2), TrafficClass::Data),
+            accept(&mut right, &local, &two),
+            proxy
+        );
+        assert!(dialled.is_err() && matches!(accepted, Err(HandshakeError::Unauthenticated(_))));
+    }
 }
