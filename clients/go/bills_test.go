@@ -192,17 +192,18 @@ func TestInAnOutageALimitFollowsTheLastResultOfItsPolicyUnlessAnOptionIsSet(t *t
 	}
 }
 
-func TestACheckIsRepeatedIfANodeHasWaitedForALeaderButNotIfItDeniesAtOnce(t *testing.T) {
+func TestACheckIsRepeatedIfANodeHasLostOrWaitedForALeaderButNotIfItDeniesAtOnce(t *testing.T) {
 	const denied = `{"results": [{"allowed": false, "degraded": "denied"}]}`
 	for _, story := range []struct {
 		wait, timeout time.Duration
+		status        int
 		refusal, told string
-	}{{600 * time.Millisecond, 0, denied, "200 1"}, {600 * time.Millisecond, 0, "{}", "200 1"}, {0, time.Minute, denied, "503 unavailable"}} {
+	}{{600 * time.Millisecond, 0, 503, denied, "200 1"}, {0, 0, 504, "{}", "200 1"}, {0, time.Minute, 503, denied, "503 unavailable"}} {
 		var checks atomic.Int64
 		node := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if w.Header().Set("Onceward-Node", "1"); strings.HasSuffix(r.URL.Path, "/check") && checks.Add(1) == 1 {
 				time.Sleep(story.wait)
-				http.Error(w, story.refusal, http.StatusServiceUnavailable)
+				http.Error(w, story.refusal, story.status)
 				return
 			}
 			fmt.Fprint(w, `{"results": [{"allowed": true}]}`)

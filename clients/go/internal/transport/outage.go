@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"time"
 )
@@ -28,12 +29,13 @@ var ErrOutage = errors.New("no node responds")
 // Decide sends the check of a middleware, and waits for each node for the timeout. A check that fails proves no outage,
 // so the error is [ErrOutage] only if probes confirm it. Any other error means overload.
 //
-// If a node has waited in vain for a leader, the check is repeated. A node without a majority doesn't wait.
+// The check is repeated if a node has lost its leader in the middle of it (504), or has waited in vain for one. A node without
+// a majority doesn't wait.
 func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duration) (*Response, error) {
 	signs, reason, began := t.signsOfLife(), "", time.Now()
 	for round := range roundsMax {
 		var denial *Response
-		first, isBusy, isPauseAsked, hasWaited := t.firstNode(call), false, false, false
+		first, isBusy, isPauseAsked, mayBeElecting := t.firstNode(call), false, false, false
 		for step := range t.nodes {
 			index := (first + step) % len(t.nodes)
 			if t.nodes[index].health.isKnownSilent(timeout) {
@@ -42,7 +44,7 @@ func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duratio
 			}
 			sent := time.Now()
 			response, failed := t.try(ctx, call, index, timeout)
-			hasWaited = hasWaited || (failed == nil && response.Status >= 500 && time.Since(sent) >= timeout/2)
+			mayBeElecting = mayBeElecting || (failed == nil && (response.Status == http.StatusGatewayTimeout || time.Since(sent) >= timeout/2))
 			switch {
 			case failed == nil && response.Status < 500:
 				return response, nil
@@ -57,7 +59,7 @@ func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duratio
 				isPauseAsked, reason = isPauseAsked || failed.retryAfter > 0, failed.reason
 			}
 		}
-		if hasWaited && round+1 < roundsMax && time.Since(began) < electionWait {
+		if mayBeElecting && round+1 < roundsMax && time.Since(began) < electionWait {
 			continue
 		}
 		if denial != nil {
