@@ -119,18 +119,20 @@ impl LimitChecker {
     }
 
     /// Tries each node once. It tries them all again, for up to [`ROUNDS_MAX`] rounds, if none responds although one
-    /// of them is alive, or if one has waited in vain for a leader. A node without a majority doesn't wait.
+    /// of them is alive, or if one has lost its leader in the middle of the check (504) or has waited in vain for one. A
+    /// node without a majority doesn't wait.
     async fn send_check(&self, call: &mut ApiCall<'_>, timeout: Duration) -> CheckOutcome {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
         let (liveness, began) = (transport.liveness_counter(), Instant::now());
         for round in 1..=ROUNDS_MAX {
             let (mut last_node, mut is_busy, mut has_retry_after, mut denial) = (None, false, false, None);
-            let mut has_waited = false;
+            let mut may_be_electing = false;
             for _ in 0..transport.node_count() {
                 let sent = Instant::now();
                 let tried = self.onceward.try_next_node(&mut last_node, call, timeout).await;
-                has_waited |= matches!(tried, Ok(Ok(_))) && sent.elapsed() >= timeout / 2;
+                may_be_electing |=
+                    matches!(&tried, Ok(Ok(answer)) if answer.status == 504 || sent.elapsed() >= timeout / 2);
                 match tried {
                     Ok(Ok(answer)) if answer.status < 500 => return CheckOutcome::Answered(answer),
                     // The policy fails closed, and this node has no quorum. Another node may still reach one.
@@ -144,7 +146,7 @@ impl LimitChecker {
                     Err(Overloaded) => return self.report_undecided("too many checks are waiting"),
                 }
             }
-            if has_waited && round < ROUNDS_MAX && began.elapsed() < ELECTION_WAIT {
+            if may_be_electing && round < ROUNDS_MAX && began.elapsed() < ELECTION_WAIT {
                 continue;
             }
             if let Some(denial) = denial {

@@ -153,9 +153,9 @@ async fn in_an_outage_a_layer_follows_the_last_result_of_its_policy_unless_fail_
 }
 
 #[tokio::test]
-async fn check_is_repeated_if_a_node_has_waited_for_a_leader_but_not_if_it_denies_at_once() {
+async fn check_is_repeated_if_a_node_has_lost_or_waited_for_a_leader_but_not_if_it_denies_at_once() {
     const DENIED: &str = r#"{"results": [{"allowed": false, "degraded": "denied"}]}"#;
-    for (wait_ms, refusal, expected) in [(600, DENIED, 200), (600, "{}", 200), (0, DENIED, 503)] {
+    for (wait_ms, code, refusal, expected) in [(600, 503, DENIED, 200), (0, 504, "{}", 200), (0, 503, DENIED, 503)] {
         let checks = Arc::new(AtomicUsize::new(0));
         let node = Router::new().route("/livez", axum::routing::get(async || [("onceward-node", "1")])).fallback(
             async move || {
@@ -163,7 +163,7 @@ async fn check_is_repeated_if_a_node_has_waited_for_a_leader_but_not_if_it_denie
                     return (StatusCode::OK, [("onceward-node", "1")], r#"{"results": [{"allowed": true}]}"#);
                 }
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-                (StatusCode::SERVICE_UNAVAILABLE, [("onceward-node", "1")], refusal)
+                (StatusCode::from_u16(code).unwrap(), [("onceward-node", "1")], refusal)
             },
         );
         let layer = limit(&client(&[&serve(node).await]));
