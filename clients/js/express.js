@@ -1,6 +1,7 @@
 // Limits and idempotency keys as middleware for Express. express.d.ts describes the functions.
 
 import { Keeper } from "./src/middleware/idempotency.js";
+import { setLimitHeaders } from "./src/middleware/limit-headers.js";
 import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
 import { hold, setHead } from "./src/middleware/node-response.js";
@@ -14,12 +15,12 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./express.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (request, response, next) => {
     const admitted = limiter.admit(request, request.ip).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
-      for (const name in verdict.headers) response.setHeader(name, verdict.headers[name]);
+      setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));
       next();
     });
     // Express 4 ignores the promise of a middleware. Nest's interceptor waits for it.

@@ -1,6 +1,7 @@
 // Limits and idempotency keys as hooks for Fastify. fastify.d.ts describes the functions.
 
 import { Keeper } from "./src/middleware/idempotency.js";
+import { setLimitHeaders } from "./src/middleware/limit-headers.js";
 import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
 import { hold, setHead } from "./src/middleware/node-response.js";
@@ -14,11 +15,11 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./fastify.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (request, reply) => {
     const verdict = await limiter.admit(request, request.ip);
     if (verdict instanceof Reply) send(reply, verdict);
-    else if (watch(request, reply.raw, verdict)) reply.headers(verdict.headers);
+    else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();
   };
 }

@@ -19,7 +19,7 @@ export const costOf = (request) => costOfOrigin(recognize(request));
 /** @type {typeof import("./fetch.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because a Request has no client address");
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch(request, verdict, () => handler(request, ...rest));

@@ -21,7 +21,7 @@ export const costOf = (context) => costOfOrigin(recognizeContext(context));
 /** @type {typeof import("./hono.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
     if (verdict instanceof Reply) answer(context, verdict.toResponse(context.res.headers));

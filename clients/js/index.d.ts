@@ -38,7 +38,7 @@ export interface Limit<K extends Key = string> {
 }
 
 export interface CheckOptions {
-  /** With the same id, a check is counted once. Such a check is never answered from memory. */
+  /** With the same id, a check is counted once, also under a rate or across calls. Such a check is never answered from memory. */
   requestId?: string;
   /** Makes the costs reservations and slots for this long, which you extend and settle under the `requestId`. */
   leaseMs?: number;
@@ -93,7 +93,7 @@ export interface Decision extends LimitResult {
   results: LimitResult[];
 }
 
-/** What the work has really cost. Until it is set, the estimates count. */
+/** What the work has really cost. If it isn't set, a success costs the estimate, and a failure nothing. */
 export interface Cost {
   /** Sets the cost under one policy, or under all reserved ones that have none of their own. The last call counts. */
   set(cost: number, policy?: string): void;
@@ -259,11 +259,11 @@ export class Unverified extends Error {
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
-  /** Closes the idle connections to the nodes, and stops sweeping and giving back reservations that failed. A later call opens a new connection. */
+  /** Closes the idle connections to the nodes, and stops sweeping and refunding checks with an unknown outcome. A later call opens a new connection. */
   close(): void;
   /**
-   * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. Without a
-   * `requestId`, a check that is retried after a lost answer may be counted twice.
+   * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. A quota
+   * is charged once. Without a `requestId`, a rate may count a check twice if its answer is lost.
    */
   check(policy: string, key: Key, cost?: number, options?: CheckOptions & { plan?: string }): Promise<Decision>;
   /** Takes tokens from up to 16 limits, or from none of them. */
@@ -344,11 +344,11 @@ export interface LimitOptions<R> {
   cost?: number | OfRequest<R, number>;
   /** Chooses the requests that are limited. */
   when?: OfRequest<R, unknown>;
-  /** Stands before each key. Limits with the same rate and key share a bucket unless their scopes differ. */
+  /** Stands before each key. Two limiters of a client with the same rate each need one, and share their buckets if it is the same, also "". */
   scope?: string;
-  /** Whether requests pass when no node answers, which is the default. Otherwise they get 503, as they always do in an overload. */
+  /** Whether requests pass when all nodes are down. Default: yes, unless the last result of one of the policies had `on_unavailable: deny`. */
   failOpen?: boolean;
-  /** How long to wait for each node, without the time in which the event loop is blocked. Default: 1000. */
+  /** How long to wait for each node, without the time in which the event loop is blocked. Default: 1000, or 2500 with a stored policy. */
   timeoutMs?: number;
   /** Names the plan of a request, which each stored policy here must have. Default, and for nothing: the assigned one. */
   plan?: string | OfRequest<R, Name>;

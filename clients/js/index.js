@@ -11,6 +11,7 @@ import { once } from "./src/once.js";
 import { assign, usage } from "./src/plans.js";
 import { sweep } from "./src/receipts/sweep.js";
 import { stopSweeping } from "./src/receipts/sweeper.js";
+import { checkOrRefund } from "./src/refunds.js";
 import { handleWebhook } from "./src/webhooks.js";
 
 export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
@@ -74,6 +75,7 @@ export class Onceward {
 
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: undefined, leaseMs: undefined });
+    if ((requestId ?? leaseMs) === undefined) return decide(await checkOrRefund(this.#nodes, limits));
     return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
   }
 

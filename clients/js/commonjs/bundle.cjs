@@ -1235,7 +1235,7 @@ var Batch = class {
     }
     const about = this.#about();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== void 0);
-    if (failure?.kind !== "unreachable") for (const { call: call2, answer: answer2 } of this.#entries) call2.unclear ||= !call2.isTurnedAway(answer2?.status);
+    if (failure?.kind !== "unreachable") for (const { call: call2, turnedAwayAt } of this.#entries) call2.unclear ||= turnedAwayAt !== call2.tries;
     if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
@@ -1270,8 +1270,11 @@ var Batch = class {
    * @param {Answer} answer
    */
   #take(entry, answer2) {
-    if (entry.call.isFinal(answer2.status)) this.#queue.settle(entry, answer2);
-    else if (entry.answer?.json.results === void 0) entry.answer = answer2;
+    const [{ call: call2 }, { results }] = [entry, answer2.json];
+    if (results) this.#nodes.policies.note(results);
+    if (call2.isFinal(answer2.status)) return this.#queue.settle(entry, answer2);
+    if (call2.isTurnedAway(answer2.status) && !results) entry.turnedAwayAt = call2.tries;
+    if (entry.answer?.json.results === void 0) entry.answer = answer2;
   }
   /**
    * Returns whether the calls have to be sent in another way, and arranges that.
@@ -1304,6 +1307,10 @@ var Batch = class {
     const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
+    if (asksAll && this.#reasons.length === 1 && this.#entries.some(({ call: call2, answer: answer2 }) => call2.checkId && call2.unclear && answer2?.isFromNode)) {
+      this.#tried.length = 0;
+      return this.#askNext();
+    }
     const isLost = asksAll && this.#isLost;
     const outcome = { isOutage: isLost && await isOutage(all, this.#signs), reason: this.#reasons.join("; ") };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
@@ -1362,7 +1369,7 @@ var CallQueue = class {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} calls are waiting already` });
       this.#open++;
       const now = import_node_perf_hooks.performance.now();
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, resolve });
+      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, turnedAwayAt: 0, resolve });
       if (this.#holding === void 0) this.#flush(now);
       else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
@@ -1454,6 +1461,99 @@ var CallQueue = class {
   }
 };
 
+// src/rates.js
+var POLICY = /^[a-z0-9][a-z0-9_.-]{0,62}$/;
+var RATE = /^(\d+\.?\d*|\.\d+)\s*(?:r|req|requests?)?\s*(?:\/|per)\s*(\d*)\s*([a-z]+)$/i;
+var DAY_MS = 864e5;
+var UNITS_MS = [
+  [/^(ms|msecs?|milliseconds?)$/i, 1],
+  [/^(s|secs?|seconds?)$/i, 1e3],
+  // M may mean a minute or a month.
+  [/^m$/, 6e4],
+  [/^(mins?|minutes?)$/i, 6e4],
+  [/^(h|hrs?|hours?)$/i, 36e5],
+  [/^(d|days?)$/i, DAY_MS],
+  [/^weeks?$/i, 7 * DAY_MS],
+  [/^months?$/i, 30 * DAY_MS],
+  [/^years?$/i, 365 * DAY_MS]
+];
+var SYMBOLS = { 1: "ms", 1e3: "s", 6e4: "min", 36e5: "h", [DAY_MS]: "d" };
+var isRate = /* @__PURE__ */ __name((name) => !POLICY.test(name) && /[/\s]|^[\d.].*per/i.test(name), "isRate");
+function limitsOf(text) {
+  if (POLICY.test(text)) return [text];
+  const rates = text.split(/[;,|]/).map((rate) => rate.trim());
+  if (rates.every((rate) => isRate(rate) && partsOf(rate))) return rates;
+  throw new RangeError(
+    `the limit ${JSON.stringify(text)} is neither the name of a policy (up to 63 of a-z, 0-9, "_", "." and "-") nor a rate like "2/s", "100/minute", "1000 per day" or "5000/15min" (from 1/365d to 1000000000/s)`
+  );
+}
+__name(limitsOf, "limitsOf");
+function nameOfRate(rate) {
+  const { tokens, windowMs, unitMs } = partsOf(rate.trim()) ?? { tokens: 0n, windowMs: 0n, unitMs: 1 };
+  const symbolMs = Math.min(unitMs, DAY_MS);
+  const every = windowMs / BigInt(symbolMs);
+  return `=${tokens}/${every === 1n ? "" : every}${SYMBOLS[symbolMs]}`;
+}
+__name(nameOfRate, "nameOfRate");
+function partsOf(rate) {
+  const [, amount = "", every, unit = ""] = RATE.exec(rate) ?? [];
+  const unitMs = UNITS_MS.find(([words]) => words.test(unit))?.[1];
+  if (unitMs === void 0 || /^[1-9]\d{0,2}\.\d{3}$/.test(amount)) return void 0;
+  const [whole, decimals = ""] = amount.split(".");
+  let [tokens, windows] = [BigInt(whole + decimals), 10n ** BigInt(decimals.length)];
+  for (const factor of [2n, 5n]) while (tokens % factor === 0n && windows % factor === 0n) [tokens, windows] = [tokens / factor, windows / factor];
+  const units = windows * BigInt(every || 1);
+  const windowMs = units * BigInt(unitMs);
+  const isValid = tokens > 0n && units < 2n ** 32n && windowMs <= 365 * DAY_MS && tokens <= 1000000n * windowMs;
+  return isValid ? { tokens, windowMs, unitMs } : void 0;
+}
+__name(partsOf, "partsOf");
+
+// src/checks/policies.js
+var KNOWN_MAX = 1e4;
+var ofClusters = shared("policies", /* @__PURE__ */ new Map());
+var KnownPolicies = class _KnownPolicies {
+  static {
+    __name(this, "KnownPolicies");
+  }
+  /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
+  #byName = /* @__PURE__ */ new Map();
+  /**
+   * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
+   * @param {string[]} urls
+   * @returns {KnownPolicies}
+   */
+  static of(urls) {
+    const cluster = [...urls].sort().join(" ");
+    return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new _KnownPolicies());
+  }
+  /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */
+  note(results) {
+    for (const result of results) {
+      if (result.policy === void 0 || result.policy[0] === "=") continue;
+      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { failsClosed: false, mayBeQuota: true });
+      known.failsClosed = result.on_unavailable === "deny";
+      const wasCounted = !result.degraded && result.allowed && result.remaining < result.limit;
+      if (result.period || wasCounted) known.mayBeQuota = Boolean(result.period);
+    }
+  }
+  /** @type {(policy: string) => boolean} Whether the last result had `on_unavailable: deny`. */
+  failsClosed(policy) {
+    return this.#byName.get(policy)?.failsClosed ?? false;
+  }
+  /** @type {(policy: string) => boolean} It is false for an inline rate, and once a result has shown that the policy is no quota. */
+  mayBeQuota(policy) {
+    return this.#byName.get(policy)?.mayBeQuota ?? !isRate(policy);
+  }
+};
+function remember(map, name, value) {
+  const [oldest] = map.keys();
+  if (map.size >= KNOWN_MAX) map.delete(oldest);
+  map.set(name, value);
+  return value;
+}
+__name(remember, "remember");
+
 // src/transport/lanes.js
 var CALLS_MAX = sharesIo ? 64 : Infinity;
 var Lane = class {
@@ -1500,7 +1600,7 @@ var Lanes = class {
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;
-    return /\/(extend|settle|complete|abandon)$/.test(path) ? this.#lease : this.#other;
+    return /\/(extend|settle|refund|complete|abandon)$/.test(path) ? this.#lease : this.#other;
   }
 };
 
@@ -1571,6 +1671,8 @@ var Call = class {
   batchRoute;
   /** @type {string | undefined} It is missing for JSON. */
   contentType;
+  /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
+  checkId;
   /**
    * @param {string} method
    * @param {string} path
@@ -1613,7 +1715,7 @@ var Nodes = class {
   static {
     __name(this, "Nodes");
   }
-  /** @type {Set<AbortController>} The leases that may not exist and are being given back. `close` gives them up. */
+  /** @type {Set<AbortController>} The checks with an unknown outcome that are being settled or refunded. `close` gives them up. */
   doubts = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closings = 0;
@@ -1636,6 +1738,7 @@ var Nodes = class {
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
+    this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
@@ -2662,54 +2765,6 @@ var Receipt = class {
   }
 };
 
-// src/rates.js
-var POLICY = /^[a-z0-9][a-z0-9_.-]{0,62}$/;
-var RATE = /^(\d+\.?\d*|\.\d+)\s*(?:r|req|requests?)?\s*(?:\/|per)\s*(\d*)\s*([a-z]+)$/i;
-var DAY_MS = 864e5;
-var UNITS_MS = [
-  [/^(ms|msecs?|milliseconds?)$/i, 1],
-  [/^(s|secs?|seconds?)$/i, 1e3],
-  // M may mean a minute or a month.
-  [/^m$/, 6e4],
-  [/^(mins?|minutes?)$/i, 6e4],
-  [/^(h|hrs?|hours?)$/i, 36e5],
-  [/^(d|days?)$/i, DAY_MS],
-  [/^weeks?$/i, 7 * DAY_MS],
-  [/^months?$/i, 30 * DAY_MS],
-  [/^years?$/i, 365 * DAY_MS]
-];
-var SYMBOLS = { 1: "ms", 1e3: "s", 6e4: "min", 36e5: "h", [DAY_MS]: "d" };
-var isRate = /* @__PURE__ */ __name((name) => !POLICY.test(name) && /[/\s]|^[\d.].*per/i.test(name), "isRate");
-function limitsOf(text) {
-  if (POLICY.test(text)) return [text];
-  const rates = text.split(/[;,|]/).map((rate) => rate.trim());
-  if (rates.every((rate) => isRate(rate) && partsOf(rate))) return rates;
-  throw new RangeError(
-    `the limit ${JSON.stringify(text)} is neither the name of a policy (up to 63 of a-z, 0-9, "_", "." and "-") nor a rate like "2/s", "100/minute", "1000 per day" or "5000/15min" (from 1/365d to 1000000000/s)`
-  );
-}
-__name(limitsOf, "limitsOf");
-function nameOfRate(rate) {
-  const { tokens, windowMs, unitMs } = partsOf(rate.trim()) ?? { tokens: 0n, windowMs: 0n, unitMs: 1 };
-  const symbolMs = Math.min(unitMs, DAY_MS);
-  const every = windowMs / BigInt(symbolMs);
-  return `=${tokens}/${every === 1n ? "" : every}${SYMBOLS[symbolMs]}`;
-}
-__name(nameOfRate, "nameOfRate");
-function partsOf(rate) {
-  const [, amount = "", every, unit = ""] = RATE.exec(rate) ?? [];
-  const unitMs = UNITS_MS.find(([words]) => words.test(unit))?.[1];
-  if (unitMs === void 0 || /^[1-9]\d{0,2}\.\d{3}$/.test(amount)) return void 0;
-  const [whole, decimals = ""] = amount.split(".");
-  let [tokens, windows] = [BigInt(whole + decimals), 10n ** BigInt(decimals.length)];
-  for (const factor of [2n, 5n]) while (tokens % factor === 0n && windows % factor === 0n) [tokens, windows] = [tokens / factor, windows / factor];
-  const units = windows * BigInt(every || 1);
-  const windowMs = units * BigInt(unitMs);
-  const isValid = tokens > 0n && units < 2n ** 32n && windowMs <= 365 * DAY_MS && tokens <= 1000000n * windowMs;
-  return isValid ? { tokens, windowMs, unitMs } : void 0;
-}
-__name(partsOf, "partsOf");
-
 // src/limits.js
 function checkCall(limits, requestId, leaseMs) {
   const items = limits.map((limit) => {
@@ -2721,6 +2776,24 @@ function checkCall(limits, requestId, leaseMs) {
   return call("check", items, requestId, leaseMs);
 }
 __name(checkCall, "checkCall");
+var newCheckId = /* @__PURE__ */ __name(() => `${import_node_crypto2.webcrypto.randomUUID()}.${Date.now().toString(36)}`, "newCheckId");
+function withRetryId(call2, limits) {
+  if (limits.every(({ policy }) => isRate(String(policy)))) return call2;
+  call2.checkId = newCheckId();
+  call2.body = `${call2.body.slice(0, -1)},"retry_id":"${call2.checkId}"}`;
+  return call2;
+}
+__name(withRetryId, "withRetryId");
+function itemsOf(limits) {
+  const items = [];
+  for (const { policy, key, cost = 1 } of limits) {
+    const known = items.find((item) => item.policy === policy && item.key === key);
+    if (known) known.cost += cost;
+    else items.push({ policy, key, cost });
+  }
+  return items;
+}
+__name(itemsOf, "itemsOf");
 function leaseCall(limits, requestId, extensionMs) {
   const isExtension = extensionMs !== void 0;
   const reserved = limits.filter(({ reserve: reserve2 }) => reserve2 !== false);
@@ -2770,10 +2843,75 @@ function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs2, limit, re
 __name(resultOf, "resultOf");
 var periodOf = /* @__PURE__ */ __name(({ start, end }) => ({ start: new Date(start), end: new Date(end) }), "periodOf");
 
+// src/settlements.js
+var DOUBTS_MAX = 1e3;
+async function sendSettlements(nodes, calls, deadlineMs) {
+  const send3 = /* @__PURE__ */ __name((call2) => nodes.ask(call2, BACKGROUND_MAX_MS).then(expectDone).catch((error) => {
+    console.error(`onceward: ${call2.path.endsWith("refund") ? "a quota was not refunded" : "the lease of a limit was not settled"}: ${error}`);
+  }), "send");
+  const waiting = new AbortController();
+  await Promise.race([Promise.all(calls.map(send3)), sleep(deadlineMs, waiting.signal)]);
+  waiting.abort();
+}
+__name(sendSettlements, "sendSettlements");
+async function sendInDoubt(nodes, call2, closings) {
+  if (nodes.doubts.size >= DOUBTS_MAX) return;
+  const doubt = new AbortController();
+  nodes.doubts.add(doubt);
+  try {
+    const first = nodes.ask(call2, BACKGROUND_MAX_MS, doubt.signal);
+    if (closings < nodes.closings) doubt.abort();
+    if ((await first).status !== 404) return;
+    await sleep(TRY_MAX_MS, doubt.signal);
+    await nodes.ask(call2, BACKGROUND_MAX_MS, doubt.signal);
+  } catch {
+  } finally {
+    nodes.doubts.delete(doubt);
+  }
+}
+__name(sendInDoubt, "sendInDoubt");
+function expectDone(answer2) {
+  if (answer2.status !== 200) throw refusal(answer2);
+}
+__name(expectDone, "expectDone");
+
+// src/refunds.js
+function refundOf(nodes, limits, { call: call2, outcome, closings }) {
+  if (call2.checkId === void 0) return void 0;
+  const answer2 = outcome instanceof Answer ? outcome : void 0;
+  const isAdmitted = answer2?.status === 200;
+  const charged = [];
+  const doubtful = [];
+  for (let at = 0; at < limits.length; at++) {
+    const result = answer2?.json.results?.[at];
+    if (limits[at].reserve) continue;
+    if (isAdmitted && result?.period) charged.push(limits[at]);
+    else if ((result?.degraded || call2.unclear && !isAdmitted) && nodes.policies.mayBeQuota(limits[at].policy)) doubtful.push(limits[at]);
+  }
+  if (charged.length + doubtful.length === 0) return void 0;
+  const callOf = /* @__PURE__ */ __name(({ policy, key, cost }) => new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call2.checkId }, `${policy}
+${key}`), "callOf");
+  return async (deadlineMs) => {
+    for (const item of itemsOf(doubtful)) void sendInDoubt(nodes, callOf(item), closings);
+    if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(callOf), deadlineMs);
+  };
+}
+__name(refundOf, "refundOf");
+async function checkOrRefund(nodes, limits) {
+  const [copies, { closings }] = [limits.map((limit) => ({ ...limit })), nodes];
+  const call2 = withRetryId(checkCall(copies), copies);
+  let outcome;
+  try {
+    return outcome = await nodes.askCheck(call2);
+  } finally {
+    if (outcome?.status !== 200) void refundOf(nodes, copies, { call: call2, outcome, closings })?.(0);
+  }
+}
+__name(checkOrRefund, "checkOrRefund");
+
 // src/leases.js
 var COST_MAX = 1e12;
 var LEASE_DEFAULT_MS = 3e4;
-var DOUBTS_MAX = 100;
 var RealCost = class {
   static {
     __name(this, "RealCost");
@@ -2783,20 +2921,24 @@ var RealCost = class {
   /** @type {Map<string | undefined, number>} */
   #amounts = /* @__PURE__ */ new Map();
   #isSettled = false;
+  /** @type {Set<() => void>} They are called after each `set`. */
+  listeners = /* @__PURE__ */ new Set();
   /** @type {Cost["set"]} */
   set(cost, policy) {
     if (!(Number.isInteger(cost) && cost >= 0 && cost <= COST_MAX)) throw new RangeError(`a cost must be a whole number from 0 to ${COST_MAX}, not ${cost}`);
     if (policy !== void 0 && !this.policies.has(policy)) throw new RangeError(`nothing is reserved under the policy ${JSON.stringify(policy)}`);
     if (this.#isSettled) console.warn(`onceward: a cost of ${cost} comes too late: its reservation is settled`);
     this.#amounts.set(policy, cost);
+    for (const listener of this.listeners) listener();
   }
-  /**
-   * @param {Item} estimate
-   * @returns {number}
-   */
-  settle({ policy, cost }) {
+  /** @type {(policy: string) => number | undefined} The cost that is set. */
+  of(policy) {
+    return this.#amounts.get(policy) ?? this.#amounts.get(void 0);
+  }
+  /** @type {(policy: string) => number | undefined} Like `of`. A cost that is set afterwards is logged. */
+  settle(policy) {
     this.#isSettled = true;
-    return this.#amounts.get(policy) ?? this.#amounts.get(void 0) ?? cost;
+    return this.of(policy);
   }
 };
 function checkLength(leaseMs) {
@@ -2808,10 +2950,10 @@ var Lease = class {
     __name(this, "Lease");
   }
   #nodes;
-  #closings = 0;
+  #closings;
   #limits;
   #leaseMs;
-  #requestId = import_node_crypto2.webcrypto.randomUUID();
+  #requestId = newCheckId();
   /** @type {Item[]} */
   #held = [];
   /** @type {Item[]} No shard has confirmed these, but one may have taken them and answered too late. */
@@ -2820,57 +2962,48 @@ var Lease = class {
   #renewal;
   /**
    * @param {Nodes} nodes
-   * @param {Limit[]} limits
+   * @param {Limit[]} limits Each says whether it is reserved.
    * @param {number} leaseMs
    */
   constructor(nodes, limits, leaseMs) {
     this.#nodes = nodes;
+    this.#closings = nodes.closings;
     this.#limits = limits;
     this.#leaseMs = leaseMs;
+    this.call = checkCall(limits, this.#requestId, leaseMs);
+    this.call.checkId = this.#requestId;
   }
   /**
-   * Returns what `ask` gets for the check. An admission is renewed until `settle`, and anything else is given back.
-   * @template {Answer | Undecided} A
-   * @param {(call: Call) => Promise<A>} ask Each of its tries has the same request id.
+   * Notes what the check has taken, or may have. An admission is renewed. Whatever the outcome, `settle` must follow.
+   * @param {Answer | Undecided | undefined} outcome
    * @param {number} [renewForMs]
-   * @returns {Promise<A>}
    */
-  async take(ask, renewForMs = Infinity) {
-    const call2 = checkCall(this.#limits, this.#requestId, this.#leaseMs);
-    this.#closings = this.#nodes.closings;
-    const giveBack = /* @__PURE__ */ __name(() => {
-      if (call2.tries > 0) void this.#settleDoubtful(itemsOf(this.#limits).map((item) => ({ ...item, cost: 0 })));
-    }, "giveBack");
-    const outcome = await ask(call2).catch((error) => {
-      giveBack();
-      throw error;
-    });
+  begin(outcome, renewForMs = Infinity) {
     const answer2 = outcome instanceof Answer ? outcome : void 0;
     const degraded = ((answer2 && decisionOf(answer2)?.results) ?? []).map((result) => result.degraded !== null);
+    const reserved = /* @__PURE__ */ __name((isChosen) => itemsOf(this.#limits.filter(({ reserve: reserve2 }, at) => reserve2 && isChosen(at))), "reserved");
     if (answer2?.status === 200) {
-      this.#held = itemsOf(this.#limits.filter((_, at) => degraded[at] === false));
-      this.#doubtful = itemsOf(this.#limits.filter((_, at) => degraded[at]));
+      this.#held = reserved((at) => degraded[at] === false);
+      this.#doubtful = reserved((at) => degraded[at]);
       if (this.#held.length > 0) this.#renew(performance.now() + renewForMs);
-    } else if (answer2 === void 0 || call2.tries > 1 || degraded.includes(true)) {
-      giveBack();
+    } else if (this.call.unclear || degraded.includes(true)) {
+      this.#doubtful = reserved(() => true);
     }
-    return outcome;
   }
   /**
-   * Waits up to `deadlineMs` for the settlement, and never fails. Only the first call has an effect.
+   * Waits up to `deadlineMs` for the settlement, and never fails. Each item is settled once.
    * @param {(estimate: Item) => number} costOf
    * @param {number} deadlineMs
+   * @param {string[]} [policies] With it, the other policies stay reserved.
    * @returns {Promise<void>}
    */
-  async settle(costOf4, deadlineMs) {
-    clearInterval(this.#renewal);
-    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.splice(0).map((item) => ({ ...item, cost: costOf4(item) })));
-    if (doubtful.length > 0) void this.#settleDoubtful(doubtful);
-    if (held.length === 0) return;
-    const waiting = new AbortController();
-    const settled = this.#send(held).then(expectDone).catch((error) => console.error(`onceward: the lease of a limit was not settled: ${error}`));
-    await Promise.race([settled, sleep(deadlineMs, waiting.signal)]);
-    waiting.abort();
+  async settle(costOf4, deadlineMs, policies) {
+    const stays = /* @__PURE__ */ __name(({ policy }) => policies?.includes(policy) === false, "stays");
+    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf4(item) })));
+    [this.#held, this.#doubtful] = [this.#held.filter(stays), this.#doubtful.filter(stays)];
+    if (this.#held.length === 0) clearInterval(this.#renewal);
+    if (doubtful.length > 0) void sendInDoubt(this.#nodes, leaseCall(doubtful, this.#requestId), this.#closings);
+    if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
   }
   /**
    * Renews the lease three times in its length. It goes on after a refusal, because each item is renewed by itself.
@@ -2879,71 +3012,46 @@ var Lease = class {
   #renew(end) {
     this.#renewal = setInterval(async () => {
       if (performance.now() > end) return clearInterval(this.#renewal);
+      const held = this.#held;
       try {
-        expectDone(await this.#nodes.ask(leaseCall(this.#held, this.#requestId, this.#leaseMs)));
+        expectDone(await this.#nodes.ask(leaseCall(held, this.#requestId, this.#leaseMs)));
       } catch (error) {
-        if (this.#held.length > 0) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
+        if (this.#held === held) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
       }
     }, this.#leaseMs / 3);
     this.#renewal.unref?.();
   }
-  /**
-   * @param {Item[]} items
-   * @param {AbortSignal} [signal]
-   * @returns {Promise<Answer>}
-   */
-  #send(items, signal) {
-    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS, signal);
-  }
-  /**
-   * @param {Item[]} items
-   * @returns {Promise<void>}
-   */
-  async #settleDoubtful(items) {
-    if (this.#nodes.doubts.size >= DOUBTS_MAX) return;
-    const doubt = new AbortController();
-    this.#nodes.doubts.add(doubt);
-    try {
-      const first = this.#send(items, doubt.signal);
-      if (this.#closings < this.#nodes.closings) doubt.abort();
-      if ((await first).status !== 404) return;
-      await sleep(TRY_MAX_MS, doubt.signal);
-      await this.#send(items, doubt.signal);
-    } catch {
-    } finally {
-      this.#nodes.doubts.delete(doubt);
-    }
-  }
 };
-function expectDone(answer2) {
-  if (answer2.status !== 200) throw refusal(answer2);
-}
-__name(expectDone, "expectDone");
-function itemsOf(limits) {
-  const items = [];
-  for (const { policy, key, cost = 1 } of limits.filter(({ reserve: reserve2 }) => reserve2 !== false)) {
-    const known = items.find((item) => item.policy === policy && item.key === key);
-    if (known) known.cost += cost;
-    else items.push({ policy, key, cost });
-  }
-  return items;
-}
-__name(itemsOf, "itemsOf");
 async function reserve(nodes, limits, work, leaseMs) {
   if (typeof work !== "function") throw new TypeError("the second argument must be the function that does the work");
   checkLength(leaseMs);
+  const copies = limits.map((limit) => ({ ...limit, reserve: limit.reserve ?? true }));
   const cost = new RealCost();
-  for (const { policy } of itemsOf(limits)) cost.policies.add(policy);
+  for (const { policy, reserve: reserve2 } of copies) if (reserve2) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
-  const lease = new Lease(nodes, limits.map((limit) => ({ ...limit })), leaseMs);
-  const answer2 = await lease.take((call2) => nodes.askCheck(call2));
+  const [lease, { closings }] = [new Lease(nodes, copies, leaseMs), nodes];
+  let answer2;
+  try {
+    answer2 = await nodes.askCheck(lease.call);
+  } finally {
+    lease.begin(answer2);
+    if (answer2?.status !== 200) {
+      void lease.settle(() => 0, 0);
+      void refundOf(nodes, copies, { call: lease.call, outcome: answer2, closings })?.(0);
+    }
+  }
   const decision2 = decisionOf(answer2);
   if (decision2 === void 0) throw refusal(answer2);
   if (!decision2.allowed) throw new RateLimited({ ...answer2.json, status: answer2.status }, decision2);
+  let hasFailed = false;
   try {
     return await work({ decision: decision2, cost });
+  } catch (error) {
+    hasFailed = /** @type {Error | undefined} */
+    error?.name !== "AbortError";
+    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate), nodes.deadlineMs);
+    await lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs);
   }
 }
 __name(reserve, "reserve");
@@ -2972,15 +3080,23 @@ function handling(request, handle) {
 __name(handling, "handling");
 
 // src/middleware/admission.js
+var HANDLER_WAIT_MAX_MS = 6e4;
+var HANDLER_PAUSE_MAX_MS = 3e3;
 var costs = shared("costs", /* @__PURE__ */ new WeakMap());
 var waived = shared("waived", /* @__PURE__ */ new WeakSet());
+var refunds = shared("refunds", /* @__PURE__ */ new WeakMap());
 function costOf(request) {
   const cost = costs.get(originOf(request));
   if (cost === void 0) throw new Error("onceward: this request has passed no rateLimit with the option reserve");
   return cost;
 }
 __name(costOf, "costOf");
-var waive = /* @__PURE__ */ __name((request) => void waived.add(originOf(request)), "waive");
+async function waive(request) {
+  const origin = originOf(request);
+  waived.add(origin);
+  await Promise.all(refunds.get(origin)?.splice(0).map((refund) => refund()) ?? []);
+}
+__name(waive, "waive");
 function lengthOf2(method, status, contentLength) {
   if (method === "HEAD" || status < 200 || status === 204 || status === 304) return 0;
   return /^\d+$/.test(String(contentLength)) ? Number(contentLength) : Infinity;
@@ -2996,15 +3112,23 @@ var Admission = class {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
+  /** Whether a waiver would refund a quota. */
+  isRefundable = false;
   #request;
   #terms;
+  #policies;
+  /** @type {{ status: number | undefined, until: number, timer?: ReturnType<typeof setTimeout> } | undefined} */
+  #hangUp;
+  #hasEnded = false;
   /**
    * @param {object} request
    * @param {Terms} terms
+   * @param {KnownPolicies} policies
    */
-  constructor(request, terms) {
+  constructor(request, terms, policies) {
     this.#request = originOf(request);
     this.#terms = terms;
+    this.#policies = policies;
     for (const policy of terms.reserves) {
       const cost = costs.get(this.#request) ?? new RealCost();
       costs.set(this.#request, cost);
@@ -3015,25 +3139,67 @@ var Admission = class {
   get isOpen() {
     return this.lease !== void 0 || this.reset !== void 0;
   }
+  /** @param {Refund} refund It runs if the request is waived. */
+  onWaiver(refund) {
+    this.isRefundable = true;
+    refunds.set(this.#request, [...refunds.get(this.#request) ?? [], () => refund(this.#terms.timeoutMs)]);
+  }
   /**
-   * Settles the lease. A response that breaks off costs at least its estimate. Only the first call has an effect.
-   * @param {number | undefined} status
-   * @param {boolean} isWhole
+   * Notes that the client has left. The slots are freed at once, but the estimates wait for `end`, or for a timeout.
+   * @param {number | undefined} status It is missing if the response has not begun. A later status doesn't count.
+   */
+  leave(status) {
+    if (this.#hangUp || this.#hasEnded) return;
+    const { slots, reserves, timeoutMs } = this.#terms;
+    this.#hangUp = { status, until: import_node_perf_hooks.performance.now() + HANDLER_WAIT_MAX_MS };
+    if (reserves.length === 0 || waived.has(this.#request)) return void this.end(status);
+    void this.lease?.settle(() => 0, timeoutMs, slots);
+    this.noteProgress();
+  }
+  /** Notes that the handler is still at work. */
+  noteProgress() {
+    const hangUp = this.#hangUp;
+    if (hangUp === void 0 || this.#hasEnded) return;
+    clearTimeout2(hangUp.timer);
+    const waitMs = Math.min(hangUp.until - import_node_perf_hooks.performance.now(), hangUp.status === void 0 ? Infinity : HANDLER_PAUSE_MAX_MS);
+    hangUp.timer = setTimeout2(() => this.end(hangUp.status), Math.max(waitMs, 0));
+  }
+  /** Ends the admission of a client that has left as soon as every cost is set. It is for handlers whose end can't be seen. */
+  endOnceCostIsSet() {
+    const cost = costs.get(this.#request);
+    const look = /* @__PURE__ */ __name(() => {
+      if (this.#terms.reserves.every((policy) => cost?.of(policy) !== void 0)) void this.end(void 0);
+    }, "look");
+    cost?.listeners.add(look);
+    look();
+  }
+  /**
+   * Settles the lease, or resets the key. Only the first call has an effect.
+   * @param {number | undefined} sent The status of the response.
    * @returns {Promise<void>}
    */
-  async end(status, isWhole) {
-    const { slots, reserves, counts, resets, timeoutMs } = this.#terms;
-    const { reset } = this;
-    this.reset = void 0;
-    if (status !== void 0 && resets?.includes(status)) await reset?.();
-    const isCounted = counts === void 0 || status === void 0 || counts.includes(status);
-    await this.lease?.settle((estimate) => {
-      if (!isCounted || slots.includes(estimate.policy)) return 0;
-      if (!reserves.includes(estimate.policy)) return estimate.cost;
-      const cost = costs.get(this.#request)?.settle(estimate) ?? estimate.cost;
-      if (waived.has(this.#request)) return 0;
-      return isWhole ? cost : Math.max(cost, estimate.cost);
-    }, timeoutMs);
+  async end(sent) {
+    if (this.#hasEnded) return;
+    this.#hasEnded = true;
+    clearTimeout2(this.#hangUp?.timer);
+    const status = this.#hangUp ? this.#hangUp.status : sent;
+    await (status !== void 0 && this.#terms.resets?.includes(status) && this.reset?.());
+    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#terms.timeoutMs);
+  }
+  /**
+   * @param {Item} estimate
+   * @param {number | undefined} status Without one, the request counts. Otherwise a client could guess for free by hanging up.
+   * @returns {number}
+   */
+  #costOf({ policy, cost: estimate }, status) {
+    const { slots, reserves, counts } = this.#terms;
+    const isWaived = waived.has(this.#request);
+    if (slots.includes(policy) || status !== void 0 && counts?.includes(status) === false) return 0;
+    if (!reserves.includes(policy)) return isWaived && this.#policies.mayBeQuota(policy) ? 0 : estimate;
+    const cost = costs.get(this.#request)?.settle(policy);
+    if (isWaived) return 0;
+    const isServed = status === void 0 || status === 101 || status >= 200 && status < 300;
+    return cost ?? (isServed || counts ? estimate : 0);
   }
 };
 
@@ -3572,10 +3738,13 @@ var Keeper = class {
   begin(request, incoming) {
     if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
     this.#hasSeenRequest = true;
-    const begun = this.#begin(request, incoming).then((outcome) => {
-      if (outcome instanceof Reply) waive(request);
-      return outcome;
-    });
+    const begun = this.#begin(request, incoming).then(
+      async (outcome) => {
+        if (outcome instanceof Reply) await waive(request);
+        return outcome;
+      },
+      (error) => waive(request).then(() => Promise.reject(error))
+    );
     if (incoming.header(this.keyHeader) !== void 0 && !pendingAttempts.has(request)) {
       const ended = begun.then((outcome) => outcome instanceof RunningAttempt ? outcome.ended : void 0, () => {
       });
@@ -3598,7 +3767,6 @@ var Keeper = class {
       return void await this.#checkAgainst(outer, request, incoming);
     } catch (error) {
       outer.releaseOnFailure();
-      waive(request);
       throw error;
     }
   }
@@ -3674,26 +3842,49 @@ function refused(answer2) {
 }
 __name(refused, "refused");
 
+// src/middleware/limit-headers.js
+var OF_ONE_LIMIT = ["ratelimit-limit", "ratelimit-remaining", "ratelimit-reset"];
+var LISTS = ["ratelimit", "ratelimit-policy"];
+var NAMES = [...OF_ONE_LIMIT, ...LISTS];
+var isLimitHeader = /* @__PURE__ */ __name((name) => NAMES.includes(name), "isLimitHeader");
+var limitHeadersOf = /* @__PURE__ */ __name((get) => Object.fromEntries(NAMES.map((name) => [name, get(name)?.toString()])), "limitHeadersOf");
+function mergeLimitHeaders(outer, inner, isRefusal) {
+  const nearest = !isRefusal && Number(outer["ratelimit-remaining"]) < Number(inner["ratelimit-remaining"]) ? outer : inner;
+  return limitHeadersOf((name) => LISTS.includes(name) ? [outer[name], inner[name]].filter(Boolean).join(", ") || void 0 : nearest[name]);
+}
+__name(mergeLimitHeaders, "mergeLimitHeaders");
+function setLimitHeaders(response, own, set, isRefusal = false) {
+  if (own["ratelimit-remaining"] === void 0) return;
+  const isFirst = response.getHeader("ratelimit-remaining") === void 0;
+  const headers = isFirst ? own : mergeLimitHeaders(limitHeadersOf((name) => response.getHeader(name)), own, isRefusal);
+  for (const name in headers) {
+    const value = headers[name];
+    if (value === void 0) response.removeHeader(name);
+    else set(name, value);
+  }
+}
+__name(setLimitHeaders, "setLimitHeaders");
+
 // src/middleware/node-admission.js
 function watch(request, response, admission) {
   if (!admission.isOpen) return true;
   const leave = /* @__PURE__ */ __name(async () => {
     await pendingAttempts.get(request);
-    await admission.end(response.headersSent ? response.statusCode : void 0, false);
+    admission.leave(response.headersSent ? response.statusCode : void 0);
   }, "leave");
   const hasLeft = response.destroyed || Reflect.get(response, "stream")?.destroyed;
   if (hasLeft && !pendingAttempts.has(request)) {
-    waive(request);
+    void waive(request);
     void leave();
     return false;
   }
   if (hasLeft) void leave();
   else response.once("close", leave);
-  delayLastBytes(response, () => admission.end(response.statusCode, true));
+  delayLastBytes(response, admission);
   return true;
 }
 __name(watch, "watch");
-function delayLastBytes(response, settle) {
+function delayLastBytes(response, admission) {
   const original = { write: response.write, end: response.end };
   let waiting;
   let isSettled = false;
@@ -3706,11 +3897,12 @@ function delayLastBytes(response, settle) {
       isSettled = true;
       for (const delayed of calls) delayed();
     }, "release");
-    settle().then(release).catch((error) => response.destroy(error));
+    admission.end(response.statusCode).then(release).catch((error) => response.destroy(error));
   }
   __name(delay, "delay");
   const watched2 = {
     write(...args) {
+      admission.noteProgress();
       written += Buffer.byteLength(args[0], typeof args[1] === "string" ? (
         /** @type {BufferEncoding} */
         args[1]
@@ -3766,6 +3958,7 @@ async function begin(keeper, request, raw) {
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
     begun.release();
+    await waive(request);
     await begun.finish(INCOMPLETE.status, [], void 0);
     return INCOMPLETE;
   }
@@ -3898,7 +4091,9 @@ function setHead(response, { status, headers }, earlier) {
   response.statusCode = status;
   response.statusMessage &&= "";
   setHeaders(response, earlier);
-  setHeaders(response, headers);
+  setHeaders(response, headers.filter(([name]) => !isLimitHeader(name)));
+  const own = new Map(headers);
+  if (own.has("ratelimit-remaining")) setLimitHeaders(response, limitHeadersOf((name) => own.get(name)), (name, value) => response.setHeader(name, value), true);
 }
 __name(setHead, "setHead");
 function hold(response, attempt, earlier) {
@@ -4079,14 +4274,16 @@ __name(addressKey, "addressKey");
 
 // src/middleware/limit-options.js
 var CHECKS_MAX2 = 16;
+var TIMEOUT_MS = 1e3;
+var POLICY_TIMEOUT_MS = 2500;
 var NO_LIMIT = 'a limit is the name of a policy, a rate like "100/minute", or a list of them';
 var DEFAULTS2 = {
   key: void 0,
   cost: 1,
   when: void 0,
-  scope: "",
-  failOpen: true,
-  timeoutMs: 1e3,
+  scope: void 0,
+  failOpen: void 0,
+  timeoutMs: void 0,
   plan: void 0,
   slots: [],
   reserve: {},
@@ -4097,13 +4294,13 @@ var DEFAULTS2 = {
 };
 function limitOptions(limit, given) {
   const options = withDefaults(given, DEFAULTS2);
-  const { cost, timeoutMs, plan, reserve: reserve2, counts, resets, leaseMs } = options;
+  const { cost, plan, reserve: reserve2, counts, resets, leaseMs } = options;
   if (!isRecord(reserve2) || !Object.values(reserve2).every(isEstimate)) {
     throw new TypeError("reserve must have an estimate of at least 1 or a function for each policy, like { tokens: 4000 }");
   }
   expectType(options, "function", ["key", "when", "refusal"]);
   expectType(options, "boolean", ["failOpen"]);
-  checkScope(options.scope);
+  checkScope(options.scope ?? null);
   const [policies, slots, reserves] = [namesOf(limit), namesOf(options.slots), Object.keys(reserve2)];
   if (namesOf(reserves).length > reserves.length) throw new RangeError("reserve must have one policy or rate for each estimate");
   const names = [...policies, ...slots, ...reserves];
@@ -4113,6 +4310,7 @@ function limitOptions(limit, given) {
     throw new RangeError(`the limit, slots and reserve may name up to ${CHECKS_MAX2} policies, and each of them once`);
   }
   if (slots.some(isRate)) throw new RangeError("slots must name policies with the algorithm concurrency, not rates");
+  const { timeoutMs = names.every(isRate) ? TIMEOUT_MS : POLICY_TIMEOUT_MS } = options;
   if (!(Number.isFinite(timeoutMs) && timeoutMs > 0)) throw new RangeError("timeoutMs must be a number of more than 0");
   if (cost !== 0 && !isEstimate(cost)) throw new RangeError(`cost must be a whole number from 0 to ${COST_MAX}, or a function`);
   if (cost !== 1 && policies.length === 0) throw new RangeError("cost needs a limit; reserve has its own estimates, and a request takes one slot");
@@ -4135,7 +4333,7 @@ function limitOptions(limit, given) {
   if (options.scope && options.key === void 0 && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  return { ...options, policies, slots, reserves };
+  return { ...options, policies, slots, reserves, timeoutMs };
 }
 __name(limitOptions, "limitOptions");
 function namesOf(given) {
@@ -4146,6 +4344,52 @@ function namesOf(given) {
 __name(namesOf, "namesOf");
 var isRecord = /* @__PURE__ */ __name((value) => typeof value === "object" && value !== null && !(Symbol.iterator in value), "isRecord");
 var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" || Number.isInteger(value) && value >= 1 && value <= COST_MAX, "isEstimate");
+
+// src/middleware/rate-claims.js
+var RATES_MAX = 1e3;
+var FRAMES_MAX = 10;
+var claimsOfClients = /* @__PURE__ */ new WeakMap();
+function claimRates(nodes, { policies, reserves, scope, resets }, maker) {
+  const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
+  if (rates.length === 0) return () => {
+  };
+  const claims = claimsOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
+  claimsOfClients.set(nodes, claims);
+  const claim = { origin: originOfCall(maker), hasScope: scope === "", resets: resets !== void 0, isFresh: true };
+  for (const rate of rates) {
+    const first = claims.get(nameOfRate(rate));
+    if (first === void 0 || first.hasScope && claim.hasScope || isMadeAgain(first, claim)) continue;
+    throw new RangeError(
+      `another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: give each its own scope, like { scope: "login" }, or the same scope if they should share`
+    );
+  }
+  if (claims.size >= RATES_MAX) claims.clear();
+  for (const rate of rates) claims.set(nameOfRate(rate), claim);
+  const age = /* @__PURE__ */ __name(() => void (claim.isFresh = false), "age");
+  void Promise.resolve().then(age);
+  return age;
+}
+__name(claimRates, "claimRates");
+function isMadeAgain({ origin: earlier, resets, isFresh }, { origin, ...second }) {
+  const isReloaded = !isFresh && origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
+  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
+  return isReloaded || isSameCall && resets === second.resets;
+}
+__name(isMadeAgain, "isMadeAgain");
+function originOfCall(maker) {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  const trace = {};
+  Reflect.set(Error, "prepareStackTrace", (_, frames2) => frames2);
+  Reflect.set(Error, "stackTraceLimit", FRAMES_MAX);
+  Error.captureStackTrace?.(trace, maker);
+  const frames = Array.isArray(trace.stack) ? trace.stack : [];
+  Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  const fileOf = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
+  const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
+  return { file: fileOf(frames[0]), version: frames[0]?.getScriptHash?.() || void 0, line: lines[0] ?? "", stack: lines.join() };
+}
+__name(originOfCall, "originOfCall");
 
 // src/middleware/rate-limit.js
 var KEY_BYTES_MAX = 512;
@@ -4160,16 +4404,19 @@ var Limiter = class {
   #nodes;
   #options;
   #terms;
+  #onUse;
   #refusals = new Refusals();
-  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
+  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
-   * @param {LimitOptions<R>} [options]
+   * @param {LimitOptions<R> | undefined} options
+   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options) {
+  constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
@@ -4180,23 +4427,42 @@ var Limiter = class {
    * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
-    const admission = new Admission(request, this.#options);
+    this.#onUse();
+    const [nodes, { closings }] = [this.#nodes, this.#nodes];
+    const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
-    if (limits.some(({ reserve: reserve2 }) => reserve2)) admission.lease = new Lease(this.#nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS);
-    const outcome = await (admission.lease?.take((call2) => this.#nodes.check(call2, this.#terms), RENEW_MAX_MS2) ?? this.#check(limits));
+    const lease = limits.some(({ reserve: reserve2 }) => reserve2) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : void 0;
+    const call2 = lease?.call ?? checkCall(limits);
+    const outcome = await (lease ? nodes.check(call2, this.#terms) : this.#check(call2, limits));
+    lease?.begin(outcome, RENEW_MAX_MS2);
+    admission.lease = lease;
+    const refund = refundOf(nodes, limits, { call: call2, outcome, closings });
+    if (refund) admission.onWaiver(refund);
     if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       return admission;
     }
     admission.reset = void 0;
-    if (!(outcome instanceof Answer) && outcome.isOutage) {
-      this.#logs.outage(`no node answers, so requests ${this.#options.failOpen ? "pass their limit unchecked" : "get 503"}: ${outcome.reason}`);
-      if (this.#options.failOpen) return admission;
-    }
-    waive(request);
+    if (!(outcome instanceof Answer) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
+    await waive(request);
     return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
+  }
+  /**
+   * Decides about a request while all nodes are down, and logs that.
+   * @param {Limit[]} limits
+   * @param {string} reason
+   * @returns {boolean}
+   */
+  #failsOpen(limits, reason) {
+    const { failOpen } = this.#options;
+    const closed = failOpen === void 0 ? limits.find(({ policy }) => this.#nodes.policies.failsClosed(policy)) : void 0;
+    const passes = failOpen ?? closed === void 0;
+    const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
+    this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
+    return passes;
   }
   /**
    * @param {R} request
@@ -4234,15 +4500,16 @@ var Limiter = class {
     return limits;
   }
   /**
+   * @param {Call} call It has no id yet, so equal checks have equal bodies.
    * @param {Limit[]} limits
    * @returns {Promise<Answer | Undecided>}
    */
-  async #check(limits) {
-    const [call2, now] = [checkCall(limits), performance.now()];
-    const known = this.#refusals.recall(call2.body, now);
+  async #check(call2, limits) {
+    const [{ body }, now] = [call2, performance.now()];
+    const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(call2, this.#terms);
-    this.#refusals.note(call2.body, now, outcome instanceof Answer ? outcome : void 0);
+    const outcome = await this.#nodes.check(withRetryId(call2, limits), this.#terms);
+    this.#refusals.note(body, now, outcome instanceof Answer ? outcome : void 0);
     return outcome;
   }
   /**
@@ -4288,12 +4555,12 @@ __name(bucketOf, "bucketOf");
 
 // express.js
 function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (request, response, next) => {
     const admitted = limiter.admit(request, request.ip).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
-      for (const name in verdict.headers) response.setHeader(name, verdict.headers[name]);
+      setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));
       next();
     });
     return admitted.catch(next);
@@ -4327,11 +4594,11 @@ __export(fastify_exports, {
   rateLimit: () => rateLimit2
 });
 function rateLimit2(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit2);
   return async (request, reply) => {
     const verdict = await limiter.admit(request, request.ip);
     if (verdict instanceof Reply) send2(reply, verdict);
-    else if (watch(request, reply.raw, verdict)) reply.headers(verdict.headers);
+    else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();
   };
 }
@@ -4371,43 +4638,58 @@ __name(refuseProxy, "refuseProxy");
 
 // src/middleware/fetch-admission.js
 async function watch2(request, admission, handle) {
-  const response = await (admission.isOpen ? settling(request, admission, handle) : handle());
-  const headers = Object.entries(admission.headers);
-  if (headers.length === 0 || response.headers.has("ratelimit-limit") || response.status < 200) return response;
+  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? handling(request, handle) : handle());
+  if (admission.headers["ratelimit-remaining"] === void 0 || response.status < 200) return response;
   const copy = new Response(response.body, response);
-  for (const [name, value] of headers) copy.headers.set(name, value);
+  const { headers } = copy;
+  const merged = headers.has("ratelimit-remaining") ? mergeLimitHeaders(admission.headers, limitHeadersOf((name) => headers.get(name)), response.status === 429) : admission.headers;
+  for (const [name, value] of Object.entries(merged)) {
+    if (value === void 0) headers.delete(name);
+    else headers.set(name, value);
+  }
   return copy;
 }
 __name(watch2, "watch");
 async function settling(request, admission, handle) {
   const { signal } = request;
+  const unlessLeft = /* @__PURE__ */ __name((status) => signal.aborted && attemptOf(request) === void 0 ? void 0 : status, "unlessLeft");
   try {
     const response = await handling(request, handle);
-    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => waive(request));
+    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => void waive(request));
+    const status = unlessLeft(response.status);
     const length = lengthOf2(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
-      await admission.end(response.status, true);
+      await admission.end(status);
       return response;
     }
-    return new Response(watched(response.body.getReader(), length, signal, (isWhole) => admission.end(response.status, isWhole)), response);
+    return new Response(watched(response.body.getReader(), length, signal, admission, status), response);
   } catch (error) {
-    await (signal.aborted ? admission.end(void 0, false) : admission.end(error instanceof Response ? error.status : 500, true));
+    await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
     throw error;
   }
 }
 __name(settling, "settling");
-function watched(reader, length, signal, end) {
+function watched(reader, length, signal, admission, status) {
   let left = length;
-  const cancel = /* @__PURE__ */ __name(async (reason) => void await Promise.allSettled([end(false), reader.cancel(reason)]), "cancel");
+  let isCancelled = false;
+  async function cancel(reason) {
+    if (isCancelled) return;
+    isCancelled = true;
+    admission.leave(status);
+    await reader.cancel(reason).catch(() => {
+    });
+    admission.endOnceCostIsSet();
+  }
+  __name(cancel, "cancel");
   if (signal.aborted) void cancel(signal.reason);
   else signal.addEventListener("abort", () => cancel(signal.reason), { once: true });
   async function pull(stream) {
     const { done, value } = await reader.read().catch(async (error) => {
-      await end(false);
+      await admission.end(status);
       throw error;
     });
     left -= value?.length ?? 0;
-    if (done || left <= 0) await end(true);
+    if ((done || left <= 0) && !isCancelled) await admission.end(status);
     if (done) stream.close();
     else stream.enqueue(value);
   }
@@ -4486,7 +4768,7 @@ var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize(request
 var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize(request)), "costOf");
 function rateLimit3(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because a Request has no client address");
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit3);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch2(request, verdict, () => handler(request, ...rest));
@@ -4527,7 +4809,7 @@ var attemptOf3 = /* @__PURE__ */ __name((context) => attemptOf(recognizeContext(
 var costOf3 = /* @__PURE__ */ __name((context) => costOf(recognizeContext(context)), "costOf");
 function rateLimit4(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit4);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
     if (verdict instanceof Reply) answer(context, verdict.toResponse(context.res.headers));
@@ -4932,6 +5214,7 @@ var Onceward = class {
   }
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: void 0, leaseMs: void 0 });
+    if ((requestId ?? leaseMs) === void 0) return decide(await checkOrRefund(this.#nodes, limits));
     return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
   }
   async reserve(limits, work, options) {
@@ -5060,6 +5343,7 @@ var Keys = class {
 };
 
 // src/fake/limits.js
+var PERIOD = { start: "2000-01-01T00:00:00.000Z", end: "3000-01-01T00:00:00.000Z" };
 var MISMATCH = problem2(422, "fingerprint_mismatch", "this request_id was used with other costs");
 var ENDED = problem2(409, "conflict", "the lease of this request_id has ended");
 var nameOf3 = /* @__PURE__ */ __name((id, isLeased) => JSON.stringify([id, isLeased]), "nameOf");
@@ -5077,7 +5361,11 @@ var Limits = class {
   }
   /** @type {(body: Json) => Reply} */
   check(body) {
-    return this.#besideShadows(body, (part) => this.#check(part), true);
+    const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
+    const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : void 0;
+    const [status, answer2] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
+    const withChoice = /* @__PURE__ */ __name((result, place) => buckets[place].failsClosed ? { ...result, on_unavailable: "deny" } : result, "withChoice");
+    return [status, { ...answer2, results: answer2.results?.map(withChoice) }];
   }
   /** @type {(body: Json, settles: boolean) => Reply} */
   lease(body, settles) {
@@ -5107,7 +5395,8 @@ var Limits = class {
     const hasLease = leaseMs !== void 0;
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     const total = /* @__PURE__ */ __name(({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0), "total");
-    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased))]));
+    const unlessRefunded = /* @__PURE__ */ __name((admitted) => admitted?.isLeased || admitted?.ended === void 0 ? admitted : void 0, "unlessRefunded");
+    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased)))]));
     for (const { bucket } of items) {
       const found = known.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
@@ -5180,7 +5469,8 @@ var Limits = class {
     const spent = bucket.limit === void 0 ? 0 : state.spent;
     const [used, reserved] = algorithm === "concurrency" ? [spent + held, 0] : [spent, held];
     const [remaining, debt] = [Math.max(limit - spent - held, 0), Math.max(spent - limit, 0)];
-    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1e3, period: null };
+    const period = algorithm === "calendar" && !exempt && bucket.limit !== void 0 ? PERIOD : null;
+    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1e3, period };
   }
   /** @type {(bucket: Bucket) => State} */
   #stateOf({ name }) {
@@ -5190,11 +5480,11 @@ var Limits = class {
   }
   /** @type {(bucket: Bucket, hasLease: boolean, cost?: number) => Json} With a cost, it says whether that fits. */
   #result(bucket, hasLease, cost) {
-    const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
+    const { limit, remaining, plan, used, reserved, debt, period } = this.usage(bucket);
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
     const { banMs } = this.#stateOf(bucket);
     const more = hasLease || kind !== "rate" || plan || reserved || banMs ? { plan: plan ?? void 0, used, reserved, debt } : void 0;
-    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1e3, ...more };
+    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1e3, ...more, ...period && { period } };
     if (cost === void 0 || bucket.exempt) return result;
     if (banMs) return { ...result, ...banned(banMs), denied_by: "usage" };
     if (bucket.limit !== void 0 && cost <= remaining) return result;
@@ -5233,7 +5523,8 @@ ${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
     const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
     const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
-    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs };
+    const failsClosed = !isShadow && (spec.on_unavailable ?? (["calendar", "concurrency"].includes(algorithm) && "deny")) === "deny";
+    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, failsClosed };
   }
   /** @type {(policy: string, changes: Json[]) => Reply} */
   assign(policy, changes) {
@@ -5268,11 +5559,13 @@ var ofItem = /* @__PURE__ */ __name((spec, { rate, plan, key }) => [
   [isWithin(lengthOf3(key), 1, 512), "a key has 1 to 512 bytes"]
 ], "ofItem");
 var ofCosts = /* @__PURE__ */ __name((items, least) => [[items.every(({ cost }) => isWithin(cost, least, 1e12)), `a cost is ${least} to 10^12`]], "ofCosts");
-var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: leaseMs, request_id: id, mode }) => [
+var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: leaseMs, request_id: id, retry_id: retryId, mode }) => [
   ...items.flatMap((item) => ofItem(policies.specs.get(item.policy), item)),
   [isWithin(items.length, 1, 16), "a check has 1 to 16 limits"],
   ...ofCosts(items, Number(mode !== "peek")),
   [isWithin(lengthOf3(id ?? "-"), 1, 64), "a request_id has 1 to 64 bytes"],
+  [isWithin(lengthOf3(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
+  [!(id && retryId), "a check has a request_id or a retry_id, not both"],
   [isWithin(leaseMs, 100, 864e5), "a lease is 100 ms to a day"],
   [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
   [!leaseMs || id, "a lease needs a request_id"],

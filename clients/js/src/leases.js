@@ -1,26 +1,19 @@
 // The lease of one check, from the check to its settlement, for `reserve` and the middleware.
-//
-// A slot must not stay taken for work that has ended or never began. So a settlement goes on in the background if its
-// deadline passes.
 
-import { crypto } from "#crypto";
 import { Answer } from "./answer.js";
-import { BACKGROUND_MAX_MS } from "./attempts.js";
 import { RateLimited } from "./errors.js";
-import { checkCall, decisionOf, leaseCall } from "./limits.js";
-import { refusal, TRY_MAX_MS } from "./nodes.js";
-import { sleep } from "./retries.js";
+import { checkCall, decisionOf, itemsOf, leaseCall, newCheckId } from "./limits.js";
+import { refusal } from "./nodes.js";
+import { refundOf } from "./refunds.js";
+import { expectDone, sendInDoubt, sendSettlements } from "./settlements.js";
 
 /** @import { Cost, Limit, Reservation } from "../index.js" */
 /** @import { Undecided } from "./batches/queue.js" */
-/** @import { Call, Nodes } from "./nodes.js" */
-
-/** @typedef {{ policy: string, key: string, cost: number }} Item Limits on the same policy and key are one item. */
+/** @import { Item } from "./limits.js" */
+/** @import { Nodes } from "./nodes.js" */
 
 export const COST_MAX = 1e12;
 export const LEASE_DEFAULT_MS = 30_000;
-/** How many leases that may not exist are given back at once. In an outage, each request has one. */
-const DOUBTS_MAX = 100;
 
 /** @implements {Cost} */
 export class RealCost {
@@ -29,6 +22,8 @@ export class RealCost {
   /** @type {Map<string | undefined, number>} */
   #amounts = new Map();
   #isSettled = false;
+  /** @type {Set<() => void>} They are called after each `set`. */
+  listeners = new Set();
 
   /** @type {Cost["set"]} */
   set(cost, policy) {
@@ -36,15 +31,18 @@ export class RealCost {
     if (policy !== undefined && !this.policies.has(policy)) throw new RangeError(`nothing is reserved under the policy ${JSON.stringify(policy)}`);
     if (this.#isSettled) console.warn(`onceward: a cost of ${cost} comes too late: its reservation is settled`);
     this.#amounts.set(policy, cost);
+    for (const listener of this.listeners) listener();
   }
 
-  /**
-   * @param {Item} estimate
-   * @returns {number}
-   */
-  settle({ policy, cost }) {
+  /** @type {(policy: string) => number | undefined} The cost that is set. */
+  of(policy) {
+    return this.#amounts.get(policy) ?? this.#amounts.get(undefined);
+  }
+
+  /** @type {(policy: string) => number | undefined} Like `of`. A cost that is set afterwards is logged. */
+  settle(policy) {
     this.#isSettled = true;
-    return this.#amounts.get(policy) ?? this.#amounts.get(undefined) ?? cost;
+    return this.of(policy);
   }
 }
 
@@ -55,10 +53,10 @@ export function checkLength(leaseMs) {
 
 export class Lease {
   #nodes;
-  #closings = 0;
+  #closings;
   #limits;
   #leaseMs;
-  #requestId = crypto.randomUUID();
+  #requestId = newCheckId();
   /** @type {Item[]} */
   #held = [];
   /** @type {Item[]} No shard has confirmed these, but one may have taken them and answered too late. */
@@ -68,59 +66,53 @@ export class Lease {
 
   /**
    * @param {Nodes} nodes
-   * @param {Limit[]} limits
+   * @param {Limit[]} limits Each says whether it is reserved.
    * @param {number} leaseMs
    */
   constructor(nodes, limits, leaseMs) {
     this.#nodes = nodes;
+    this.#closings = nodes.closings;
     this.#limits = limits;
     this.#leaseMs = leaseMs;
+    /** The check that takes the lease. */
+    this.call = checkCall(limits, this.#requestId, leaseMs);
+    this.call.checkId = this.#requestId;
   }
 
   /**
-   * Returns what `ask` gets for the check. An admission is renewed until `settle`, and anything else is given back.
-   * @template {Answer | Undecided} A
-   * @param {(call: Call) => Promise<A>} ask Each of its tries has the same request id.
+   * Notes what the check has taken, or may have. An admission is renewed. Whatever the outcome, `settle` must follow.
+   * @param {Answer | Undecided | undefined} outcome
    * @param {number} [renewForMs]
-   * @returns {Promise<A>}
    */
-  async take(ask, renewForMs = Infinity) {
-    const call = checkCall(this.#limits, this.#requestId, this.#leaseMs);
-    this.#closings = this.#nodes.closings;
-    const giveBack = () => {
-      if (call.tries > 0) void this.#settleDoubtful(itemsOf(this.#limits).map((item) => ({ ...item, cost: 0 })));
-    };
-    const outcome = await ask(call).catch((error) => {
-      giveBack();
-      throw error;
-    });
+  begin(outcome, renewForMs = Infinity) {
     const answer = outcome instanceof Answer ? outcome : undefined;
     const degraded = ((answer && decisionOf(answer)?.results) ?? []).map((result) => result.degraded !== null);
+    /** @type {(isChosen: (at: number) => boolean) => Item[]} */
+    const reserved = (isChosen) => itemsOf(this.#limits.filter(({ reserve }, at) => reserve && isChosen(at)));
     if (answer?.status === 200) {
-      this.#held = itemsOf(this.#limits.filter((_, at) => degraded[at] === false));
-      this.#doubtful = itemsOf(this.#limits.filter((_, at) => degraded[at]));
+      this.#held = reserved((at) => degraded[at] === false);
+      this.#doubtful = reserved((at) => degraded[at]);
       if (this.#held.length > 0) this.#renew(performance.now() + renewForMs);
-    } else if (answer === undefined || call.tries > 1 || degraded.includes(true)) {
-      giveBack();
+    } else if (this.call.unclear || degraded.includes(true)) {
+      this.#doubtful = reserved(() => true);
     }
-    return outcome;
   }
 
   /**
-   * Waits up to `deadlineMs` for the settlement, and never fails. Only the first call has an effect.
+   * Waits up to `deadlineMs` for the settlement, and never fails. Each item is settled once.
    * @param {(estimate: Item) => number} costOf
    * @param {number} deadlineMs
+   * @param {string[]} [policies] With it, the other policies stay reserved.
    * @returns {Promise<void>}
    */
-  async settle(costOf, deadlineMs) {
-    clearInterval(this.#renewal);
-    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.splice(0).map((item) => ({ ...item, cost: costOf(item) })));
-    if (doubtful.length > 0) void this.#settleDoubtful(doubtful);
-    if (held.length === 0) return;
-    const waiting = new AbortController();
-    const settled = this.#send(held).then(expectDone).catch((error) => console.error(`onceward: the lease of a limit was not settled: ${error}`));
-    await Promise.race([settled, sleep(deadlineMs, waiting.signal)]);
-    waiting.abort();
+  async settle(costOf, deadlineMs, policies) {
+    /** @type {(item: Item) => boolean} */
+    const stays = ({ policy }) => policies?.includes(policy) === false;
+    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf(item) })));
+    [this.#held, this.#doubtful] = [this.#held.filter(stays), this.#doubtful.filter(stays)];
+    if (this.#held.length === 0) clearInterval(this.#renewal);
+    if (doubtful.length > 0) void sendInDoubt(this.#nodes, leaseCall(doubtful, this.#requestId), this.#closings);
+    if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
   }
 
   /**
@@ -130,66 +122,16 @@ export class Lease {
   #renew(end) {
     this.#renewal = setInterval(async () => {
       if (performance.now() > end) return clearInterval(this.#renewal);
+      const held = this.#held;
       try {
-        expectDone(await this.#nodes.ask(leaseCall(this.#held, this.#requestId, this.#leaseMs)));
+        expectDone(await this.#nodes.ask(leaseCall(held, this.#requestId, this.#leaseMs)));
       } catch (error) {
         // A renewal may be overtaken by the settlement.
-        if (this.#held.length > 0) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
+        if (this.#held === held) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
       }
     }, this.#leaseMs / 3);
     this.#renewal.unref?.();
   }
-
-  /**
-   * @param {Item[]} items
-   * @param {AbortSignal} [signal]
-   * @returns {Promise<Answer>}
-   */
-  #send(items, signal) {
-    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS, signal);
-  }
-
-  /**
-   * @param {Item[]} items
-   * @returns {Promise<void>}
-   */
-  async #settleDoubtful(items) {
-    if (this.#nodes.doubts.size >= DOUBTS_MAX) return;
-    const doubt = new AbortController();
-    this.#nodes.doubts.add(doubt);
-    try {
-      const first = this.#send(items, doubt.signal);
-      if (this.#closings < this.#nodes.closings) doubt.abort();
-      if ((await first).status !== 404) return;
-      // The check may still be on its way.
-      await sleep(TRY_MAX_MS, doubt.signal);
-      await this.#send(items, doubt.signal);
-    } catch {
-      // If there is a lease, it expires by itself.
-    } finally {
-      this.#nodes.doubts.delete(doubt);
-    }
-  }
-}
-
-/** @param {Answer} answer */
-function expectDone(answer) {
-  if (answer.status !== 200) throw refusal(answer);
-}
-
-/**
- * @param {Limit[]} limits
- * @returns {Item[]}
- */
-function itemsOf(limits) {
-  /** @type {Item[]} */
-  const items = [];
-  for (const { policy, key, cost = 1 } of limits.filter(({ reserve }) => reserve !== false)) {
-    const known = items.find((item) => item.policy === policy && item.key === key);
-    if (known) known.cost += cost;
-    else items.push({ policy, key, cost });
-  }
-  return items;
 }
 
 /**
@@ -203,17 +145,33 @@ function itemsOf(limits) {
 export async function reserve(nodes, limits, work, leaseMs) {
   if (typeof work !== "function") throw new TypeError("the second argument must be the function that does the work");
   checkLength(leaseMs);
+  const copies = limits.map((limit) => ({ ...limit, reserve: limit.reserve ?? true }));
   const cost = new RealCost();
-  for (const { policy } of itemsOf(limits)) cost.policies.add(policy);
+  for (const { policy, reserve } of copies) if (reserve) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
-  const lease = new Lease(nodes, limits.map((limit) => ({ ...limit })), leaseMs);
-  const answer = await lease.take((call) => nodes.askCheck(call));
+  const [lease, { closings }] = [new Lease(nodes, copies, leaseMs), nodes];
+  /** @type {Answer | undefined} */
+  let answer;
+  try {
+    answer = await nodes.askCheck(lease.call);
+  } finally {
+    lease.begin(answer);
+    if (answer?.status !== 200) {
+      void lease.settle(() => 0, 0);
+      void refundOf(nodes, copies, { call: lease.call, outcome: answer, closings })?.(0);
+    }
+  }
   const decision = decisionOf(answer);
   if (decision === undefined) throw refusal(answer);
   if (!decision.allowed) throw new RateLimited({ ...answer.json, status: answer.status }, decision);
+  let hasFailed = false;
   try {
     return await work({ decision, cost });
+  } catch (error) {
+    // Work that is aborted pays the estimate, like a request whose client hangs up.
+    hasFailed = /** @type {Error | undefined} */ (error)?.name !== "AbortError";
+    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate), nodes.deadlineMs);
+    await lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs);
   }
 }

@@ -1,10 +1,13 @@
 // Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
+import { crypto } from "#crypto";
 import { asName, Call, refusal } from "./nodes.js";
 import { isRate } from "./rates.js";
 
 /** @import { Decision, Limit, LimitResult, Period } from "../index.js" */
 /** @import { Answer } from "./answer.js" */
+
+/** @typedef {{ policy: string, key: string, cost: number }} Item Limits on the same policy and key are one item. */
 
 /**
  * @param {Limit[]} limits
@@ -21,6 +24,37 @@ export function checkCall(limits, requestId, leaseMs) {
     return item;
   });
   return call("check", items, requestId, leaseMs);
+}
+
+/** @returns {string} It includes the time, because the restored snapshots of a process may draw the same random numbers. */
+export const newCheckId = () => `${crypto.randomUUID()}.${Date.now().toString(36)}`;
+
+/**
+ * Gives a check that names a stored policy an id, so that its retries charge a quota once. Nodes ignore it for rates.
+ * @param {Call} call
+ * @param {Limit[]} limits
+ * @returns {Call}
+ */
+export function withRetryId(call, limits) {
+  if (limits.every(({ policy }) => isRate(String(policy)))) return call;
+  call.checkId = newCheckId();
+  call.body = `${call.body.slice(0, -1)},"retry_id":"${call.checkId}"}`;
+  return call;
+}
+
+/**
+ * @param {Limit[]} limits
+ * @returns {Item[]}
+ */
+export function itemsOf(limits) {
+  /** @type {Item[]} */
+  const items = [];
+  for (const { policy, key, cost = 1 } of limits) {
+    const known = items.find((item) => item.policy === policy && item.key === key);
+    if (known) known.cost += cost;
+    else items.push({ policy, key, cost });
+  }
+  return items;
 }
 
 /**

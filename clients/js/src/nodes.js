@@ -5,6 +5,7 @@ import { sharesIo } from "#runtime";
 import { Answer } from "./answer.js";
 import { CallQueue } from "./batches/queue.js";
 import { CHECKS } from "./batches/routes.js";
+import { KnownPolicies } from "./checks/policies.js";
 import { shared } from "./copies.js";
 import { Refused } from "./errors.js";
 import { retry } from "./retries.js";
@@ -43,6 +44,8 @@ export class Call {
   batchRoute;
   /** @type {string | undefined} It is missing for JSON. */
   contentType;
+  /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
+  checkId;
 
   /**
    * @param {string} method
@@ -89,7 +92,7 @@ export class Call {
 export const callOnKey = (path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true });
 
 export class Nodes {
-  /** @type {Set<AbortController>} The leases that may not exist and are being given back. `close` gives them up. */
+  /** @type {Set<AbortController>} The checks with an unknown outcome that are being settled or refunded. `close` gives them up. */
   doubts = new Set();
   /** How often `close` was called. */
   closings = 0;
@@ -113,6 +116,7 @@ export class Nodes {
     if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
+    this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     /** The caller's `fetch` may add traces that the client can't see. */
     this.hasOwnFetch = fetch !== undefined;

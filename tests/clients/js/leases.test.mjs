@@ -191,7 +191,9 @@ test("the body of a fetch handler that nobody reads keeps no slot once its clien
   assert.deepEqual(settled, []);
   leaving.abort();
   await waitUntil(() => request.signal.aborted && settled.length > 0);
-  assert.deepEqual(settled, [[0, 100]]);
+  assert.deepEqual(settled[0], [0]);
+  await waitUntil(() => settled.length > 1);
+  assert.deepEqual(settled, [[0], [100]]);
 });
 
 test("the fake cluster settles", async () => {

@@ -81,7 +81,7 @@ export class Batch {
     }
     const about = this.#about();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== undefined);
-    if (failure?.kind !== "unreachable") for (const { call, answer } of this.#entries) call.unclear ||= !call.isTurnedAway(answer?.status);
+    if (failure?.kind !== "unreachable") for (const { call, turnedAwayAt } of this.#entries) call.unclear ||= turnedAwayAt !== call.tries;
     if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
@@ -120,9 +120,12 @@ export class Batch {
    * @param {Answer} answer
    */
   #take(entry, answer) {
-    if (entry.call.isFinal(answer.status)) this.#queue.settle(entry, answer);
-    // With results, a policy denies without a quorum. Another node may still reach one.
-    else if (entry.answer?.json.results === undefined) entry.answer = answer;
+    const [{ call }, { results }] = [entry, answer.json];
+    if (results) this.#nodes.policies.note(results);
+    if (call.isFinal(answer.status)) return this.#queue.settle(entry, answer);
+    // With results, a policy denies without a quorum. Its shard may still apply the check, and another node may reach it.
+    if (call.isTurnedAway(answer.status) && !results) entry.turnedAwayAt = call.tries;
+    if (entry.answer?.json.results === undefined) entry.answer = answer;
   }
 
   /**
@@ -160,6 +163,11 @@ export class Batch {
     const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
+    // The node may have forwarded the check to a leader that then failed. With one URL, the same URL reaches the new leader.
+    if (asksAll && this.#reasons.length === 1 && this.#entries.some(({ call, answer }) => call.checkId && call.unclear && answer?.isFromNode)) {
+      this.#tried.length = 0;
+      return this.#askNext();
+    }
     const isLost = asksAll && this.#isLost;
     const outcome = { isOutage: isLost && (await isOutage(all, this.#signs)), reason: this.#reasons.join("; ") };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {

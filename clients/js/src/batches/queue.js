@@ -27,6 +27,7 @@ import { Batch } from "./batch.js";
  * @property {number} expiresAt
  * @property {boolean} isAlone Whether it must not be part of a batch.
  * @property {Answer | undefined} answer Of the responses that are not final, the one that tells most.
+ * @property {number} turnedAwayAt The number of the last try that certainly had no effect.
  * @property {((outcome: Answer | Undecided) => void) | undefined} resolve It is missing once the call has its outcome.
  */
 
@@ -75,7 +76,7 @@ export class CallQueue {
       this.#open++;
       // The flush gets the same time, so that a call which waits for no other is sent even if the process stalls here.
       const now = performance.now();
-      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: undefined, resolve });
+      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: undefined, turnedAwayAt: 0, resolve });
       if (this.#holding === undefined) this.#flush(now);
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });

@@ -8,6 +8,8 @@ import { problem } from "./replies.js";
 /** @typedef {{ result: Json, isLeased: boolean, cost: number, ended?: number }} Admitted It has ended with a settlement or a refund of that much. */
 /** @typedef {{ spent: number, admitted: Map<unknown, Admitted>, banMs?: number }} State No time passes here, so a ban lasts until a reset. */
 
+/** No time passes here, so a quota has one period. */
+const PERIOD = { start: "2000-01-01T00:00:00.000Z", end: "3000-01-01T00:00:00.000Z" };
 const MISMATCH = problem(422, "fingerprint_mismatch", "this request_id was used with other costs");
 const ENDED = problem(409, "conflict", "the lease of this request_id has ended");
 
@@ -29,7 +31,12 @@ export class Limits {
 
   /** @type {(body: Json) => Reply} */
   check(body) {
-    return this.#besideShadows(body, (part) => this.#check(part), true);
+    const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
+    const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : undefined;
+    const [status, answer] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
+    /** @type {(result: Json, place: number) => Json} */
+    const withChoice = (result, place) => (buckets[place].failsClosed ? { ...result, on_unavailable: "deny" } : result);
+    return [status, { ...answer, results: answer.results?.map(withChoice) }];
   }
 
   /** @type {(body: Json, settles: boolean) => Reply} */
@@ -64,7 +71,9 @@ export class Limits {
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     /** @type {(bucket: Bucket) => number} */
     const total = ({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0);
-    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, this.#stateOf(bucket).admitted.get(nameOf(id, isLeased))]));
+    /** @type {(admitted?: Admitted) => Admitted | undefined} After a refund, the id takes tokens again. */
+    const unlessRefunded = (admitted) => (admitted?.isLeased || admitted?.ended === undefined ? admitted : undefined);
+    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, unlessRefunded(this.#stateOf(bucket).admitted.get(nameOf(id, isLeased)))]));
     for (const { bucket } of items) {
       const found = known.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
@@ -143,7 +152,8 @@ export class Limits {
     const spent = bucket.limit === undefined ? 0 : state.spent;
     const [used, reserved] = algorithm === "concurrency" ? [spent + held, 0] : [spent, held];
     const [remaining, debt] = [Math.max(limit - spent - held, 0), Math.max(spent - limit, 0)];
-    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1_000, period: null };
+    const period = algorithm === "calendar" && !exempt && bucket.limit !== undefined ? PERIOD : null;
+    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1_000, period };
   }
 
   /** @type {(bucket: Bucket) => State} */
@@ -155,11 +165,11 @@ export class Limits {
 
   /** @type {(bucket: Bucket, hasLease: boolean, cost?: number) => Json} With a cost, it says whether that fits. */
   #result(bucket, hasLease, cost) {
-    const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
+    const { limit, remaining, plan, used, reserved, debt, period } = this.usage(bucket);
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
     const { banMs } = this.#stateOf(bucket);
     const more = hasLease || kind !== "rate" || plan || reserved || banMs ? { plan: plan ?? undefined, used, reserved, debt } : undefined;
-    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1_000, ...more };
+    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1_000, ...more, ...(period && { period }) };
     if (cost === undefined || bucket.exempt) return result;
     if (banMs) return { ...result, ...banned(banMs), denied_by: "usage" };
     if (bucket.limit !== undefined && cost <= remaining) return result;

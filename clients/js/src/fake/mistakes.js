@@ -29,11 +29,13 @@ export const ofItem = (spec, { rate, plan, key }) => [
 export const ofCosts = (items, least) => [[items.every(({ cost }) => isWithin(cost, least, 1e12)), `a cost is ${least} to 10^12`]];
 
 /** @type {(policies: Policies, body: Json) => Rules} */
-export const ofCheck = (policies, { checks: [...items], lease_ms: leaseMs, request_id: id, mode }) => [
+export const ofCheck = (policies, { checks: [...items], lease_ms: leaseMs, request_id: id, retry_id: retryId, mode }) => [
   ...items.flatMap((/** @type {Json} */ item) => ofItem(policies.specs.get(item.policy), item)),
   [isWithin(items.length, 1, 16), "a check has 1 to 16 limits"],
   ...ofCosts(items, Number(mode !== "peek")),
   [isWithin(lengthOf(id ?? "-"), 1, 64), "a request_id has 1 to 64 bytes"],
+  [isWithin(lengthOf(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
+  [!(id && retryId), "a check has a request_id or a retry_id, not both"],
   [isWithin(leaseMs, 100, 86_400_000), "a lease is 100 ms to a day"],
   [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
   [!leaseMs || id, "a lease needs a request_id"],

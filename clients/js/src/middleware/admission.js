@@ -3,22 +3,34 @@
 // An adapter calls `end` before the last bytes leave. A client that has the whole response may send its next request at
 // once, and must find its slot free.
 
+import { clearTimeout, performance, setTimeout } from "#clock";
 import { shared } from "../copies.js";
 import { RealCost } from "../leases.js";
 import { originOf } from "./origins.js";
 
 /** @import { Cost } from "../../index.js" */
+/** @import { KnownPolicies } from "../checks/policies.js" */
 /** @import { Lease } from "../leases.js" */
+/** @import { Item } from "../limits.js" */
+/** @import { Refund } from "../refunds.js" */
 
 /**
  * What a limit does with its lease.
  * @typedef {{ slots: string[], reserves: string[], counts?: number[], resets?: number[], timeoutMs: number }} Terms
  */
 
+/** After a hang-up, a reservation waits this long for its handler, which may still set the cost. */
+const HANDLER_WAIT_MAX_MS = 60_000;
+/** If the response has begun, it only waits until the handler has paused this long. A stream that is piped never ends. */
+const HANDLER_PAUSE_MAX_MS = 3_000;
+
 /** @type {WeakMap<object, RealCost>} */
 const costs = shared("costs", new WeakMap());
 /** @type {WeakSet<object>} */
 const waived = shared("waived", new WeakSet());
+
+/** @type {WeakMap<object, (() => Promise<void>)[]>} The refunds of the quotas that a request has passed. */
+const refunds = shared("refunds", new WeakMap());
 
 /** @type {(request: object) => Cost} */
 export function costOf(request) {
@@ -27,8 +39,16 @@ export function costOf(request) {
   return cost;
 }
 
-/** @type {(request: object) => void} Notes that the request never reaches its handler, so that its estimates come back. */
-export const waive = (request) => void waived.add(originOf(request));
+/**
+ * Notes that the request never reaches its handler, so that its estimates come back, and refunds its quotas. It never fails.
+ * @param {object} request
+ * @returns {Promise<void>}
+ */
+export async function waive(request) {
+  const origin = originOf(request);
+  waived.add(origin);
+  await Promise.all(refunds.get(origin)?.splice(0).map((refund) => refund()) ?? []);
+}
 
 /**
  * Returns the bytes after which a client has the whole response, or `Infinity` if only its end tells.
@@ -49,16 +69,24 @@ export class Admission {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
+  /** Whether a waiver would refund a quota. */
+  isRefundable = false;
   #request;
   #terms;
+  #policies;
+  /** @type {{ status: number | undefined, until: number, timer?: ReturnType<typeof setTimeout> } | undefined} */
+  #hangUp;
+  #hasEnded = false;
 
   /**
    * @param {object} request
    * @param {Terms} terms
+   * @param {KnownPolicies} policies
    */
-  constructor(request, terms) {
+  constructor(request, terms, policies) {
     this.#request = originOf(request);
     this.#terms = terms;
+    this.#policies = policies;
     for (const policy of terms.reserves) {
       const cost = costs.get(this.#request) ?? new RealCost();
       costs.set(this.#request, cost);
@@ -71,25 +99,72 @@ export class Admission {
     return this.lease !== undefined || this.reset !== undefined;
   }
 
+  /** @param {Refund} refund It runs if the request is waived. */
+  onWaiver(refund) {
+    this.isRefundable = true;
+    refunds.set(this.#request, [...(refunds.get(this.#request) ?? []), () => refund(this.#terms.timeoutMs)]);
+  }
+
   /**
-   * Settles the lease. A response that breaks off costs at least its estimate. Only the first call has an effect.
-   * @param {number | undefined} status
-   * @param {boolean} isWhole
+   * Notes that the client has left. The slots are freed at once, but the estimates wait for `end`, or for a timeout.
+   * @param {number | undefined} status It is missing if the response has not begun. A later status doesn't count.
+   */
+  leave(status) {
+    if (this.#hangUp || this.#hasEnded) return;
+    const { slots, reserves, timeoutMs } = this.#terms;
+    this.#hangUp = { status, until: performance.now() + HANDLER_WAIT_MAX_MS };
+    if (reserves.length === 0 || waived.has(this.#request)) return void this.end(status);
+    void this.lease?.settle(() => 0, timeoutMs, slots);
+    this.noteProgress();
+  }
+
+  /** Notes that the handler is still at work. */
+  noteProgress() {
+    const hangUp = this.#hangUp;
+    if (hangUp === undefined || this.#hasEnded) return;
+    clearTimeout(hangUp.timer);
+    const waitMs = Math.min(hangUp.until - performance.now(), hangUp.status === undefined ? Infinity : HANDLER_PAUSE_MAX_MS);
+    hangUp.timer = setTimeout(() => this.end(hangUp.status), Math.max(waitMs, 0));
+  }
+
+  /** Ends the admission of a client that has left as soon as every cost is set. It is for handlers whose end can't be seen. */
+  endOnceCostIsSet() {
+    const cost = costs.get(this.#request);
+    const look = () => {
+      if (this.#terms.reserves.every((policy) => cost?.of(policy) !== undefined)) void this.end(undefined);
+    };
+    cost?.listeners.add(look);
+    look();
+  }
+
+  /**
+   * Settles the lease, or resets the key. Only the first call has an effect.
+   * @param {number | undefined} sent The status of the response.
    * @returns {Promise<void>}
    */
-  async end(status, isWhole) {
-    const { slots, reserves, counts, resets, timeoutMs } = this.#terms;
-    const { reset } = this;
-    this.reset = undefined;
-    if (status !== undefined && resets?.includes(status)) await reset?.();
-    // Without a status, the request counts. Otherwise a client could guess for free by hanging up.
-    const isCounted = counts === undefined || status === undefined || counts.includes(status);
-    await this.lease?.settle((estimate) => {
-      if (!isCounted || slots.includes(estimate.policy)) return 0;
-      if (!reserves.includes(estimate.policy)) return estimate.cost;
-      const cost = costs.get(this.#request)?.settle(estimate) ?? estimate.cost;
-      if (waived.has(this.#request)) return 0;
-      return isWhole ? cost : Math.max(cost, estimate.cost);
-    }, timeoutMs);
+  async end(sent) {
+    if (this.#hasEnded) return;
+    this.#hasEnded = true;
+    clearTimeout(this.#hangUp?.timer);
+    const status = this.#hangUp ? this.#hangUp.status : sent;
+    // This always yields, so a handler may set the cost right after it has ended the response.
+    await (status !== undefined && this.#terms.resets?.includes(status) && this.reset?.());
+    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#terms.timeoutMs);
+  }
+
+  /**
+   * @param {Item} estimate
+   * @param {number | undefined} status Without one, the request counts. Otherwise a client could guess for free by hanging up.
+   * @returns {number}
+   */
+  #costOf({ policy, cost: estimate }, status) {
+    const { slots, reserves, counts } = this.#terms;
+    const isWaived = waived.has(this.#request);
+    if (slots.includes(policy) || (status !== undefined && counts?.includes(status) === false)) return 0;
+    if (!reserves.includes(policy)) return isWaived && this.#policies.mayBeQuota(policy) ? 0 : estimate;
+    const cost = costs.get(this.#request)?.settle(policy);
+    if (isWaived) return 0;
+    const isServed = status === undefined || status === 101 || (status >= 200 && status < 300);
+    return cost ?? (isServed || counts ? estimate : 0);
   }
 }

@@ -1,6 +1,8 @@
 // Ends an admission with the Response of a `fetch` handler.
 
 import { lengthOf, waive } from "./admission.js";
+import { attemptOf } from "./attempt.js";
+import { limitHeadersOf, mergeLimitHeaders } from "./limit-headers.js";
 import { refuseProxy } from "./next-proxy.js";
 import { handling } from "./origins.js";
 
@@ -14,13 +16,17 @@ import { handling } from "./origins.js";
  * @returns {Promise<Response>}
  */
 export async function watch(request, admission, handle) {
-  const response = await (admission.isOpen ? settling(request, admission, handle) : handle());
-  const headers = Object.entries(admission.headers);
-  // The headers of a limit further inside count more. A switch of protocols can't be copied.
-  if (headers.length === 0 || response.headers.has("ratelimit-limit") || response.status < 200) return response;
+  const response = await (admission.isOpen ? settling(request, admission, handle) : admission.isRefundable ? handling(request, handle) : handle());
+  // A switch of protocols can't be copied.
+  if (admission.headers["ratelimit-remaining"] === undefined || response.status < 200) return response;
   // The headers of a redirect or of a fetched response can't be changed.
   const copy = new Response(response.body, response);
-  for (const [name, value] of headers) copy.headers.set(name, value);
+  const { headers } = copy;
+  const merged = headers.has("ratelimit-remaining") ? mergeLimitHeaders(admission.headers, limitHeadersOf((name) => headers.get(name)), response.status === 429) : admission.headers;
+  for (const [name, value] of Object.entries(merged)) {
+    if (value === undefined) headers.delete(name);
+    else headers.set(name, value);
+  }
   return copy;
 }
 
@@ -34,18 +40,21 @@ export async function watch(request, admission, handle) {
 async function settling(request, admission, handle) {
   // The idempotency middleware replaces the signal.
   const { signal } = request;
+  // A handler that passes the signal on fails when its client hangs up, so its status doesn't count. One with an idempotency key goes on.
+  /** @type {(status: number) => number | undefined} */
+  const unlessLeft = (status) => (signal.aborted && attemptOf(request) === undefined ? undefined : status);
   try {
     const response = await handling(request, handle);
-    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => waive(request));
+    refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => void waive(request));
+    const status = unlessLeft(response.status);
     const length = lengthOf(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
-      await admission.end(response.status, true);
+      await admission.end(status);
       return response;
     }
-    return new Response(watched(response.body.getReader(), length, signal, (isWhole) => admission.end(response.status, isWhole)), response);
+    return new Response(watched(response.body.getReader(), length, signal, admission, status), response);
   } catch (error) {
-    // A handler that passes the signal on fails when its client hangs up.
-    await (signal.aborted ? admission.end(undefined, false) : admission.end(error instanceof Response ? error.status : 500, true));
+    await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
     throw error;
   }
 }
@@ -54,24 +63,33 @@ async function settling(request, admission, handle) {
  * @param {ReadableStreamDefaultReader<Uint8Array>} reader
  * @param {number} length
  * @param {AbortSignal} signal
- * @param {(isWhole: boolean) => Promise<void>} end
+ * @param {Admission} admission
+ * @param {number | undefined} status
  * @returns {ReadableStream<Uint8Array>}
  */
-function watched(reader, length, signal, end) {
+function watched(reader, length, signal, admission, status) {
   let left = length;
+  let isCancelled = false;
   /** @type {(reason: unknown) => Promise<void>} */
-  const cancel = async (reason) => void (await Promise.allSettled([end(false), reader.cancel(reason)]));
+  async function cancel(reason) {
+    if (isCancelled) return;
+    isCancelled = true;
+    admission.leave(status);
+    // A generator runs its `finally` blocks first.
+    await reader.cancel(reason).catch(() => {});
+    admission.endOnceCostIsSet();
+  }
   // A server may drop the response for a client that has left, without cancelling its body.
   if (signal.aborted) void cancel(signal.reason);
   else signal.addEventListener("abort", () => cancel(signal.reason), { once: true });
   /** @type {(stream: ReadableStreamDefaultController<Uint8Array>) => Promise<void>} */
   async function pull(stream) {
     const { done, value } = await reader.read().catch(async (error) => {
-      await end(false);
+      await admission.end(status);
       throw error;
     });
     left -= value?.length ?? 0;
-    if (done || left <= 0) await end(true);
+    if ((done || left <= 0) && !isCancelled) await admission.end(status);
     if (done) stream.close();
     else stream.enqueue(value);
   }

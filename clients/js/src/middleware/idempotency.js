@@ -117,10 +117,13 @@ export class Keeper {
   begin(request, incoming) {
     if (this.#options.database && !this.#hasSeenRequest) keepSwept(this.#nodes, this.#options.database);
     this.#hasSeenRequest = true;
-    const begun = this.#begin(request, incoming).then((outcome) => {
-      if (outcome instanceof Reply) waive(request);
-      return outcome;
-    });
+    const begun = this.#begin(request, incoming).then(
+      async (outcome) => {
+        if (outcome instanceof Reply) await waive(request);
+        return outcome;
+      },
+      (error) => waive(request).then(() => Promise.reject(error)),
+    );
     if (incoming.header(this.keyHeader) !== undefined && !pendingAttempts.has(request)) {
       const ended = begun.then((outcome) => (outcome instanceof RunningAttempt ? outcome.ended : undefined), () => {});
       pendingAttempts.set(request, ended.then(() => void pendingAttempts.delete(request)));
@@ -143,7 +146,6 @@ export class Keeper {
       return void (await this.#checkAgainst(outer, request, incoming));
     } catch (error) {
       outer.releaseOnFailure();
-      waive(request);
       throw error;
     }
   }

@@ -7,12 +7,15 @@ import { checkScope, expectType, isStatusList, withDefaults } from "./options.js
 /** @import { LimitOptions } from "../../index.js" */
 
 /**
- * @typedef {"key" | "when" | "plan" | "counts" | "resets" | "leaseMs" | "refusal"} Optional
+ * @typedef {"key" | "when" | "scope" | "failOpen" | "timeoutMs" | "plan" | "counts" | "resets" | "leaseMs" | "refusal"} Optional
  * @typedef {Required<Omit<LimitOptions<any>, Optional>> & Pick<LimitOptions<any>, Optional>} Given
- * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[] }} Checked
+ * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[], timeoutMs: number }} Checked
  */
 
 const CHECKS_MAX = 16;
+const TIMEOUT_MS = 1_000;
+/** A stored policy waits up to 2 s for an election, but a node gives up after four fifths of the client's timeout. */
+const POLICY_TIMEOUT_MS = 2_500;
 const NO_LIMIT = 'a limit is the name of a policy, a rate like "100/minute", or a list of them';
 
 /** @type {Given} */
@@ -20,9 +23,9 @@ const DEFAULTS = {
   key: undefined,
   cost: 1,
   when: undefined,
-  scope: "",
-  failOpen: true,
-  timeoutMs: 1_000,
+  scope: undefined,
+  failOpen: undefined,
+  timeoutMs: undefined,
   plan: undefined,
   slots: [],
   reserve: {},
@@ -39,13 +42,13 @@ const DEFAULTS = {
  */
 export function limitOptions(limit, given) {
   const options = withDefaults(given, DEFAULTS);
-  const { cost, timeoutMs, plan, reserve, counts, resets, leaseMs } = options;
+  const { cost, plan, reserve, counts, resets, leaseMs } = options;
   if (!isRecord(reserve) || !Object.values(reserve).every(isEstimate)) {
     throw new TypeError("reserve must have an estimate of at least 1 or a function for each policy, like { tokens: 4000 }");
   }
   expectType(options, "function", ["key", "when", "refusal"]);
   expectType(options, "boolean", ["failOpen"]);
-  checkScope(options.scope);
+  checkScope(options.scope ?? null);
   const [policies, slots, reserves] = [namesOf(limit), namesOf(options.slots), Object.keys(reserve)];
   if (namesOf(reserves).length > reserves.length) throw new RangeError("reserve must have one policy or rate for each estimate");
   const names = [...policies, ...slots, ...reserves];
@@ -55,6 +58,7 @@ export function limitOptions(limit, given) {
     throw new RangeError(`the limit, slots and reserve may name up to ${CHECKS_MAX} policies, and each of them once`);
   }
   if (slots.some(isRate)) throw new RangeError("slots must name policies with the algorithm concurrency, not rates");
+  const { timeoutMs = names.every(isRate) ? TIMEOUT_MS : POLICY_TIMEOUT_MS } = options;
   if (!(Number.isFinite(timeoutMs) && timeoutMs > 0)) throw new RangeError("timeoutMs must be a number of more than 0");
   if (cost !== 0 && !isEstimate(cost)) throw new RangeError(`cost must be a whole number from 0 to ${COST_MAX}, or a function`);
   if (cost !== 1 && policies.length === 0) throw new RangeError("cost needs a limit; reserve has its own estimates, and a request takes one slot");
@@ -77,7 +81,7 @@ export function limitOptions(limit, given) {
   if (options.scope && options.key === undefined && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  return { ...options, policies, slots, reserves };
+  return { ...options, policies, slots, reserves, timeoutMs };
 }
 
 /**

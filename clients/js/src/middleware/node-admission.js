@@ -19,27 +19,27 @@ export function watch(request, response, admission) {
   const leave = async () => {
     // A handler with an idempotency key goes on, and keeps its slot.
     await pendingAttempts.get(request);
-    await admission.end(response.headersSent ? response.statusCode : undefined, false);
+    admission.leave(response.headersSent ? response.statusCode : undefined);
   };
   // A response of HTTP/2 has only its stream to tell.
   const hasLeft = response.destroyed || Reflect.get(response, "stream")?.destroyed;
   if (hasLeft && !pendingAttempts.has(request)) {
-    waive(request);
+    void waive(request);
     void leave();
     return false;
   }
   if (hasLeft) void leave();
   else response.once("close", leave);
-  delayLastBytes(response, () => admission.end(response.statusCode, true));
+  delayLastBytes(response, admission);
   return true;
 }
 
 /**
- * The call that completes the response, and all that follow it, wait until `settle` is done.
+ * The call that completes the response, and all that follow it, wait until the admission has ended.
  * @param {ServerResponse} response
- * @param {() => Promise<void>} settle
+ * @param {Admission} admission
  */
-function delayLastBytes(response, settle) {
+function delayLastBytes(response, admission) {
   /** @type {Record<string, Function>} */
   const original = { write: response.write, end: response.end };
   /** @type {(() => void)[] | undefined} */
@@ -57,12 +57,13 @@ function delayLastBytes(response, settle) {
       isSettled = true;
       for (const delayed of calls) delayed();
     };
-    settle().then(release).catch((error) => response.destroy(error));
+    admission.end(response.statusCode).then(release).catch((error) => response.destroy(error));
   }
 
   /** @type {Record<string, (...args: any[]) => unknown>} */
   const watched = {
     write(...args) {
+      admission.noteProgress();
       written += Buffer.byteLength(args[0], typeof args[1] === "string" ? /** @type {BufferEncoding} */ (args[1]) : undefined);
       const length = lengthOf(response.req?.method, response.statusCode, response.getHeader("content-length"));
       if (!waiting && written < length) return original.write.apply(response, args);

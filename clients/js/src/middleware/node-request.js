@@ -2,6 +2,7 @@
 
 import { boundaryOf } from "../multipart.js";
 import { writeResult } from "../results.js";
+import { waive } from "./admission.js";
 import { RunningAttempt } from "./attempt.js";
 import { watchReads } from "./fingerprint.js";
 import { INCOMPLETE } from "./replies.js";
@@ -39,6 +40,7 @@ export async function begin(keeper, request, raw) {
   if (isUnread && raw.destroyed && !raw.readableEnded) {
     // The client has left, and Node has dropped the body that the handler would read. The retry brings it again.
     begun.release();
+    await waive(request);
     await begun.finish(INCOMPLETE.status, [], undefined);
     return INCOMPLETE;
   }

@@ -2,6 +2,7 @@
 
 import { RENEW_MAX_MS } from "../attempts.js";
 import { hideHangUp } from "./hang-up.js";
+import { isLimitHeader, limitHeadersOf, setLimitHeaders } from "./limit-headers.js";
 import { HANDLER_FAILED } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
 
@@ -25,7 +26,9 @@ export function setHead(response, { status, headers }, earlier) {
   response.statusCode = status;
   response.statusMessage &&= "";
   setHeaders(response, earlier);
-  setHeaders(response, headers);
+  setHeaders(response, headers.filter(([name]) => !isLimitHeader(name)));
+  const own = new Map(headers);
+  if (own.has("ratelimit-remaining")) setLimitHeaders(response, limitHeadersOf((name) => own.get(name)), (name, value) => response.setHeader(name, value), true);
 }
 
 /**

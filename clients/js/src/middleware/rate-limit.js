@@ -4,15 +4,17 @@ import { Answer } from "../answer.js";
 import { digest, textOf, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
-import { checkCall, decisionOf, limitHeaders } from "../limits.js";
+import { checkCall, decisionOf, limitHeaders, withRetryId } from "../limits.js";
 import { Call, refusal } from "../nodes.js";
 import { isRate } from "../rates.js";
+import { refundOf } from "../refunds.js";
 import { addressKey } from "./addresses.js";
 import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitOptions } from "./limit-options.js";
 import { rareLog } from "./log.js";
 import { nameOf, nodesOf } from "./options.js";
+import { claimRates } from "./rate-claims.js";
 import { tooMany, unavailable } from "./replies.js";
 
 /** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
@@ -34,17 +36,20 @@ export class Limiter {
   #nodes;
   #options;
   #terms;
+  #onUse;
   #refusals = new Refusals();
-  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
+  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
 
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
-   * @param {LimitOptions<R>} [options]
+   * @param {LimitOptions<R> | undefined} options
+   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options) {
+  constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
@@ -56,23 +61,43 @@ export class Limiter {
    * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
-    const admission = new Admission(request, this.#options);
+    this.#onUse();
+    const [nodes, { closings }] = [this.#nodes, this.#nodes];
+    const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
-    if (limits.some(({ reserve }) => reserve)) admission.lease = new Lease(this.#nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS);
-    const outcome = await (admission.lease?.take((call) => this.#nodes.check(call, this.#terms), RENEW_MAX_MS) ?? this.#check(limits));
+    const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
+    const call = lease?.call ?? checkCall(limits);
+    const outcome = await (lease ? nodes.check(call, this.#terms) : this.#check(call, limits));
+    lease?.begin(outcome, RENEW_MAX_MS);
+    admission.lease = lease;
+    const refund = refundOf(nodes, limits, { call, outcome, closings });
+    if (refund) admission.onWaiver(refund);
     if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       return admission;
     }
     admission.reset = undefined;
-    if (!(outcome instanceof Answer) && outcome.isOutage) {
-      this.#logs.outage(`no node answers, so requests ${this.#options.failOpen ? "pass their limit unchecked" : "get 503"}: ${outcome.reason}`);
-      if (this.#options.failOpen) return admission;
-    }
-    waive(request);
+    if (!(outcome instanceof Answer) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
+    await waive(request);
     return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
+  }
+
+  /**
+   * Decides about a request while all nodes are down, and logs that.
+   * @param {Limit[]} limits
+   * @param {string} reason
+   * @returns {boolean}
+   */
+  #failsOpen(limits, reason) {
+    const { failOpen } = this.#options;
+    const closed = failOpen === undefined ? limits.find(({ policy }) => this.#nodes.policies.failsClosed(policy)) : undefined;
+    const passes = failOpen ?? closed === undefined;
+    const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
+    this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
+    return passes;
   }
 
   /**
@@ -116,15 +141,16 @@ export class Limiter {
   }
 
   /**
+   * @param {Call} call It has no id yet, so equal checks have equal bodies.
    * @param {Limit[]} limits
    * @returns {Promise<Answer | Undecided>}
    */
-  async #check(limits) {
-    const [call, now] = [checkCall(limits), performance.now()];
-    const known = this.#refusals.recall(call.body, now);
+  async #check(call, limits) {
+    const [{ body }, now] = [call, performance.now()];
+    const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(call, this.#terms);
-    this.#refusals.note(call.body, now, outcome instanceof Answer ? outcome : undefined);
+    const outcome = await this.#nodes.check(withRetryId(call, limits), this.#terms);
+    this.#refusals.note(body, now, outcome instanceof Answer ? outcome : undefined);
     return outcome;
   }
 

@@ -52,6 +52,6 @@ export class Lanes {
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;
-    return /\/(extend|settle|complete|abandon)$/.test(path) ? this.#lease : this.#other;
+    return /\/(extend|settle|refund|complete|abandon)$/.test(path) ? this.#lease : this.#other;
   }
 }
