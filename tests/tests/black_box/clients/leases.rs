@@ -32,7 +32,7 @@ pub async fn run_all(app: &App, node: ApiClient) {
     run(app, &node, "busy", refusal_by_the_concurrency_limit_consumes_no_tokens).await;
     run(app, &node, "plan", a_request_may_name_its_plan).await;
     run(app, &node, "stream", a_stream_keeps_its_slot_until_it_ends).await;
-    run(app, &node, "left", a_client_that_hangs_up_pays_at_least_the_estimate).await;
+    run(app, &node, "left", a_client_that_hangs_up_pays_the_cost_or_else_the_estimate).await;
     run(app, &node, "keyed", idempotent_call_keeps_its_slot_after_a_disconnect_and_is_charged_once).await;
     run(app, &node, "login", login_limit_reserves_for_each_attempt_but_charges_only_failures).await;
 }
@@ -163,9 +163,9 @@ async fn a_stream_keeps_its_slot_until_it_ends(user: &User<'_>) {
     user.expect([0, 40, 0]).await;
 }
 
-async fn a_client_that_hangs_up_pays_at_least_the_estimate(user: &User<'_>) {
-    for (cost, spent) in [(5, 100), (150, 250)] {
-        let mut response = user.open(user.paid(&format!("&rest=endless&cost={cost}"))).await;
+async fn a_client_that_hangs_up_pays_the_cost_or_else_the_estimate(user: &User<'_>) {
+    for (cost, spent) in [("&cost=5", 5), ("&cost=150", 155), ("", 255)] {
+        let mut response = user.open(user.paid(&format!("&rest=endless{cost}"))).await;
         assert!(response.status() == 201 && response.chunk().await.unwrap().is_some(), "{}", user.name);
         drop(response);
         user.wait_for([0, spent, 0]).await;
