@@ -11,7 +11,7 @@ from onceward_client import Limit, Onceward
 from onceward_client.testing import FakeCluster
 
 COMPARED = {"code", "state", "response", "allowed", "limit", "remaining", "plan", "used", "reserved", "debt", "reason"}
-COMPARED |= {"denied_by", "exempt", "credited", "assigned", "assignment"}
+COMPARED |= {"denied_by", "exempt", "credited", "assigned", "assignment", "on_unavailable"}
 
 
 def essence(body):
@@ -21,6 +21,7 @@ def essence(body):
     found = {name: body[name] for name in sorted(COMPARED & body.keys())}
     if "limit" in body and "retry_after_ms" in body:
         found["ever_passes"] = body["retry_after_ms"] is not None
+        found["has_period"] = "period" in body
     return found | ({"results": list(map(essence, body["results"]))} if "results" in body else {})
 
 

@@ -5,9 +5,9 @@ import itertools
 from types import SimpleNamespace
 
 import django
+import django_settings  # noqa: F401
 import httpx
 import pytest
-from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import Http404, HttpResponse
@@ -17,15 +17,6 @@ from django.test import override_settings
 from django.urls import path
 from django.utils.decorators import method_decorator
 from django.views import View
-
-settings.configure(
-    ALLOWED_HOSTS=["*"],
-    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
-    REST_FRAMEWORK={"DEFAULT_AUTHENTICATION_CLASSES": [f"{__name__}.ByHeader"]},
-    SECRET_KEY="only for tests",
-    TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
-)
-django.setup()
 
 KEYS, LIMITS = "onceward_client.django.Idempotency", "onceward_client.django.RateLimit"
 KEYED = {"idempotency-key": "k"}
@@ -223,13 +214,6 @@ def test_the_decorators_see_the_user_of_rest_framework(site, decorators, is_pars
     assert [pay("ann", amount=2), pay("ann", "zero", 0), pay("ann", "zero", 0)] == [(422, None), (400, "3"), (400, "3")]
     answers = [send("GET", "/report", headers={"authorization": name}) for name in ("ann", "bob", "ann")]
     assert [(one.status_code, one.headers["ratelimit-limit"]) for one in answers] == [(200, "1"), (200, "1"), (429, "1")]
-
-
-def test_a_rate_beside_a_policy_warns_once_at_setup(site, decorators, caplog):
-    view = decorators.limit(["2/day", "trial"])(lambda _: HttpResponse())
-    assert caplog.text.count("share their buckets") == 1
-    assert site({"": view})("GET", "/").status_code == 200
-    assert caplog.text.count("share their buckets") == 1
 
 
 def test_a_decorator_above_the_route_of_ninja_raises(decorators):

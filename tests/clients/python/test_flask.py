@@ -11,8 +11,7 @@ from flask import Flask, Request, abort, g, request, send_file
 from flask_cors import CORS, cross_origin
 from mock_node import wait_until
 
-from onceward_client import Onceward, wsgi
-from onceward_client.testing import FakeCluster
+from onceward_client import wsgi
 
 KEYED = {"idempotency-key": "k"}
 SHOP, OTHER = "https://shop.example.com", "https://other.example"
@@ -156,15 +155,6 @@ def test_a_decorator_runs_one_view_once_for_each_key_of_the_authenticated_user(a
     assert [post("file"), post("file"), post("text", content=b"abd")[0]] == [(200, "3 abc"), (200, "3 abc"), 422]
     assert post("unpaid") == post("unpaid") and post("unpaid")[0] == 403
     assert [post("crash")[0], post("crash")[0], next(numbers)] == [500, 500, 6]
-
-
-@pytest.mark.parametrize(("options", "warnings"), [({}, 1), ({"scope": ""}, 0)])
-def test_a_rate_beside_a_policy_warns_that_routes_share_it(app, decorators, caplog, options, warnings):
-    client = Onceward("fake", transport=FakeCluster())
-    client.put_policy("trial", rate="1/h", shadow=True)
-    app.get("/")(decorators.limit(client, ["2/day", "trial"], key=ann, **options)(lambda: "ok"))
-    assert [app.test_client().get("/").status_code for _ in range(3)] == [200, 200, 429]
-    assert caplog.text.count("share their buckets") == warnings
 
 
 @pytest.mark.parametrize("layer", ["decorator", "middleware"])

@@ -174,7 +174,7 @@ def test_keep_wins_over_frees(fake: Onceward, logged: Logged, status: int, repla
 @pytest.mark.parametrize(
     ("names", "options", "said"),
     [
-        (["2/day", "trial"], {}, ["share their buckets"]),
+        (["2/day", "trial"], {}, []),
         (["2/day", "trial"], {"scope": ""}, []),
         (["2/day", "9/s"], {}, []),
         (["api", "trial"], {}, []),

@@ -14,10 +14,11 @@ import httpx
 from ._attempts import RENEW_MAX
 from ._billing import ChargedPeriod, add_credits, history
 from ._calls import Steps
+from ._charges import check
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
 from ._leases import Reservation, reserve
-from ._limits import Decision, Limit, Limits, check_call, decide, lease_call
+from ._limits import Decision, Limit, Limits, decide, lease_call
 from ._nodes import Call, Nodes, as_name, clean_token
 from ._once import Errors, Outcome, once
 from ._plain_json import plain_json
@@ -80,8 +81,8 @@ class Onceward(_Calls):
     def check(self, policy: str, key: str, cost: int = 1, *, request_id: str | None = None, plan: str | None = None) -> Decision:
         """Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`.
 
-        A check that is retried after a lost answer may be counted twice. With a `request_id` it is counted once, but never
-        answered from memory.
+        A quota counts it once, however often it is retried. A rate may count it twice after a lost response, unless it has a
+        `request_id`. Such a check is never answered from memory.
         """
         return self.check_all([Limit(policy, key, cost, plan)], request_id=request_id)
 
@@ -90,7 +91,7 @@ class Onceward(_Calls):
 
         With a `lease` in seconds and a `request_id`, the costs are reservations and slots, which you extend and settle.
         """
-        return self._connections.run(decide(self._nodes, check_call(limits, request_id, lease)))
+        return self._connections.run(check(self._nodes, limits, request_id, lease))
 
     @contextmanager
     def reserve(self, limits: Limits, *, lease: float = 30.0) -> Iterator[Reservation]:
@@ -101,16 +102,19 @@ class Onceward(_Calls):
         reservation = self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
+        except Exception:
+            reservation._has_failed = True
+            raise
         finally:
             self._connections.run(reservation._settle(self._nodes.deadline))
 
     def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
         """Lets the reservations and slots of a check last for `lease` seconds from now."""
-        return self._connections.run(decide(self._nodes, lease_call(limits, request_id, lease)))
+        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
 
     def settle_lease(self, limits: Limits, request_id: str) -> Decision:
         """Frees the slots of a check, and puts the costs of `limits` in the place of its estimates."""
-        return self._connections.run(decide(self._nodes, lease_call(limits, request_id)))
+        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
 
     def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         """Tells what a key has used of its limit, and takes nothing."""
@@ -235,21 +239,24 @@ class AsyncOnceward(_Calls):
         return await self.check_all([Limit(policy, key, cost, plan)], request_id=request_id)
 
     async def check_all(self, limits: Limits, *, request_id: str | None = None, lease: float | None = None) -> Decision:
-        return await self._connections.run(decide(self._nodes, check_call(limits, request_id, lease)))
+        return await self._connections.run(check(self._nodes, limits, request_id, lease))
 
     @asynccontextmanager
     async def reserve(self, limits: Limits, *, lease: float = 30.0) -> AsyncIterator[Reservation]:
         reservation = await self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
+        except Exception:
+            reservation._has_failed = True
+            raise
         finally:
             await self._connections.run(reservation._settle(self._nodes.deadline))
 
     async def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
-        return await self._connections.run(decide(self._nodes, lease_call(limits, request_id, lease)))
+        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
 
     async def settle_lease(self, limits: Limits, request_id: str) -> Decision:
-        return await self._connections.run(decide(self._nodes, lease_call(limits, request_id)))
+        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
 
     async def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         return await self._connections.run(usage(self._nodes, policy, key, plan))

@@ -1,8 +1,9 @@
-"""Rate limits: one check of one or more buckets, and the calls that extend and settle its lease."""
+"""Rate limits: one check of one or more buckets, and the calls that extend, settle and refund it."""
 
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ from typing import Any, NamedTuple
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
+from ._heard import hear
 from ._nodes import Call, Nodes, as_name, to_bytes, to_json
 from ._transport.exchange import CHECK_PATH, Answer
 
@@ -88,8 +90,53 @@ class Decision:
         return self.allowed
 
 
-def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
-    answer = yield from nodes.ask(call)
+class Check(Call):
+    """Without a `request_id` or a lease, a check of a stored policy gets a `retry_id`, so that a quota counts it once."""
+
+    #: The id under which it is settled and refunded.
+    id: str | None = None
+
+    def __init__(self, nodes: Nodes, limits: Sequence[Fields], request_id: str | None = None, lease: float | None = None) -> None:
+        Call.__init__(self, "POST", CHECK_PATH, None, limits[0][:2] if limits else ())
+        self._cluster = nodes.cluster
+        # The stored policies, by their index.
+        self._stored: dict[int, str] = {}
+        checks: list[str] = []
+        for policy, key, cost, plan, reserve in limits:
+            more = "" if plan is None else f',"plan":{to_json(plan)}'
+            if lease is not None and not reserve:
+                more += ',"reserve":false'
+            naming, is_stored = _naming(policy)
+            if is_stored:
+                self._stored[len(checks)] = policy
+            checks.append(f'{{{naming},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
+        #: The body without its `retry_id`, which is equal for equal checks.
+        self.question = self.content = _body(checks, request_id, lease)
+        if request_id is not None or lease is not None:
+            self.id = request_id
+        elif self._stored:
+            self.id = new_id()
+            self.content = b'%b,"retry_id":"%b"}' % (self.question[:-1], self.id.encode())
+
+    def note(self, answer: Answer) -> None:
+        # A proxy may send 503 after it has forwarded the check.
+        if answer.status_code >= 500 and (answer.status_code != 503 or not answer.is_from_node):
+            self.unclear = True
+        if self._stored or self.id is not None:
+            for index, result in enumerate(results_of(answer)):
+                if result.get("degraded"):
+                    self.unclear = True
+                if index in self._stored:
+                    hear(self._cluster, self._stored[index], result)
+
+
+def new_id() -> str:
+    """The kernel's random bytes differ also between the forks and the snapshots of a process."""
+    return os.urandom(16).hex()
+
+
+def decide(ask: Steps[Answer]) -> Steps[Decision]:
+    answer = yield from ask
     decision = decision_of(answer)
     if decision is None:
         raise Refused(answer)
@@ -101,43 +148,35 @@ def is_rate(name: str) -> bool:
     return re.search(r"[/\s]", name) is not None
 
 
-def check_call(limits: Limits, request_id: str | None = None, lease: float | None = None) -> Call:
-    return check_call_of([Limit(*limit) for limit in limits], request_id, lease)
-
-
-def check_call_of(limits: Sequence[Fields], request_id: str | None = None, lease: float | None = None) -> Call:
-    checks = []
-    for policy, key, cost, plan, reserve in limits:
-        more = "" if plan is None else f',"plan":{to_json(plan)}'
-        if lease is not None and not reserve:
-            more += ',"reserve":false'
-        checks.append(f'{{{_naming(policy)},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
-    return _call(CHECK_PATH, limits, checks, request_id, lease)
-
-
 def lease_call(limits: Limits, request_id: str, extension: float | None = None) -> Call:
     """Extends the leases of these limits by so many seconds, or else settles them."""
     items = [item for item in (Limit(*limit) for limit in limits) if item.reserve]
     checks = []
     for policy, key, cost, _, _ in items:
         more = f',"cost":{to_json(cost)}' if extension is None and cost is not None else ""
-        checks.append(f'{{{_naming(policy)},"key":{to_json(as_name(key))}{more}}}')
-    return _call("/v1/limits/settle" if extension is None else "/v1/limits/extend", items, checks, request_id, extension)
+        checks.append(f'{{{_naming(policy)[0]},"key":{to_json(as_name(key))}{more}}}')
+    call = Call("POST", "/v1/limits/settle" if extension is None else "/v1/limits/extend", None, items[0][:2] if items else ())
+    call.content = _body(checks, request_id, extension)
+    return call
+
+
+def refund_call(policy: str, key: str, cost: int, request_id: str) -> Call:
+    body = {"policy": policy, "key": as_name(key), "cost": cost, "request_id": request_id}
+    return Call("POST", "/v1/limits/refund", body, (policy, key))
 
 
 @lru_cache(maxsize=1_024)
-def _naming(policy: str) -> str:
-    return f'"{"rate" if is_rate(policy) else "policy"}":{to_json(policy)}'
+def _naming(policy: str) -> tuple[str, bool]:
+    """The field that names a limit, and whether that is a stored policy."""
+    return f'"{"rate" if is_rate(policy) else "policy"}":{to_json(policy)}', not is_rate(policy)
 
 
-def _call(path: str, limits: Sequence[Fields], checks: list[str], request_id: str | None, lease: float | None) -> Call:
+def _body(checks: list[str], request_id: str | None, lease: float | None) -> bytes:
     """The body is put together as text, because the encoder of `json` costs more than any other part of a check."""
     more = "" if request_id is None else f',"request_id":{to_json(as_name(request_id))}'
     if lease is not None:
         more += f',"lease_ms":{round(lease * 1000)}'
-    call = Call("POST", path, None, limits[0][:2] if limits else ())
-    call.content = to_bytes(f'{{"checks":[{",".join(checks)}]{more}}}')
-    return call
+    return to_bytes(f'{{"checks":[{",".join(checks)}]{more}}}')
 
 
 def results_of(answer: Answer) -> list[dict[str, Any]]:

@@ -26,7 +26,7 @@ from ._warnings import Warnings
 TRY_MAX = 2.5
 # The longest backoff. A cluster has new leaders within seconds.
 BACKOFF_MAX = 2.0
-# How many leases that may not exist are given back at once. In an outage, each request has one.
+# How many checks with an unknown outcome are given back at once.
 DOUBTS_MAX = 100
 # For this long, other nodes are asked before one that has failed.
 AVOID = 1.0
@@ -36,15 +36,13 @@ SUSPECT_AFTER = 0.1
 RESENDS_MAX = 3
 # For this long after a redirect, more of them are expected.
 REDIRECTS_FOR = 60.0
-# The calls that are retried if they are shed: those on keys and leases, and publishing. To a check, 429 is an answer.
-RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle)|/api/v1/app/[^/]+/msg")
+# The calls that are retried if they are shed: on keys and leases, refunds and publishing. To a check, 429 is an answer.
+RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle|refund)|/api/v1/app/[^/]+/msg")
 
 
 class Call:
     #: Whether a try may have taken effect, or may still do so, without the caller having its response.
     unclear = False
-    #: How often it was sent.
-    tries = 0
     #: Whether the answer must have an `httpx.Response`.
     needs_httpx = False
     content_type = JSON
@@ -63,6 +61,11 @@ class Call:
     def append(self, raw: bytes) -> None:
         """These bytes follow the JSON as they are."""
         self.content, self.content_type = b"%b\n%b" % (self.content or b"", raw), RAW
+
+    def note(self, answer: Answer) -> None:
+        """Gets the response to each try."""
+        if answer.status_code >= 500 and answer.status_code != 503:
+            self.unclear = True
 
     def is_final(self, answer: Answer) -> bool:
         if answer.status_code in SHED:
@@ -88,6 +91,8 @@ class Nodes:
         self.all = [shared_node(url, token) if is_direct and isinstance(url, str) else Node(url, token) for url in urls]
         if not self.all:
             raise ValueError("name at least one node")
+        #: It is the same for all clients with these URLs.
+        self.cluster = " ".join(sorted(node.url for node in self.all))
         self.deadline = deadline
         #: Takes steps in the background.
         self.start: Start = connections.start
@@ -145,7 +150,6 @@ class Nodes:
             exchange.batch_route = None if call.needs_httpx else call.batch_route
             if exchange.batch_route is CHECKS:
                 self._last_checked = index
-            call.tries += 1
             was_unclear, call.unclear, heard_at = call.unclear, True, node.heard_at
             try:
                 outcome: Outcome = yield exchange
@@ -167,7 +171,8 @@ class Nodes:
             if outcome.cause is not Cause.STALE or resends > RESENDS_MAX:
                 _avoid(node)
                 return outcome
-        call.unclear = was_unclear or (outcome.status_code >= 500 and outcome.status_code != 503)
+        call.unclear = was_unclear
+        call.note(outcome)
         if call.is_final(outcome):
             self._leaders.learn(call.about, index, outcome)
         else:

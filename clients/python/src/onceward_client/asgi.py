@@ -12,7 +12,9 @@ from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.buckets import Buckets, check_middleware
 from ._middleware.cors import layers
+from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions
@@ -35,11 +37,23 @@ class RateLimit:
     ) -> None:
         self.app, self._onceward = app, checked(onceward)
         self._run = onceward._connections.run
-        self._limiter = Limiter.of(onceward._nodes, {"limit": limit, **options}, partial(_cors_of, app))
+        self._options = {"limit": limit, **options}
+        self._limiter = Limiter.of(onceward._nodes, self._options, partial(_cors_of, app))
+        self._has_claimed = False
+        check_middleware(self._limiter, app)
+
+    def _claim_buckets(self, scope: Scope) -> None:
+        """Only a request shows which application this one is mounted in. Starlette makes an object for each route of a layer."""
+        app = scope.get("app")
+        if (root := scope.get("router") or getattr(app, "router", None)) is not None:
+            Buckets.of(root).claim(self._limiter, "", (id(app), self._options))
+        self._has_claimed = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] not in ("http", "websocket"):
             return await self.app(scope, receive, send)
+        if not self._has_claimed:
+            self._claim_buckets(scope)
         verdict = await self._run(self._limiter.admit(request_of(scope), scope.get(ATTEMPT)))
         if isinstance(verdict, Reply):
             return await (send_reply(send, verdict) if scope["type"] == "http" else _refuse(scope, receive, send, verdict))
@@ -49,7 +63,7 @@ class RateLimit:
         if not verdict.is_open:
             return await self.app(scope, receive, send)
         async with leased(self._onceward, verdict, scope, send) as send_watched:
-            await self.app(scope, receive, send_watched)
+            await self.app(scope, with_late_disconnect(receive, verdict), send_watched)
 
 
 class Idempotency:

@@ -16,19 +16,22 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
 from ._middleware.admission import ATTEMPT, note_exception, state_of
+from ._middleware.buckets import Buckets, call_site, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
 from ._middleware.django_views import Client, in_mode, responder, roll_back_decorators, wrapped
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
+from ._middleware.limit_headers import NAMES, merged
 from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
-from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from ._middleware.rate_limit import Limiter, LimitOptions
 from .receipts._django import DjangoTransaction
 from .receipts._sweeper import stop_sweeping, sweep_in_background
 
@@ -82,6 +85,7 @@ class RateLimit(_Middleware):
         if not isinstance(limits, list | tuple) or not all(isinstance(limit, dict) for limit in limits):
             raise ImproperlyConfigured('ONCEWARD_LIMITS must be a list like [{"limit": "100/minute"}]')
         self._limiters = [Limiter.of(self._onceward._nodes, _adapted(self._onceward, limit), self._layer) for limit in limits]
+        keep_apart(self._limiters)
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         # Each limit stands around those that follow it.
@@ -113,14 +117,19 @@ class Idempotency(_Middleware):
 def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
     """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
-    limiter_of(_client(is_async=False)).warn_of_shared_rates()
+    limiter, site = limiter_of(_client(is_async=False)), call_site()
+    claimed_routes: set[str] = set()
 
     def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
         match = getattr(head.raw, "resolver_match", None)
         route = f"{getattr(match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
+        if match is not None and route not in claimed_routes:
+            # Several URLs without a name may have the same view, which only a request shows.
+            Buckets.of(get_resolver(getattr(head.raw, "urlconf", None))).claim(limiter, route, site)
+            claimed_routes.add(route)
         return _limited(onceward, limiter_of(onceward), head, inner, route)
 
-    return partial(_decorated, steps)
+    return lambda view: stacked(limiter, _decorated(steps, view))
 
 
 def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:
@@ -173,18 +182,21 @@ def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, ro
         return response_of(verdict)
     try:
         response = yield from inner()
-        for name, value in with_limit_headers(list(response.items()), verdict.headers):
+        headers = merged(response.status_code, list(response.items()), verdict.headers)
+        for name in NAMES:
+            del response[name]
+        for name, value in headers:
             response[name] = value
     except GeneratorExit:
         raise
     except BaseException as error:
-        yield from verdict.fail() if isinstance(error, Exception) else verdict.end(is_whole=False)
+        yield from verdict.fail() if isinstance(error, Exception) else verdict.end()
         raise
     verdict.start(head.method, response.status_code, list(response.items()))
     if isinstance(response, StreamingHttpResponse) and verdict.is_open and not verdict.is_completed_by(b""):
         watch(onceward, response, verdict)
     else:
-        yield from verdict.end(is_whole=True)
+        yield from verdict.end()
     return response
 
 

@@ -7,11 +7,11 @@ function gets FastAPI's request.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
-from fastapi import FastAPI, Request, Response, params
+from fastapi import FastAPI, Request, Response, params, routing
 from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect
 
@@ -21,7 +21,9 @@ from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
 from ._middleware.attempt import Attempt
+from ._middleware.buckets import Buckets
 from ._middleware.fingerprint import BODY_IS_GONE
+from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Keeper
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
@@ -33,6 +35,8 @@ __all__ = ["Routes"]
 
 # The scope has the request's `_Hooks` under this name.
 _HOOKS = "onceward.hooks"
+# The dependency of a limit has its `Limiter` under this name.
+_LIMITER = "_onceward_limiter"
 
 
 class Routes:
@@ -49,7 +53,8 @@ class Routes:
         """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
         if app.middleware_stack is not None:
             raise RuntimeError("install must be called before the application starts")
-        app.user_middleware.append(Middleware(_Hooked, key_headers=self._key_headers, with_receipts=self._with_receipts))
+        hooked = Middleware(_Hooked, routes=app.routes, key_headers=self._key_headers, with_receipts=self._with_receipts)
+        app.user_middleware.append(hooked)
         app.add_exception_handler(_Answered, _respond)
 
     def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
@@ -59,11 +64,9 @@ class Routes:
         """
         options, dependencies = _resolved({"limit": limit, **options})
         limiter = Limiter.of(self._onceward._nodes, options)
-        limiter.warn_of_shared_rates()
 
         async def depend(hooks: _Hooks, scope: Scope) -> Any:
-            endpoint = scope["endpoint"]
-            route = f"{endpoint.__module__}.{getattr(endpoint, '__name__', '')} {getattr(scope.get('route'), 'path', '')}"
+            route = _scope_of(scope["endpoint"], scope.get("route"))
             verdict = await self._run(limiter.admit(request_of(scope), scope.get(ATTEMPT), route))
             if isinstance(verdict, Reply):
                 raise _Answered(verdict)
@@ -71,10 +74,13 @@ class Routes:
             if verdict.cost is not None:
                 hooks.expose(scope, COST, verdict.cost)
             if verdict.is_open:
+                hooks.next_receive = with_late_disconnect(hooks.next_receive, verdict)
                 hooks.next_send = await hooks.stack.enter_async_context(leased(self._onceward, verdict, scope, hooks.next_send))
             return verdict.cost
 
-        return _dependency(depend, dependencies)
+        dependency = _dependency(depend, dependencies)
+        vars(dependency)[_LIMITER] = limiter
+        return dependency
 
     def idempotent(self, *, account: Any, **options: Any) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.Idempotency`. Its value is the `Attempt`, or `None` without a key."""
@@ -118,6 +124,25 @@ class Routes:
         finally:
             if attempt := request.scope.get(ATTEMPT):
                 await self._run(attempt._end_work())
+
+
+def _scope_of(endpoint: Any, route: object) -> str:
+    return f"{endpoint.__module__}.{getattr(endpoint, '__name__', '')} {getattr(route, 'path', '')}"
+
+
+def _check_buckets(routes: Sequence[Any]) -> None:
+    buckets = Buckets()
+    # A FastAPI without this function copies the routes of an included router.
+    for route in getattr(routing, "iter_route_contexts", iter)(routes):
+        for limiter in _limiters_of(getattr(route, "dependant", None)):
+            buckets.claim(limiter, _scope_of(route.endpoint, route), limiter)
+
+
+def _limiters_of(dependant: Any) -> Iterator[Limiter]:
+    for used in getattr(dependant, "dependencies", ()):
+        if isinstance(limiter := getattr(used.call, _LIMITER, None), Limiter):
+            yield limiter
+        yield from _limiters_of(used)
 
 
 def _check_one_session(dependant: Any, database: params.Depends) -> None:
@@ -175,7 +200,8 @@ class _Hooks:
 
 
 class _Hooked:
-    def __init__(self, app: App, key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
+    def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
+        _check_buckets(routes)
         self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -15,18 +15,21 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from flask import Response, current_app, request, signals
+from flask.views import http_method_funcs
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
+from ._middleware.buckets import keep_apart, limiters_of, stacked
 from ._middleware.environ import checked, expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
 from ._middleware.flask_teardown import Waiting, can_wait, response_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.limit_headers import merged
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
-from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from ._middleware.rate_limit import Limiter, LimitOptions
 from ._multipart import Body, form_parts, read_up_to
 
 if TYPE_CHECKING:
@@ -43,13 +46,16 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
     run = checked(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
-    limiter.warn_of_shared_rates()
+    checked_endpoints: set[str] = set()
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
+        if (endpoint := request.endpoint or "") not in checked_endpoints:
+            _check_methods(endpoint)
+            checked_endpoints.add(endpoint)
         if limiter.has_leases:
             expose_cost(environ)
-        verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), request.endpoint or ""))
+        verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), endpoint))
         if isinstance(verdict, Reply):
             return response_of(verdict)
         try:
@@ -58,17 +64,29 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
             run(verdict.fail())
             raise
         headers = list(response.headers)
-        response.headers.extend(with_limit_headers(headers, verdict.headers)[len(headers) :])
+        with_limit = merged(response.status_code, headers, verdict.headers)
+        if with_limit[: len(headers)] == headers:
+            response.headers.extend(with_limit[len(headers) :])
+        else:
+            response.headers.clear()
+            response.headers.extend(with_limit)
         verdict.start(request.method, response.status_code, headers)
         if response.is_streamed and verdict.is_open and not verdict.is_completed_by(b""):
             response.response = WatchedBody(_Encoded(response), verdict, run)
             # Nobody closes a response that an `after_request` function drops.
-            weakref.finalize(response.response, lambda: verdict.is_open and onceward._nodes.start(verdict.end(is_whole=False)))
+            weakref.finalize(response.response, lambda: verdict.is_open and onceward._nodes.start(verdict.end()))
         else:
-            run(verdict.end(is_whole=True))
+            run(verdict.end())
         return response
 
-    return _decorator(around)
+    return lambda view: stacked(limiter, _decorator(around)(view))
+
+
+def _check_methods(endpoint: str) -> None:
+    """The methods of a class have the same endpoint, which their decorators don't know."""
+    view = current_app.view_functions.get(endpoint)
+    methods = [getattr(getattr(view, "view_class", None), name, None) for name in ("dispatch_request", *http_method_funcs)]
+    keep_apart((limiter for one in (view, *methods) for limiter in limiters_of(one)), endpoint)
 
 
 def idempotent(

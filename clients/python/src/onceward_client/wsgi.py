@@ -13,12 +13,14 @@ from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody
 from ._middleware.attempt import Attempt
+from ._middleware.buckets import check_middleware
 from ._middleware.cors import Layer, layers
 from ._middleware.environ import VIEW_STATUS, checked, expose, expose_cost, request_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.limit_headers import merged
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.options import adapted, blocking
-from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from ._middleware.rate_limit import Limiter, LimitOptions
 from ._multipart import read_up_to
 
 if TYPE_CHECKING:
@@ -40,6 +42,7 @@ class RateLimit:
         self.app = app
         self._run = checked(onceward)._connections.run
         self._limiter = Limiter.of(onceward._nodes, adapted({"limit": limit, **options}, blocking), _cors_layer(app))
+        check_middleware(self._limiter, app)
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
         if self._limiter.has_leases:
@@ -49,14 +52,14 @@ class RateLimit:
             return _send_reply(start_response, verdict)
 
         def start_with_headers(status: str, headers: Headers, exc_info: Any = None) -> Callable[[bytes], object]:
-            write = start_response(status, with_limit_headers(headers, verdict.headers), exc_info)
+            write = start_response(status, merged(int(status[:3]), headers, verdict.headers), exc_info)
             if not verdict.is_open:
                 return write
             verdict.start(environ["REQUEST_METHOD"], int(status[:3]), headers)
 
             def write_watched(chunk: bytes) -> object:
                 if verdict.is_completed_by(chunk):
-                    self._run(verdict.end(is_whole=True))
+                    self._run(verdict.end())
                 return write(chunk)
 
             return write_watched
@@ -64,10 +67,11 @@ class RateLimit:
         if not verdict.is_open:
             return self.app(environ, start_with_headers)
         try:
-            return WatchedBody(self.app(environ, start_with_headers), verdict, self._run)
+            body = self.app(environ, start_with_headers)
         except BaseException:
             self._run(verdict.fail())
             raise
+        return WatchedBody(body, verdict, self._run) if verdict.is_open else body
 
 
 class Idempotency:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 
 from . import Json, Reply, problem
 from .policies import Bucket, Name, Policies
@@ -32,7 +33,11 @@ class Limits:
         self._bans: dict[Name, int] = {}
 
     def check(self, body: Json) -> Reply:
-        return self._beside_shadows(body, self._check)
+        status, answer = self._beside_shadows(body, self._check)
+        for item, result in zip(body["checks"], answer.get("results", ()), strict=False):
+            if self._bucket(item).fails_closed:
+                result["on_unavailable"] = "deny"
+        return status, answer
 
     def lease(self, body: Json, settles: bool) -> Reply:
         return self._beside_shadows(body, lambda part: self._lease(part, settles))
@@ -59,6 +64,8 @@ class Limits:
     def _check(self, body: Json) -> Reply:
         request_id, has_lease, costs = body.get("request_id"), "lease_ms" in body, Counter[Name]()
         items = [(self._bucket(item), has_lease and item.get("reserve", True)) for item in body["checks"]]
+        if request_id is None and any(bucket.algorithm == "calendar" for bucket, _ in items):
+            request_id = body.get("retry_id")
         for (bucket, _), item in zip(items, body["checks"], strict=True):
             costs[bucket.name] += item.get("cost", 1)
         known = {one.name: found for one, is_leased in items if (found := self._admitted[one.name].get((request_id, is_leased)))}
@@ -152,6 +159,8 @@ class Limits:
         told = ["limit", "remaining", "reset_after_ms", *(("plan", "used", "reserved", "debt") if tells_more else ())]
         result = {name: usage[name] for name in told if usage[name] is not None}
         result |= {"policy": bucket.name[0], "key": bucket.name[1], "allowed": True, "retry_after_ms": 0}
+        if kind == "quota" and bucket.limit is not None and not bucket.is_exempt:
+            result["period"] = _this_month()
         if cost is None or bucket.is_exempt:
             return result
         if bucket.name in self._bans:
@@ -165,6 +174,12 @@ class Limits:
             if tells_more:
                 result["denied_by"] = "reservations" if cost <= bucket.limit - usage["used"] else "usage"
         return result
+
+
+def _this_month() -> Json:
+    """It stands for the period of every quota, although none is ever renewed here."""
+    start = datetime.now(timezone.utc).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    return {"start": start.isoformat(), "end": (start + timedelta(days=31)).replace(day=1).isoformat()}
 
 
 def _banned(ban_ms: int) -> Json:

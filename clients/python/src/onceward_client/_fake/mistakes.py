@@ -27,6 +27,8 @@ def rules_of(policies: Policies, apps: Container[str], call: list[str], body: Js
             yield 1 <= len(body["checks"]) <= 16, "a check has 1 to 16 limits"
             yield not has_lease or "request_id" in body, "a lease needs a request_id"
             yield 1 <= _length(body.get("request_id", "-")) <= 64, "a request_id has 1 to 64 bytes"
+            yield 1 <= _length(body.get("retry_id", "-")) <= 64, "a retry_id has 1 to 64 bytes"
+            yield not {"request_id", "retry_id"} <= body.keys(), "a check has a request_id or a retry_id, not both"
             yield _is_within(body.get("lease_ms"), 100, 86_400_000), "a lease is 100 ms to a day"
             for item in body["checks"]:
                 yield from _of_item(policies.specs.get(item.get("policy")), item)

@@ -12,24 +12,26 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .._calls import Steps
-from .._leases import Cost, Lease
+from .._charges import Charge
+from .._leases import Cost
 from .messages import Headers, Request
 
 #: Under this name, a handler finds the cost of its request.
 COST = "onceward_cost"
 #: Under this name, it finds the attempt of its idempotency key.
 ATTEMPT = "onceward"
+#: Under this name, the layers of a request share its `Handling`.
+HANDLING = "onceward.handling"
 
 
-class RequestCost(Cost):
-    """All middleware of a request shares it."""
+@dataclass(slots=True)
+class Handling:
+    """What the layers further inside tell the limits of a request."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        #: Whether middleware has answered instead of the handler.
-        self._is_waived = False
-        #: The task of a handler that goes on although its request is cancelled.
-        self._task: asyncio.Future[Any] | None = None
+    #: Whether middleware keeps the request from its handler.
+    is_waived: bool = False
+    #: The task of a handler that goes on although its request is cancelled.
+    task: asyncio.Future[Any] | None = None
 
 
 def state_of(request: Request) -> MutableMapping[str, Any]:
@@ -45,70 +47,105 @@ def note_exception(state: MutableMapping[str, Any]) -> None:
         attempt._note_exception()
 
 
-def waive(request: Request) -> None:
-    """Notes that the request never reaches its handler, so that the estimates of limits further outside come back."""
-    if cost := state_of(request).get(COST):
-        cost._is_waived = True
+def waive(request: Request, is_waived: bool = True) -> None:
+    """Notes that the request never reaches its handler, so that limits further outside give back quotas and estimates."""
+    if handling := _shared_by_layers(request).get(HANDLING):
+        handling.is_waived = is_waived
+
+
+def handling_of(request: Request) -> Handling:
+    """For a request that a limit has just admitted. A sub-request finds the object of its parent."""
+    handling: Handling = _shared_by_layers(request).setdefault(HANDLING, Handling())
+    handling.is_waived = False
+    return handling
+
+
+def _shared_by_layers(request: Request) -> MutableMapping[str, Any]:
+    """Also ASGI or WSGI middleware around Django sees this."""
+    state = state_of(request)
+    return state if state is request.raw else state.get("scope") or state.get("environ") or state
 
 
 @dataclass(slots=True)
 class Admission:
-    #: Only a limit with leases has the first five.
-    cost: RequestCost | None = None
+    #: Only a limit with leases has the first four.
+    cost: Cost | None = None
     reserves: Collection[str] = ()
     slots: Collection[str] = ()
     counts: Collection[int] | None = None
     timeout: float = 0.0
     #: The headers for the handler's response.
     headers: Headers = field(default_factory=list)
-    #: It is `None` if there is nothing to settle, or no longer.
-    lease: Lease | None = None
+    #: It is `None` if there is nothing to settle or refund, or no longer.
+    charge: Charge | None = None
+    #: An admission with a charge has one.
+    handling: Handling | None = None
     #: By status, the steps that clear the key.
     resets: Mapping[int, Callable[[], Steps[None]]] | None = None
     _status: int | None = None
     _bytes_left: int | None = None
+    _has_sent_bytes: bool = False
 
     @property
     def is_open(self) -> bool:
         """Whether anything waits for the end of the response."""
-        return self.lease is not None or self.resets is not None
+        return self.charge is not None or self.resets is not None
+
+    @property
+    def needs_body(self) -> bool:
+        """Whether anything waits for the end of a handler's response. A quota without a lease needs only its head."""
+        return self.resets is not None or (self.charge is not None and self.charge.lease is not None)
+
+    @property
+    def lacks_cost(self) -> bool:
+        """Whether the response has begun, and a reservation still waits for its cost."""
+        is_waiting = self.charge is not None and self._status is not None
+        return is_waiting and self.cost is not None and not all(map(self.cost._is_set, self.reserves))
+
+    @property
+    def _is_waived(self) -> bool:
+        return self.handling is not None and self.handling.is_waived
 
     def start(self, method: str, status: int, headers: Headers) -> None:
         self._status = status
+        if not (self.needs_body or self._is_waived):
+            self.charge = None
         length = next((value for name, value in headers if name.lower() == "content-length"), "")
         self._bytes_left = 0 if method == "HEAD" or status in (204, 304) else int(length) if length.isdecimal() else None
 
     def is_completed_by(self, chunk: bytes) -> bool:
         """Counts a chunk, and returns whether the client has the whole response with it."""
+        self._has_sent_bytes |= bool(chunk)
         if self._bytes_left is None:
             return False
         self._bytes_left -= len(chunk)
         return self._bytes_left <= 0
 
-    def end(self, is_whole: bool) -> Steps[None]:
-        """Settles the lease. A response that breaks off costs at least its estimate. Only the first call has an effect."""
-
-        def cost_of(policy: str, estimate: int) -> int:
-            # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
-            if policy in self.slots or (self.counts is not None and self._status not in (None, *self.counts)):
-                return 0
-            if self.cost is None or policy not in self.reserves:
-                return estimate
-            cost = self.cost._settle(policy, estimate)
-            return 0 if self.cost._is_waived else cost if is_whole else max(cost, estimate)
-
-        lease, self.lease = self.lease, None
-        if lease is not None:
-            yield from lease.settle(cost_of, self.timeout)
+    def end(self) -> Steps[None]:
+        """Settles or refunds the charge, and clears the key. Only the first call has an effect."""
+        charge, self.charge = self.charge, None
+        if charge is not None:
+            yield from charge.settle(self._cost_of, self.timeout, self._is_waived)
         resets, self.resets = self.resets, None
         if resets and self._status and self._status in resets:
             yield from resets[self._status]()
 
-    def fail(self) -> Steps[None]:
+    def _cost_of(self, policy: str, estimate: int) -> int:
+        # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
+        status = self._status
+        if policy in self.slots or (self.counts is not None and status not in (None, *self.counts)):
+            return 0
+        if self.cost is None or policy not in self.reserves:
+            return estimate
+        has_failed = self.counts is None and status not in (None, 101) and status not in range(200, 300)
+        cost = self.cost._settle(policy, 0 if has_failed else estimate)
+        return 0 if self._is_waived else cost
+
+    def fail(self, has_sent_head: bool = False) -> Steps[None]:
         """Ends a request whose handler has raised an exception. The server answers 500, unless the response has begun."""
-        has_begun = self._status is not None
-        self._status = self._status or 500
-        return self.end(is_whole=not has_begun)
+        if not (has_sent_head or self._has_sent_bytes):
+            self._status = 500
+        return self.end()
 
 
 class WatchedBody:
@@ -121,16 +158,16 @@ class WatchedBody:
         try:
             for chunk in self._chunks:
                 if self._admission.is_completed_by(chunk):
-                    self._run(self._admission.end(is_whole=True))
+                    self._run(self._admission.end())
                 yield chunk
         except Exception:
             self._run(self._admission.fail())
             raise
-        self._run(self._admission.end(is_whole=True))
+        self._run(self._admission.end())
 
     def close(self) -> None:
         try:
             if close := getattr(self._chunks, "close", None):
                 close()
         finally:
-            self._run(self._admission.end(is_whole=False))
+            self._run(self._admission.end())

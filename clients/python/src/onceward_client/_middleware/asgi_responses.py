@@ -11,15 +11,17 @@ from .._attempts import BODY_BYTES_MAX
 from .._client import AsyncOnceward
 from .._commits import Commits
 from .._connections import log
-from .admission import ATTEMPT, COST, Admission
+from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_cleanup import Sequel, check_cleanup
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
 from .idempotency import Keeper
+from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
 
 _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
 _BODIES = ("http.response.body", "websocket.http.response.body")
+_LIMIT_HEADERS = {name.encode() for name in NAMES}
 
 # An event loop keeps only weak references to its tasks.
 _tasks: set[asyncio.Task[None]] = set()
@@ -32,13 +34,14 @@ def checked(onceward: AsyncOnceward) -> AsyncOnceward:
 
 
 def with_headers(send: Send, of_limit: Headers) -> Send:
-    """Adds the headers of a limit to the response. Those of a limit further inside count more."""
+    """Adds the headers of a limit to the response."""
 
     def send_with_headers(message: Message) -> Awaitable[None]:
         if message["type"] in _HEADS:
             headers = list(message.get("headers") or ())
             for name, _ in headers:
-                if name.lower() == b"ratelimit-limit":
+                if name.lower() in _LIMIT_HEADERS:
+                    headers = raw(merged(message.get("status", 101), text(headers), of_limit))
                     break
             else:
                 headers += raw(of_limit)
@@ -67,20 +70,21 @@ async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, se
                 # The server refuses the handshake with this status.
                 admission.start("GET", 403, [])
         if is_last and admission.is_open:
-            await run(admission.end(is_whole=True))
+            await run(admission.end())
         await send(message)
 
-    remove_bypasses(scope)
+    if admission.needs_body:
+        remove_bypasses(scope)
     try:
         yield send_watched
     except Exception:
-        await run(admission.fail())
+        await run(admission.fail(has_head))
         raise
     finally:
-        if (task := admission.cost and admission.cost._task) and not task.done():
-            task.add_done_callback(lambda _: onceward._nodes.start(admission.end(is_whole=False)))
+        if (task := admission.handling and admission.handling.task) and not task.done():
+            task.add_done_callback(lambda _: onceward._nodes.start(admission.end()))
         else:
-            await run(admission.end(is_whole=False))
+            await run(admission.end())
 
 
 @asynccontextmanager
@@ -124,8 +128,8 @@ async def to_its_end(handling: Coroutine[Any, Any, None], scope: Scope) -> None:
         await asyncio.shield(task)
     except asyncio.CancelledError:
         task.add_done_callback(_log_failure)
-        if cost := scope.get(COST):
-            cost._task = task
+        if shared := scope.get(HANDLING):
+            shared.task = task
         raise
 
 

@@ -8,20 +8,26 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from .._calls import Steps, problem_of, retry_after
 from .._clock import monotonic
 from .._connections import log
 from .._errors import Refused
-from .._limits import results_of
-from .._nodes import Call, Nodes
+from .._heard import heard_of
+from .._limits import Check, results_of
+from .._nodes import Nodes
 from .._probes import is_known_silent, is_outage, watch
 from .._transport.exchange import Answer
 from .._transport.failures import LOSSES, Cause, NoAnswer
 
 # How often a check is sent to each URL.
 ROUNDS_MAX = 3
+# A policy waits this long for an election by default, and a node gives up at 80 % of the timeout. So a check that a node has held
+# for nearly as long gets another round within this time. A node without a majority answers at once.
+ELECTION_MAX = 2.0
+HELD_SHARE = 0.75
 # A check that is this much older than the timeouts of all nodes is not sent any more.
 QUEUED_MAX = 10.0
 # The same complaint is logged once in this time.
@@ -35,10 +41,7 @@ REFUSED_MAX = 1_000
 
 
 class Undecided(Exception):
-    """No node has decided."""
-
-    def __init__(self, is_outage: bool) -> None:
-        self.is_outage = is_outage
+    """No node has decided, and the request must not pass."""
 
 
 @dataclass
@@ -49,6 +52,10 @@ class _Failures:
     #: Whether each try was lost on its way, so that another connection may work.
     are_losses: bool = True
     is_pause_asked: bool = False
+    #: Whether a node has waited for its shard until the timeout, or has lost its leader during the check.
+    may_be_election: bool = False
+    #: The answer of a policy that denies without a quorum.
+    denial: Answer | None = None
 
 
 class _Refusals:
@@ -61,35 +68,47 @@ class _Refusals:
 
 
 class Checker:
-    def __init__(self, nodes: Nodes, timeout: float, fail_open: bool) -> None:
-        self._nodes, self._timeout, self._fail_open = nodes, timeout, fail_open
-        self._refused: dict[bytes | None, _Refusals] = {}
+    def __init__(self, nodes: Nodes, timeout: float, fail_open: bool | None, policies: Sequence[str]) -> None:
+        self._nodes, self._timeout, self._fail_open, self._policies = nodes, timeout, fail_open, policies
+        self._refused: dict[bytes, _Refusals] = {}
         self._logged_at: dict[str, float] = {}
 
-    def ask(self, call: Call, has_lease: bool) -> Steps[Answer]:
-        """Returns an answer with results, or raises `Undecided`."""
+    def ask(self, call: Check, has_lease: bool) -> Steps[Answer | None]:
+        """Returns a node's answer, or `None` if the request passes unchecked. Otherwise it raises `Undecided`."""
         nodes, now = self._nodes, monotonic()
-        refusals = self._refused.get(call.content)
+        refusals = self._refused.get(call.question)
         if refusals is not None and now < refusals.holds_until:
             return refusals.answer
-        for _ in range(ROUNDS_MAX):
+        for rounds_left in reversed(range(ROUNDS_MAX)):
             outcome = yield from self._ask_each(call)
             if isinstance(outcome, Answer):
-                return outcome if outcome.status_code >= 500 else self._decided(call, outcome, None if has_lease else now)
+                return self._decided(call, outcome, None if has_lease else now)
+            if outcome.may_be_election and rounds_left and monotonic() - now < ELECTION_MAX:
+                continue
+            if outcome.denial is not None:
+                return outcome.denial
             reasons = "; ".join(outcome.reasons)
             if outcome.are_losses and (yield from is_outage(nodes.all, nodes.start, now)):
-                effect = "pass unchecked" if self._fail_open else "get 503"
+                passes = self._fails_open()
+                effect = "pass unchecked" if passes else "get 503"
                 self._complain(logging.WARNING, f"no node answers about a limit, so requests {effect}", reasons)
-                raise Undecided(is_outage=True)
+                if passes:
+                    return None
+                raise Undecided
             if outcome.is_pause_asked or not outcome.are_losses:
                 break
         self._complain(logging.WARNING, "no node decides about a limit, so requests get 503", reasons)
-        raise Undecided(is_outage=False)
+        raise Undecided
 
-    def _ask_each(self, call: Call) -> Steps[Answer | _Failures]:
+    def _fails_open(self) -> bool:
+        if self._fail_open is not None:
+            return self._fail_open
+        return not any(heard_of(self._nodes.cluster, policy).fails_closed for policy in self._policies)
+
+    def _ask_each(self, call: Check) -> Steps[Answer | _Failures]:
         """Asks each URL at most once."""
         nodes, now = self._nodes, monotonic()
-        failures, denial = _Failures(), None
+        failures = _Failures()
         reasons = failures.reasons
         for index in nodes.order(call, now):
             node = nodes.all[index]
@@ -99,6 +118,7 @@ class Checker:
                 continue
             try:
                 expires_at = now + self._timeout * len(nodes.all) + QUEUED_MAX
+                sent_at = monotonic()
                 outcome = yield from nodes.try_node(index, call, self._timeout, expires_at)
             except Exception as error:
                 reasons.append(f"{node.name}: {error!r}")
@@ -107,18 +127,21 @@ class Checker:
             if isinstance(outcome, NoAnswer):
                 reasons.append(outcome.reason)
                 failures.are_losses &= outcome.cause in LOSSES
-            elif outcome.status_code < 500:
+                continue
+            if outcome.status_code < 500:
                 return outcome
-            elif results_of(outcome):
-                # A policy that denies without a quorum. Another node may still reach one.
-                denial = outcome
+            was_held = monotonic() - sent_at >= HELD_SHARE * self._timeout
+            failures.may_be_election |= outcome.is_from_node and (was_held or (outcome.status_code == 504 and bool(call.id)))
+            if results_of(outcome):
+                # Another node may still reach a quorum.
+                failures.denial = outcome
             else:
                 reasons.append(f"{node.name}: status {outcome.status_code}, {problem_of(outcome).get('detail', 'no detail')}")
                 failures.are_losses &= not outcome.is_from_node
                 failures.is_pause_asked |= retry_after(outcome) > 0
-        return denial or failures
+        return failures
 
-    def _decided(self, call: Call, answer: Answer, asked_at: float | None) -> Answer:
+    def _decided(self, call: Check, answer: Answer, asked_at: float | None) -> Answer:
         results = results_of(answer)
         if not results:
             # A limit that can never be checked must not let everything pass.
@@ -130,15 +153,15 @@ class Checker:
             waits_ms = [one["retry_after_ms"] for one in results if not one["allowed"]]
             self._count_refusal(call, answer, math.inf if None in waits_ms else asked_at + max(waits_ms, default=0) / 1000)
         elif self._refused:
-            self._refused.pop(call.content, None)
+            self._refused.pop(call.question, None)
         return answer
 
-    def _count_refusal(self, call: Call, answer: Answer, wait_ends_at: float) -> None:
-        now, refusals = monotonic(), self._refused.get(call.content)
+    def _count_refusal(self, call: Check, answer: Answer, wait_ends_at: float) -> None:
+        now, refusals = monotonic(), self._refused.get(call.question)
         if refusals is None or now - refusals.first_at > REFUSALS_WITHIN:
             if len(self._refused) >= REFUSED_MAX:
                 self._refused = {}
-            refusals = self._refused[call.content] = _Refusals(now, answer)
+            refusals = self._refused[call.question] = _Refusals(now, answer)
         refusals.count += 1
         if refusals.count >= REFUSALS_MIN:
             refusals.answer, refusals.holds_until = answer, min(now + REFUSE_FOR, wait_ends_at)

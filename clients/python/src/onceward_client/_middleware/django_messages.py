@@ -6,7 +6,7 @@ import asyncio
 import io
 import json
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Any
@@ -20,6 +20,7 @@ from .._calls import Steps
 from .._client import AsyncOnceward, Onceward
 from .._multipart import Body, form_parts, read_up_to
 from .admission import Admission, WatchedBody
+from .hang_ups import with_late_cancellation
 from .messages import Reply, Request
 
 # A multipart body without a field has only its closing boundary, of up to 70 characters.
@@ -116,14 +117,17 @@ def watch(onceward: Onceward | AsyncOnceward, response: Any, admission: Admissio
     def abandon() -> None:
         # Any thread may call this, and the event loop may be closed by then.
         if admission.is_open:
-            start, steps = onceward._nodes.start, admission.end(is_whole=False)
+            start, steps = onceward._nodes.start, admission.end()
             with suppress(RuntimeError):
                 _ = loop.call_soon_threadsafe(start, steps) if loop else start(steps)
 
     chunks = response.streaming_content
     body: WatchedBody | _WatchedAsyncBody
     if loop is not None:
-        body = _WatchedAsyncBody(chunks if response.is_async else _in_thread(chunks), admission, run, abandon)
+        chunks = chunks if response.is_async else _in_thread(chunks)
+        if admission.reserves:
+            chunks = with_late_cancellation(_closing(chunks, getattr(response, "_iterator", None)), admission)
+        body = _WatchedAsyncBody(chunks, admission, run, abandon)
     elif response.is_async:
         body = _WatchedAsyncBody(chunks, admission, lambda steps: asyncio.to_thread(run, steps), abandon)
     else:
@@ -149,13 +153,24 @@ class _WatchedAsyncBody:
         try:
             async for chunk in self._chunks:
                 if self._admission.is_completed_by(chunk):
-                    await self._run(self._admission.end(is_whole=True))
+                    await self._run(self._admission.end())
                 yield chunk
-            await self._run(self._admission.end(is_whole=True))
         finally:
-            await self._run(self._admission.end(is_whole=False))
+            await self._run(self._admission.end())
 
 
 async def _in_thread(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
     while (chunk := await sync_to_async(lambda: next(chunks, None))()) is not None:
         yield chunk
+
+
+async def _closing(chunks: AsyncIterator[bytes], source: object) -> AsyncGenerator[bytes, None]:
+    """The view's generator may set the cost in its clean-up, and Django would close it only after the settlement."""
+    try:
+        async for chunk in chunks:
+            yield chunk
+    finally:
+        if isinstance(source, AsyncGenerator):
+            await source.aclose()
+        elif isinstance(source, Generator):
+            await sync_to_async(source.close)()

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from .._client import Onceward
-from .admission import ATTEMPT, COST, RequestCost
+from .._leases import Cost
+from .admission import ATTEMPT, COST
 from .messages import Request
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def expose(environ: WSGIEnvironment, name: str, value: object) -> None:
 
 
 def expose_cost(environ: WSGIEnvironment) -> None:
-    expose(environ, COST, environ.get(COST) or RequestCost())
+    expose(environ, COST, environ.get(COST) or Cost())
 
 
 def checked(onceward: Onceward) -> Onceward:

@@ -139,18 +139,20 @@ class Keeper:
 
     def claim(self, request: Request) -> Steps[Claim | Reply | None]:
         """Returns `None` for a request that the middleware leaves alone, or to a layer further outside."""
+        # Until this layer lets the request go on, whatever ends it costs no quota: a reply, an error or a hang-up.
+        waive(request)
         claim = yield from self._claim(request)
-        return (yield from self._instead(request, claim)) if isinstance(claim, Reply) else claim
+        if claim is None:
+            waive(request, False)
+        return (yield from cors.readable(claim, request, self.layer)) if isinstance(claim, Reply) else claim
 
     def begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         """`body` may be cut off once it is larger than `max_body_bytes`."""
         attempt = yield from self._begin(claim, body)
-        return (yield from self._instead(claim.request, attempt)) if isinstance(attempt, Reply) else attempt
-
-    def _instead(self, request: Request, reply: Reply) -> Steps[Reply]:
-        """The request gets this reply, and never reaches its handler."""
-        waive(request)
-        return cors.readable(reply, request, self.layer)
+        if isinstance(attempt, Reply):
+            return (yield from cors.readable(attempt, claim.request, self.layer))
+        waive(claim.request, False)
+        return attempt
 
     def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
         outer, key = state_of(request).get(ATTEMPT), request.headers.get(self.key_header.lower())

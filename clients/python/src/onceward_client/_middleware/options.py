@@ -38,29 +38,31 @@ def limits_of(option: object) -> list[str]:
         if not parts and not _POLICY.fullmatch(text):
             raise ValueError(f"{LIMIT_ADVICE}; {text!r} is no name, which has 1 to 63 of the characters a-z, 0-9, _, . and -")
         for part in parts:
-            if mistake := _mistake_in_rate(part):
-                raise ValueError(f"{LIMIT_ADVICE}; {text!r} {mistake}")
+            try:
+                rate_name(part)
+            except ValueError as mistake:
+                raise ValueError(f"{LIMIT_ADVICE}; {text!r} {mistake}") from None
         names += parts or [text]
     return names
 
 
-def _mistake_in_rate(text: str) -> str | None:
-    """Reads a rate as a node does."""
+def rate_name(text: str) -> str:
+    """Reads a rate as a node does. The spellings that share a bucket there get the same name."""
     found = _RATE.fullmatch(text.lower())
     amount, every, word = found.groups() if found else ("", "", "")
     period = next((period for words, period in _PERIODS.items() if re.fullmatch(words, word)), None)
     if period is None or not amount.strip("."):
-        return "is no rate: write it like 2/s, 100/min, 1000 per day or 5000/15min"
+        raise ValueError("is no rate: write it like 2/s, 100/min, 1000 per day or 5000/15min")
     if word == "m" and text.endswith("M"):
-        return "has the unit M, which can mean two things: write min or month"
+        raise ValueError("has the unit M, which can mean two things: write min or month")
     if re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", amount):
-        return "has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h"
+        raise ValueError("has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h")
     tokens = Fraction(amount)
     units = int(every or 1) * tokens.denominator * period[0]
     window_ms = units * period[1]
     if units >= 1 << 32 or window_ms > 365 * _DAY_MS or not 0 < tokens.numerator <= window_ms * 1_000_000:
-        return "is out of bounds: a rate is 1/365d to 1000000000/s, and its window at most 365d"
-    return None
+        raise ValueError("is out of bounds: a rate is 1/365d to 1000000000/s, and its window at most 365d")
+    return f"{tokens.numerator}/{units}x{period[1]}ms"
 
 
 #: The parameters of the functions that take more than the request.

@@ -11,21 +11,22 @@ from inspect import isawaitable
 from typing import Any, TypedDict
 
 from .._calls import Steps, Unavailable, Work
+from .._charges import Charge
 from .._connections import log
 from .._errors import Refused
-from .._leases import COST_MAX, Lease, check_length
-from .._limits import Decision, Fields, Limit, check_call_of, decision_of, is_rate, limit_headers, results_of
+from .._leases import COST_MAX, Cost, check_length
+from .._limits import Check, Decision, Fields, decision_of, is_rate, limit_headers, results_of
 from .._multipart import digest
 from .._nodes import Call, Nodes
 from .._plain_json import plain_json
 from .._warnings import Warnings
 from . import cors
 from .addresses import address_key
-from .admission import COST, Admission, RequestCost, state_of, waive
+from .admission import COST, Admission, handling_of, state_of, waive
 from .attempt import Attempt
 from .checker import Checker, Undecided
-from .messages import Headers, Reply, Request, name_of, too_many, unavailable
-from .options import LIMIT_ADVICE, check_flag, check_function, check_names, check_statuses, is_number, limits_of
+from .messages import Reply, Request, name_of, too_many, unavailable
+from .options import LIMIT_ADVICE, check_flag, check_function, check_names, check_statuses, is_number, limits_of, rate_name
 
 # The longest key of a bucket. A longer one is replaced by its hash.
 KEY_BYTES_MAX = 512
@@ -34,10 +35,6 @@ RENEW_MAX = 3_600.0
 LEASE_DEFAULT = 30.0
 CHECKS_MAX = 16
 
-SHARED_RATES = (
-    "the limit %s of a route names rates beside a stored policy, so its rates share their buckets with other routes; "
-    'give the policy a decorator or dependency of its own, or say with scope="" that you mean this'
-)
 SCOPED_ADDRESSES = (
     "with scope=%r, the keys of the limit %s are no addresses, so no exempt address or range of its policies matches; "
     "leave out scope, and give each app its own policy"
@@ -63,7 +60,7 @@ class LimitOptions(TypedDict, total=False):
     cost: int | Callable[[Any], Any]
     when: Callable[[Any], Any]
     scope: str
-    fail_open: bool
+    fail_open: bool | None
     timeout: float
     plan: str | Callable[[Any], Any]
     slots: str | Sequence[str]
@@ -74,7 +71,7 @@ class LimitOptions(TypedDict, total=False):
     refusal: Callable[[Any, Decision], Any]
 
 
-@dataclass
+@dataclass(eq=False)
 class Limiter:
     nodes: Nodes
     #: The CORS layer that the middleware's own responses would miss.
@@ -84,7 +81,7 @@ class Limiter:
     cost: int | Callable[[Any], Any] = 1
     when: Callable[[Any], Any] | None = None
     scope: str | None = None
-    fail_open: bool = True
+    fail_open: bool | None = None
     timeout: float = 1.0
     plan: str | Callable[[Any], Any] | None = None
     slots: str | Sequence[str] = ()
@@ -106,14 +103,9 @@ class Limiter:
         self._check_policies()
         self._check_functions()
         self._check_options()
-        self._checker, self._warnings = Checker(self.nodes, self.timeout, self.fail_open), Warnings()
-        if self.scope and self.key is None and not self._has_only_rates:
+        self._checker, self._warnings = Checker(self.nodes, self.timeout, self.fail_open, self._stored), Warnings()
+        if self.scope and self.key is None and self._stored:
             log.warning(SCOPED_ADDRESSES, self.scope, self._names)
-
-    def warn_of_shared_rates(self) -> None:
-        """For the limit of a route, whose rates would have their own buckets without a stored policy."""
-        if self.scope is None and any(map(is_rate, self._names)) and not self._has_only_rates:
-            log.warning(SHARED_RATES, self._names)
 
     def _check_policies(self) -> None:
         if not isinstance(self.reserve, Mapping) or not all(callable(it) or _is_cost(it, 1) for it in self.reserve.values()):
@@ -127,8 +119,10 @@ class Limiter:
             raise ValueError(f"limit, slots and reserve may name up to {CHECKS_MAX} policies, and each of them once")
         if any(map(is_rate, self._slots)):
             raise ValueError("slots must name policies with the algorithm concurrency, not rates")
-        self._has_only_rates = all(map(is_rate, names))
-        if self.plan is not None and self._has_only_rates:
+        self._stored = [name for name in names if not is_rate(name)]
+        #: The inline rates as they are written, by the names that tell their buckets apart.
+        self.rates = {rate_name(name): name for name in names if is_rate(name)}
+        if self.plan is not None and not self._stored:
             raise ValueError("plan needs a stored policy, because a rate has no plans")
 
     def _check_functions(self) -> None:
@@ -169,9 +163,9 @@ class Limiter:
         """An admission must be ended. A refusal frees the key of `attempt`. `route` is the default scope of rates."""
         admission = Admission()
         if self.has_leases:
-            cost = state_of(request).setdefault(COST, RequestCost())
+            cost = state_of(request).setdefault(COST, Cost())
             cost._policies.update(self.reserve)
-            admission = Admission(cost, self.reserve, self._slots, self.counts, self.timeout)
+            admission = Admission(cost, self.reserve, self._slots, self.counts)
         if self.when is not None and not (yield from _value(self.when, request)):
             return admission
         if request.method == "OPTIONS" and (preflight := (yield from cors.preflight(request, self.layer))):
@@ -180,6 +174,8 @@ class Limiter:
         limits = yield from self._limits(request, route, admission)
         verdict = (yield from self._decide(limits, admission)) if limits else None
         if verdict is None:
+            if admission.charge is not None:
+                admission.handling, admission.timeout = handling_of(request), self.timeout
             return admission
         waive(request)
         if attempt is not None:
@@ -199,43 +195,43 @@ class Limiter:
         if not costs:
             return []
         chosen = None if self.key is None else (yield from _value(self.key, request))
-        key = self._bucket(request, chosen, route)
-        # Anybody could clear the count of an address by logging in to an account of their own.
-        if self.resets:
-            admission.resets = dict.fromkeys(self.resets, partial(self._reset, key if name_of(chosen, "key") else None))
+        if (name := name_of(chosen, "key")) is None:
+            name = address_key(request.client)
+            if not request.client:
+                self._warnings.once(NO_ADDRESS)
+        # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
+        key = _bucket(self.scope, name)
+        key_of_rates = _bucket(route, name) if route and self.scope is None else key
         plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
         limits = []
         for policy, amount, reserve in costs:
             if amount is None:
                 raise TypeError("the function for a cost or an estimate must return a whole number, not None")
-            limits.append((policy, key, amount, None if plan is None or is_rate(policy) else plan, reserve))
+            if policy in self._stored:
+                limits.append((policy, key, amount, plan, reserve))
+            else:
+                limits.append((policy, key_of_rates, amount, None, reserve))
+        # Anybody could clear the count of an address by logging in to an account of their own.
+        if self.resets:
+            admission.resets = dict.fromkeys(self.resets, partial(self._reset, limits if name_of(chosen, "key") else None))
         return limits
-
-    def _bucket(self, request: Request, chosen: object, route: str) -> str:
-        if (key := name_of(chosen, "key")) is None:
-            key = address_key(request.client)
-            if not request.client:
-                self._warnings.once(NO_ADDRESS)
-        # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked
-        # for.
-        if scope := route if self.scope is None and self._has_only_rates else self.scope:
-            key = f"{scope}:{key}"
-        if key.isascii() and len(key) <= KEY_BYTES_MAX:
-            return key
-        encoded = key.encode(errors="backslashreplace")
-        return digest([encoded]) if len(encoded) > KEY_BYTES_MAX else encoded.decode()
 
     def _decide(self, limits: list[Fields], admission: Admission) -> Steps[Decision | Reply | None]:
         """Returns `None` if the request may pass."""
+        lease = (self.lease or LEASE_DEFAULT) if self.has_leases and any(reserve for *_, reserve in limits) else None
         try:
-            if self.has_leases and any(reserve for *_, reserve in limits):
-                lease = admission.lease = Lease(self.nodes, [Limit(*limit) for limit in limits], self.lease or LEASE_DEFAULT)
-                answer = yield from lease.take(self._checker.ask(lease.call, has_lease=True), RENEW_MAX)
+            if lease is None and not self._stored:
+                answer = yield from self._checker.ask(Check(self.nodes, limits), has_lease=False)
             else:
-                answer = yield from self._checker.ask(check_call_of(limits), has_lease=False)
-        except Undecided as undecided:
+                charge = Charge(self.nodes, limits, lease)
+                answer = yield from charge.take(self._checker.ask(charge.call, lease is not None), RENEW_MAX)
+                if charge.is_open:
+                    admission.charge = charge
+        except Undecided:
+            return NOT_CHECKED
+        if answer is None:
             admission.resets = None
-            return None if undecided.is_outage and self.fail_open else NOT_CHECKED
+            return None
         if not (results := results_of(answer)):
             return NEVER_CHECKED
         if answer.status_code >= 500:
@@ -246,12 +242,12 @@ class Limiter:
         admission.headers = limit_headers(answer)
         return None
 
-    def _reset(self, key: str | None) -> Steps[None]:
+    def _reset(self, limits: list[Fields] | None) -> Steps[None]:
         """If this fails, the key only keeps its count."""
-        if key is None:
+        if limits is None:
             self._warnings.once(NOT_RESET)
             return
-        for policy in self._policies:
+        for policy, key, *_ in limits:
             call = Call("POST", "/v1/limits/reset", {"rate" if is_rate(policy) else "policy": policy, "key": key})
             try:
                 if (answer := (yield from self.nodes.ask(call, self.timeout))).status_code != 204:
@@ -270,12 +266,12 @@ class Limiter:
         return replace(reply, headers=list(headers.items()))
 
 
-def with_limit_headers(headers: Headers, of_limit: Headers) -> Headers:
-    """The headers of a limit further inside count more."""
-    for name, _ in headers:
-        if name.lower() == "ratelimit-limit":
-            return headers
-    return headers + of_limit
+def _bucket(scope: str | None, name: str) -> str:
+    key = f"{scope}:{name}" if scope else name
+    if key.isascii() and len(key) <= KEY_BYTES_MAX:
+        return key
+    encoded = key.encode(errors="backslashreplace")
+    return digest([encoded]) if len(encoded) > KEY_BYTES_MAX else encoded.decode()
 
 
 def _value(function: Callable[..., Any], *arguments: Any) -> Steps[Any]:
