@@ -1270,7 +1270,8 @@ var Batch = class {
    * @param {Answer} answer
    */
   #take(entry, answer2) {
-    const [{ call: call2 }, { results }] = [entry, answer2.json];
+    const { call: call2 } = entry;
+    const { results } = answer2.json;
     if (results) this.#nodes.policies.note(results);
     if (call2.isFinal(answer2.status)) return this.#queue.settle(entry, answer2);
     if (call2.isTurnedAway(answer2.status) && !results) entry.turnedAwayAt = call2.tries;
@@ -1673,6 +1674,8 @@ var Call = class {
   contentType;
   /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
   checkId;
+  /** Whether any of its limits is a stored policy. */
+  namesPolicy = false;
   /**
    * @param {string} method
    * @param {string} path
@@ -2776,9 +2779,9 @@ function checkCall(limits, requestId, leaseMs) {
   return call("check", items, requestId, leaseMs);
 }
 __name(checkCall, "checkCall");
-var newCheckId = /* @__PURE__ */ __name(() => `${import_node_crypto2.webcrypto.randomUUID()}.${Date.now().toString(36)}`, "newCheckId");
-function withRetryId(call2, limits) {
-  if (limits.every(({ policy }) => isRate(String(policy)))) return call2;
+var newCheckId = /* @__PURE__ */ __name(() => `${import_node_crypto2.webcrypto.randomUUID()}.${Date.now() % 1e9}`, "newCheckId");
+function withRetryId(call2) {
+  if (!call2.namesPolicy) return call2;
   call2.checkId = newCheckId();
   call2.body = `${call2.body.slice(0, -1)},"retry_id":"${call2.checkId}"}`;
   return call2;
@@ -2804,13 +2807,17 @@ __name(leaseCall, "leaseCall");
 function call(operation, checks, requestId, leaseMs) {
   const about = `${checks[0]?.policy}
 ${checks[0]?.key}`;
+  let rates = 0;
   for (const check of checks) {
     check.key = asName(check.key);
     if (!isRate(String(check.policy))) continue;
     check.rate = check.policy;
     check.policy = void 0;
+    rates++;
   }
-  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  made.namesPolicy = rates < checks.length;
+  return made;
 }
 __name(call, "call");
 function decide(answer2) {
@@ -2898,8 +2905,9 @@ ${key}`), "callOf");
 }
 __name(refundOf, "refundOf");
 async function checkOrRefund(nodes, limits) {
-  const [copies, { closings }] = [limits.map((limit) => ({ ...limit })), nodes];
-  const call2 = withRetryId(checkCall(copies), copies);
+  const { closings } = nodes;
+  const copies = limits.map((limit) => ({ ...limit }));
+  const call2 = withRetryId(checkCall(copies));
   let outcome;
   try {
     return outcome = await nodes.askCheck(call2);
@@ -4371,7 +4379,8 @@ function claimRates(nodes, { policies, reserves, scope, resets }, maker) {
 }
 __name(claimRates, "claimRates");
 function isMadeAgain({ origin: earlier, resets, isFresh }, { origin, ...second }) {
-  const isReloaded = !isFresh && origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
+  const isEdited = origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
+  const isReloaded = !isFresh && (isEdited || origin.isEval);
   const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
   return isReloaded || isSameCall && resets === second.resets;
 }
@@ -4387,7 +4396,8 @@ function originOfCall(maker) {
   Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   const fileOf = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
   const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
-  return { file: fileOf(frames[0]), version: frames[0]?.getScriptHash?.() || void 0, line: lines[0] ?? "", stack: lines.join() };
+  const [caller] = frames;
+  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
 }
 __name(originOfCall, "originOfCall");
 
@@ -4428,13 +4438,14 @@ var Limiter = class {
    */
   async admit(request, address) {
     this.#onUse();
-    const [nodes, { closings }] = [this.#nodes, this.#nodes];
+    const nodes = this.#nodes;
+    const { closings } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve: reserve2 }) => reserve2) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : void 0;
     const call2 = lease?.call ?? checkCall(limits);
-    const outcome = await (lease ? nodes.check(call2, this.#terms) : this.#check(call2, limits));
+    const outcome = await (lease ? nodes.check(call2, this.#terms) : this.#check(call2));
     lease?.begin(outcome, RENEW_MAX_MS2);
     admission.lease = lease;
     const refund = refundOf(nodes, limits, { call: call2, outcome, closings });
@@ -4501,14 +4512,14 @@ var Limiter = class {
   }
   /**
    * @param {Call} call It has no id yet, so equal checks have equal bodies.
-   * @param {Limit[]} limits
    * @returns {Promise<Answer | Undecided>}
    */
-  async #check(call2, limits) {
-    const [{ body }, now] = [call2, performance.now()];
+  async #check(call2) {
+    const { body } = call2;
+    const now = performance.now();
     const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(withRetryId(call2, limits), this.#terms);
+    const outcome = await this.#nodes.check(withRetryId(call2), this.#terms);
     this.#refusals.note(body, now, outcome instanceof Answer ? outcome : void 0);
     return outcome;
   }

@@ -27,16 +27,15 @@ export function checkCall(limits, requestId, leaseMs) {
 }
 
 /** @returns {string} It includes the time, because the restored snapshots of a process may draw the same random numbers. */
-export const newCheckId = () => `${crypto.randomUUID()}.${Date.now().toString(36)}`;
+export const newCheckId = () => `${crypto.randomUUID()}.${Date.now() % 1e9}`;
 
 /**
  * Gives a check that names a stored policy an id, so that its retries charge a quota once. Nodes ignore it for rates.
  * @param {Call} call
- * @param {Limit[]} limits
  * @returns {Call}
  */
-export function withRetryId(call, limits) {
-  if (limits.every(({ policy }) => isRate(String(policy)))) return call;
+export function withRetryId(call) {
+  if (!call.namesPolicy) return call;
   call.checkId = newCheckId();
   call.body = `${call.body.slice(0, -1)},"retry_id":"${call.checkId}"}`;
   return call;
@@ -80,13 +79,17 @@ export function leaseCall(limits, requestId, extensionMs) {
  */
 function call(operation, checks, requestId, leaseMs) {
   const about = `${checks[0]?.policy}\n${checks[0]?.key}`;
+  let rates = 0;
   for (const check of checks) {
     check.key = asName(check.key);
     if (!isRate(String(check.policy))) continue;
     check.rate = check.policy;
     check.policy = undefined;
+    rates++;
   }
-  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  made.namesPolicy = rates < checks.length;
+  return made;
 }
 
 /**

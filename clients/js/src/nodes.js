@@ -46,6 +46,8 @@ export class Call {
   contentType;
   /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
   checkId;
+  /** Whether any of its limits is a stored policy. */
+  namesPolicy = false;
 
   /**
    * @param {string} method

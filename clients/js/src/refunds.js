@@ -48,8 +48,9 @@ export function refundOf(nodes, limits, { call, outcome, closings }) {
  * @returns {Promise<Answer>}
  */
 export async function checkOrRefund(nodes, limits) {
-  const [copies, { closings }] = [limits.map((limit) => ({ ...limit })), nodes];
-  const call = withRetryId(checkCall(copies), copies);
+  const { closings } = nodes;
+  const copies = limits.map((limit) => ({ ...limit }));
+  const call = withRetryId(checkCall(copies));
   /** @type {Answer | undefined} */
   let outcome;
   try {

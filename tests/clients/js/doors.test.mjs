@@ -134,4 +134,5 @@ test("a module is reloaded, with or without an edit", async (t) => {
     await import(`${file}?${version}`);
   }
   assert.throws(() => forFetch.rateLimit(onceward, "5/hour", { key }), /route\.mjs:4.*scope/);
+  new Function("rateLimit", 'rateLimit(onceward, "5/hour", { key: String })')(forFetch.rateLimit);
 });

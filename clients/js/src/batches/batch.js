@@ -120,7 +120,8 @@ export class Batch {
    * @param {Answer} answer
    */
   #take(entry, answer) {
-    const [{ call }, { results }] = [entry, answer.json];
+    const { call } = entry;
+    const { results } = answer.json;
     if (results) this.#nodes.policies.note(results);
     if (call.isFinal(answer.status)) return this.#queue.settle(entry, answer);
     // With results, a policy denies without a quorum. Its shard may still apply the check, and another node may reach it.

@@ -13,7 +13,7 @@ import { isRate, nameOfRate } from "../rates.js";
 
 /**
  * The place that has made a limiter. `version` is the hash of its file, which only Node.js and Workers tell.
- * @typedef {{ file: string, version?: string, line: string, stack: string }} Origin
+ * @typedef {{ file: string, version?: string, isEval: boolean, line: string, stack: string }} Origin
  */
 
 /**
@@ -67,7 +67,9 @@ export function claimRates(nodes, { policies, reserves, scope, resets }, maker) 
  * @returns {boolean}
  */
 function isMadeAgain({ origin: earlier, resets, isFresh }, { origin, ...second }) {
-  const isReloaded = !isFresh && origin.file === earlier.file && (origin.version === undefined || origin.version !== earlier.version);
+  const isEdited = origin.file === earlier.file && (origin.version === undefined || origin.version !== earlier.version);
+  // Next.js reloads a module of a bundle with `eval`, under another name.
+  const isReloaded = !isFresh && (isEdited || origin.isEval);
   // A function of the application that makes the limiters of several routes is called from several places in one go.
   const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
   return isReloaded || (isSameCall && resets === second.resets);
@@ -94,5 +96,6 @@ function originOfCall(maker) {
   /** @type {(frame?: NodeJS.CallSite) => string} */
   const fileOf = (frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0];
   const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
-  return { file: fileOf(frames[0]), version: frames[0]?.getScriptHash?.() || undefined, line: lines[0] ?? "", stack: lines.join() };
+  const [caller] = frames;
+  return { file: fileOf(caller), version: caller?.getScriptHash?.() || undefined, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
 }

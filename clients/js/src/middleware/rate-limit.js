@@ -62,13 +62,14 @@ export class Limiter {
    */
   async admit(request, address) {
     this.#onUse();
-    const [nodes, { closings }] = [this.#nodes, this.#nodes];
+    const nodes = this.#nodes;
+    const { closings } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
     const call = lease?.call ?? checkCall(limits);
-    const outcome = await (lease ? nodes.check(call, this.#terms) : this.#check(call, limits));
+    const outcome = await (lease ? nodes.check(call, this.#terms) : this.#check(call));
     lease?.begin(outcome, RENEW_MAX_MS);
     admission.lease = lease;
     const refund = refundOf(nodes, limits, { call, outcome, closings });
@@ -142,14 +143,14 @@ export class Limiter {
 
   /**
    * @param {Call} call It has no id yet, so equal checks have equal bodies.
-   * @param {Limit[]} limits
    * @returns {Promise<Answer | Undecided>}
    */
-  async #check(call, limits) {
-    const [{ body }, now] = [call, performance.now()];
+  async #check(call) {
+    const { body } = call;
+    const now = performance.now();
     const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(withRetryId(call, limits), this.#terms);
+    const outcome = await this.#nodes.check(withRetryId(call), this.#terms);
     this.#refusals.note(body, now, outcome instanceof Answer ? outcome : undefined);
     return outcome;
   }
