@@ -101,7 +101,14 @@ fn reset(path: &str) {
 }
 
 fn policy(body: &[u8]) {
-    let Some(spec) = accepted(policies::parse(&PolicyName::parse("api").expect("a name"), body)) else { return };
+    let Some(spec) = accepted(policies::parse(
+        &PolicyName::parse("api").expect("a name"),
+        body,
+        None,
+        onceward_core::format::Format::NEWEST,
+    )) else {
+        return;
+    };
     assert!((TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&spec.timeout_ms));
     assert_limit(spec.kind.algorithm(), spec.rate, spec.burst);
     assert!(spec.exempt.patterns().len() <= EXEMPT_MAX);

@@ -90,13 +90,13 @@ pub(crate) async fn deleted_generations(
 }
 
 /// Returns the warning for a new policy that has the name of a deleted one.
-pub async fn reused_name_warning(app: &App, name: &PolicyName, deadline: Instant) -> Option<String> {
-    let last = deleted_generations(app, name, deadline).await.ok()?.pop()?;
-    Some(format!(
+pub async fn reused_name_warning(app: &App, name: &PolicyName, deadline: Instant) -> Result<Option<String>, Problem> {
+    let Some(last) = deleted_generations(app, name, deadline).await?.pop() else { return Ok(None) };
+    Ok(Some(format!(
         "this policy starts empty; the counts, credits, periods and assigned plans of the deleted one come back with \
          `onceward policy restore {name}`, until {}",
         last.restorable_until
-    ))
+    )))
 }
 
 pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {

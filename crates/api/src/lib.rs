@@ -11,6 +11,7 @@ pub(crate) mod capabilities;
 pub mod cluster;
 mod date;
 pub mod deleted_policies;
+pub mod hazards;
 pub mod health;
 pub mod idempotency;
 pub mod instant;

@@ -10,7 +10,7 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
+    format::{Capability, Format},
     limits::{
         Escrow, FieldError, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyKind, PolicyName,
         PolicySpec, UNLIMITED,
@@ -35,6 +35,7 @@ use utoipa::ToSchema;
 use crate::{
     App,
     capabilities::{require_cluster_format, require_plans_capability},
+    hazards::{self, Force},
     policy_warnings,
     preconditions::{self, Precondition, etag_header},
 };
@@ -66,7 +67,8 @@ pub struct PolicyBody {
     /// Only for a calendar: operational endpoints get `limit.credits.low` when a key has fewer credits than this.
     #[schema(value_type = u64, minimum = 0, maximum = 1_000_000_000_000_u64, required = false)]
     notify_below: Field<u64>,
-    /// Only for a calendar: each key's count is kept for this many periods after its own has ended. Default: 0.
+    /// Only for a calendar: each key's count is kept for this many periods after its own has ended. Default:
+    /// thirteen months, or what the policy keeps already if that is more. With an overage, it can't be 0.
     #[schema(value_type = u64, minimum = 0, maximum = 1000, required = false)]
     keep_periods: Field<u64>,
     /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or
@@ -84,7 +86,7 @@ pub struct PolicyBody {
     /// concurrency): every request gets 503 (fail closed).
     #[schema(value_type = String, required = false)]
     on_unavailable: Field<String>,
-    /// How long a check waits for the shard before `on_unavailable` decides. Default: 250.
+    /// How long a check waits for the shard before `on_unavailable` decides. Default: 2000, which outlasts an election.
     #[schema(value_type = u64, minimum = 10, maximum = 2000, required = false)]
     timeout_ms: Field<u64>,
     /// Keys that are always allowed and never counted. A trailing `*` matches any suffix, and a range like `10.0.0.0/8`
@@ -201,8 +203,13 @@ pub const NO_RATE: &str = "none";
 const ALGORITHMS: &str = "\"token_bucket\", \"sliding_window\", \"calendar\" or \"concurrency\"";
 const AMOUNT: &str = "a whole number from 1 to 1000000000000";
 
-/// Parses and validates the body of a request that writes the policy `name`.
-pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
+/// Parses and validates the body of a request that writes the policy `name`, in place of `stored`.
+pub fn parse(
+    name: &PolicyName,
+    body: &[u8],
+    stored: Option<&PolicySpec>,
+    format: Format,
+) -> Result<PolicySpec, Problem> {
     let mut validator = Validator::default();
     let body: PolicyBody = read_object(body, &mut validator)?;
     let path = |name: &'static str| move || name.to_owned();
@@ -242,7 +249,19 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
         ban_ms: validator.optional(body.ban_ms, path("ban_ms"), "a whole number of milliseconds"),
         overage: validator.optional(body.overage, path("overage"), Overage::WHAT).map(|it| it.0),
     };
-    validator.finish(Some(draft))?.validate().map_err(Problem::invalid_fields)
+    let keeps_by_default = draft.keep_periods.is_none() && format.supports(Capability::Billing);
+    let mut spec = validator.finish(Some(draft))?.validate().map_err(Problem::invalid_fields)?;
+    if let PolicyKind::Quota(calendar) = &mut spec.kind {
+        let billing = &mut calendar.billing;
+        if keeps_by_default {
+            billing.keep_periods =
+                calendar.unit.periods_kept_by_default().max(stored.map_or(0, PolicySpec::keep_periods));
+        } else if billing.keep_periods == 0 && billing.has_overage() && format.supports(Capability::Billing) {
+            let message = "can't be 0 with an overage, which could not be invoiced; leave it out".to_owned();
+            return Err(Problem::invalid_fields(vec![FieldError { field: "keep_periods".to_owned(), message }]));
+        }
+    }
+    Ok(spec)
 }
 
 fn parse_exemptions(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
@@ -446,7 +465,8 @@ pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
         notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
         notify_below: Some(billing.notify_below).filter(|credits| *credits > 0),
-        keep_periods: Some(billing.keep_periods).filter(|periods| *periods > 0),
+        // An earlier release may have stored 0 with an overage. Without the field, the response can be sent back.
+        keep_periods: calendar.map(|_| billing.keep_periods).filter(|periods| *periods > 0 || !billing.has_overage()),
         overage: own.overage,
         plans: by_name(&spec.plans, &billing.overage_of_plans),
         on_unavailable: match spec.on_unavailable {
@@ -485,7 +505,10 @@ pub(crate) fn shard_numbers(shards: &[ShardId]) -> Vec<u16> {
 /// the length or the algorithm changes, everything that still counts is treated as taken at that moment.
 #[utoipa::path(
     put, path = "/v1/policies/{policy}", tag = "policies", request_body = PolicyBody,
-    params(("policy" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}")),
+    params(
+        ("policy" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}"),
+        ("force" = Option<bool>, Query, description = "true: store it despite its hazards"),
+    ),
     responses(
         (status = 200, description = "replaced", body = PolicyAnswerBody),
         (status = 201, description = "created", body = PolicyAnswerBody),
@@ -494,7 +517,7 @@ pub(crate) fn shard_numbers(shards: &[ShardId]) -> Vec<u16> {
             body = PolicyAnswerBody
         ),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: a calendar that keeps periods can't change its algorithm"),
+        (status = 409, description = "conflict: the write has a hazard, or changes the algorithm of a calendar that keeps periods"),
         (status = 412, description = "precondition_failed: If-Match or If-None-Match doesn't hold"),
         (
             status = 413,
@@ -509,11 +532,15 @@ pub async fn put_policy(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
     Precondition(condition): Precondition,
+    force: Force,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let name = parse_policy_name(&policy)?;
-    let spec = parse(&name, &body)?;
-    let (status, stored) = store_policy(&app, name, spec, condition, deadline).await?;
+    // Bad input gets its error also while the stored policy can't be read.
+    parse(&name, &body, None, app.service.format())?;
+    let before = app.service.policy(name.clone(), deadline).await?;
+    let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
+    let (status, stored) = store_policy(&app, name, (before.as_ref(), spec), condition, force, deadline).await?;
     Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response())
 }
 
@@ -541,22 +568,33 @@ pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), P
     Ok(())
 }
 
-/// Stores a policy. The returned status code tells whether it is new, and whether all shards have it yet.
+/// Stores a policy in place of `before`. The returned status code tells whether it is new, and whether all shards have it yet.
 pub async fn store_policy(
     app: &App,
     name: PolicyName,
-    mut spec: PolicySpec,
+    (before, mut spec): (Option<&Policy>, PolicySpec),
     condition: Option<WriteCondition>,
+    Force(is_forced): Force,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     adapt_to_cluster_format(app, &mut spec)?;
-    let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
+    let after = unstored_policy(name, spec);
+    if !is_forced {
+        hazards::refuse(hazards::of_policy_write(app, before, &after, deadline).await?)?;
+    }
+    let write = app.service.put_policy(after.name.clone(), after.spec, condition, deadline).await?;
     let is_new = matches!(write, PutPolicyOutcome::Stored { created: true, .. });
     let (status, mut body) = put_outcome_response(app, write).await?;
     if is_new {
-        body.warnings.extend(crate::deleted_policies::reused_name_warning(app, &name, deadline).await);
+        let reused = crate::deleted_policies::reused_name_warning(app, &after.name, deadline).await;
+        body.warnings.extend(reused.unwrap_or_default());
     }
     Ok((status, body))
+}
+
+/// Returns a policy that is not stored yet, and so has no revision.
+pub fn unstored_policy(name: PolicyName, spec: PolicySpec) -> Policy {
+    Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() }
 }
 
 pub(crate) async fn put_outcome_response(

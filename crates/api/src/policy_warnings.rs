@@ -31,7 +31,9 @@ pub async fn all_warnings(app: &App, policy: &Policy) -> Vec<String> {
     let here = app.service.local_gates();
     let gates: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let mut warnings = spec_warnings(&policy.spec);
-    warnings.extend(gates.iter().flat_map(|gate| gate_warnings(app, gate, policy)));
+    for (errors, others) in gates.iter().map(|gate| gate_mismatches(app, gate, policy)) {
+        warnings.extend(errors.into_iter().chain(others));
+    }
     warnings.extend(unmatchable_key_warnings(&gates, policy));
     warnings.extend(denied_exemption_warning(app, policy).await);
     warnings.extend(unsubscribed_event_warnings(app, &policy.spec, None).await);
@@ -42,22 +44,11 @@ pub async fn all_warnings(app: &App, policy: &Policy) -> Vec<String> {
 /// Warns about keys that look like patterns but are matched literally, overrides that have no effect, and an overage
 /// that is forgotten before it can be billed.
 pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
-    let is_range = |key: &str| {
-        let address = key.split_once('/').and_then(|(address, _)| parse_range(address));
-        address.is_some_and(|address| address.addr().is_ipv4() || !key.ends_with("/64"))
-    };
     let overrides = spec.overrides.iter().filter_map(|(key, given)| {
-        let why = match AddressKeys::spelling_hint(key) {
-            Some(advice) => format!("holds only for the key with exactly this text: {advice}"),
-            None if key.contains('*') || is_range(key) => {
-                "holds only for the key with exactly this text: overrides have no patterns".to_owned()
-            }
-            None if *given != Override::Deny && spec.exempt.contains(key) => {
-                "has no effect, because the key is exempt; remove one of them".to_owned()
-            }
-            None => return None,
-        };
-        Some(format!("the override {:?} {why}", truncate_for_error(key)))
+        let is_exempt = *given != Override::Deny && spec.exempt.contains(key);
+        let why = "has no effect, because the key is exempt; remove one of them";
+        literal_override_warning(key)
+            .or_else(|| is_exempt.then(|| format!("the override {:?} {why}", truncate_for_error(key))))
     });
     let exempt = spec.exempt.patterns().iter().filter_map(|key| {
         let why = match (
@@ -89,6 +80,37 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
     overage.into_iter().chain(overrides).chain(exempt).take(FIELD_ERRORS_MAX).collect()
 }
 
+fn is_range(key: &str) -> bool {
+    let address = key.split_once('/').and_then(|(address, _)| parse_range(address));
+    address.is_some_and(|address| address.addr().is_ipv4() || !key.ends_with("/64"))
+}
+
+/// Warns if an override's key looks like a pattern, or like an address that gates and middleware spell otherwise.
+fn literal_override_warning(key: &str) -> Option<String> {
+    // A key with a slash and a star comes from the path of a route.
+    let is_pattern = (key.contains('*') && !key.contains('/')) || is_range(key);
+    let why =
+        AddressKeys::spelling_hint(key).or_else(|| is_pattern.then(|| "overrides have no patterns".to_owned()))?;
+    Some(format!("the override {:?} holds only for the key with exactly this text: {why}", truncate_for_error(key)))
+}
+
+/// Warns about the overrides that a change would leave without effect, so that their keys are not blocked or get
+/// another limit. Each argument has all gates and the policy.
+pub fn newly_idle_overrides(before: (&[&Gate], Option<&Policy>), (gates, policy): (&[&Gate], &Policy)) -> Vec<String> {
+    let name = policy.name.as_str();
+    let warning = |gates, key| unmatchable(gates, name, EnteredKey::Key(key)).or_else(|| literal_override_warning(key));
+    let was_idle =
+        |key| before.1.is_some_and(|it| it.spec.overrides.contains_key(key)) && warning(before.0, key).is_some();
+    policy
+        .spec
+        .overrides
+        .keys()
+        .map(String::as_str)
+        .filter(|key| !was_idle(*key))
+        .filter_map(|key| warning(gates, key))
+        .collect()
+}
+
 /// Returns this node's copies of the policies that a gate uses.
 pub fn policies_of_gate(app: &App, gate: &Gate) -> Vec<Policy> {
     let mut names: Vec<_> =
@@ -98,31 +120,37 @@ pub fn policies_of_gate(app: &App, gate: &Gate) -> Vec<Policy> {
     names.into_iter().filter_map(|name| app.service.cached_policy(name)).map(Arc::unwrap_or_clone).collect()
 }
 
-/// Warns about mismatches between a policy and the limits of a gate that use it.
-fn gate_warnings(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
+/// Returns the errors and the warnings about a policy and the limits of a gate that use it.
+pub(crate) fn gate_mismatches(app: &App, gate: &Gate, policy: &Policy) -> (Vec<String>, Vec<String>) {
     if !gate.spec.uses_policy(policy.name.as_str()) {
-        return Vec::new();
+        return Default::default();
     }
     // The first policy of each name is used. Put the new version first, because this node's copy may be older.
     let policies = [vec![policy.clone()], policies_of_gate(app, gate)].concat();
     let found = gate.spec.policy_mismatches(&policies, |name| name == policy.name.as_str());
     let errors = found.errors.into_iter().map(|error| format!("{} {}", error.field, error.message));
-    errors.chain(found.warnings).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())).collect()
+    let in_gate = |why| format!("in the gate {:?}, {why}", gate.name.as_str());
+    (errors.map(in_gate).collect(), found.warnings.into_iter().map(in_gate).collect())
 }
 
 /// Warns about exemptions and overrides whose keys no request at these gates can have.
 pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     let (name, spec) = (policy.name.as_str(), &policy.spec);
-    let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, EnteredKey::Exemption(key)));
-    let overrides = spec.overrides.keys().map(|key| ("override", key, EnteredKey::Key(key)));
-    let warnings = exempt.chain(overrides).filter_map(|(what, key, named)| {
-        Some(format!(
-            "the {what} {:?} of {name:?} {}",
-            truncate_for_error(key),
-            unmatched_key_warning(gates, name, named)?
-        ))
-    });
-    warnings.take(FIELD_ERRORS_MAX).collect()
+    let exempt = spec.exempt.patterns().iter().map(|key| EnteredKey::Exemption(key));
+    let overrides = spec.overrides.keys().map(|key| EnteredKey::Key(key));
+    exempt.chain(overrides).filter_map(|named| unmatchable(gates, name, named)).take(FIELD_ERRORS_MAX).collect()
+}
+
+fn unmatchable(gates: &[&Gate], policy: &str, named: EnteredKey<'_>) -> Option<String> {
+    let (what, key) = match named {
+        EnteredKey::Exemption(key) => ("exemption", key),
+        EnteredKey::Key(key) => ("override", key),
+    };
+    Some(format!(
+        "the {what} {:?} of {policy:?} {}",
+        truncate_for_error(key),
+        unmatched_key_warning(gates, policy, named)?
+    ))
 }
 
 /// Warns if the policy has recently denied an exempt address. That happens when middleware adds a scope to its keys,

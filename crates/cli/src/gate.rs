@@ -49,6 +49,9 @@ pub enum GateCommand {
         /// standard input.
         #[arg(default_value = "-")]
         file: PathBuf,
+        /// Stores it even if that probably loses events or bills wrongly.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         format: OutputFormat,
         #[command(flatten)]
@@ -194,9 +197,10 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
             let text = |response: &ApiResponse| Ok((render_gate(response)?, ExitCode::SUCCESS));
             reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
-        GateCommand::Put { name, file, format, target } => {
+        GateCommand::Put { name, file, force, format, target } => {
             let gate = input::read_document(&file, YamlNode::restore_unquoted_templates)?;
-            let api_request = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
+            let api_request =
+                ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).query("force", force).with_body(&gate)?;
             let response = target.client()?.send(&api_request).await?;
             format.print(&response, &render_gate(&response)?)?;
             Ok(ExitCode::SUCCESS)

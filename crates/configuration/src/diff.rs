@@ -58,6 +58,9 @@ pub struct DiffBody {
     /// Whether the changes delete what a section doesn't list. Default: false.
     #[schema(value_type = bool, required = false)]
     prune: Field<bool>,
+    /// Whether changes with hazards are allowed. Default: false.
+    #[schema(value_type = bool, required = false)]
+    force: Field<bool>,
     /// The entries in the files of each owner, like `{"billing": {"policies": ["tokens"]}}`. The empty name stands for
     /// files without an owner, which is the default for all.
     #[schema(value_type = Object, required = false)]
@@ -80,7 +83,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for SectionEntriesIn<T> {
     }
 }
 
-object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endpoints, prune, owners });
+object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endpoints, prune, force, owners });
 
 /// Checks a configuration, and lists the changes that would apply it. It changes nothing.
 ///
@@ -120,6 +123,7 @@ pub async fn diff_configuration(
 
     let mut reader = SectionReader { validator: Validator::default(), sections: Vec::new() };
     let body: DiffBody = read_object(&body, &mut reader.validator)?;
+    let forces = reader.validator.optional(body.force, || "force".to_owned(), "true or false").unwrap_or_default();
     let prunes = reader.validator.optional(body.prune, || "prune".to_owned(), "true or false").unwrap_or_default();
     let listed_policies = reader.parse_section(Section::Policies, body.policies);
     let listed_gates = reader.parse_section(Section::Gates, body.gates);
@@ -131,13 +135,13 @@ pub async fn diff_configuration(
     let deadline = || Instant::now() + timeout;
     let owners = reader.validator.optional(body.owners, || "owners".to_owned(), "an object");
     let owners = EntryOwners::load(&app, owners, &reader.sections, deadline()).await?;
-    let mut report = DiffReport::new(reader.validator, prunes, owners);
+    let mut report = DiffReport::new(reader.validator, prunes, forces, owners);
     let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
         let (stored, stored_gates) =
             (app.service.list_policies(deadline()).await?, app.service.list_gates(deadline()).await?);
         let policies = policies::compare(&mut report, &app, stored, listed_policies, deadline).await?;
-        gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies).await?;
+        gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies, deadline).await?;
         compared_policies = Some(policies);
     }
     if let Some(listed) = listed_types {

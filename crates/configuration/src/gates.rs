@@ -12,6 +12,7 @@ use onceward_gateway::{
 };
 use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::{
     fields::{changed_fields, comparable_json, secret_placeholder},
@@ -30,6 +31,7 @@ pub async fn compare(
     stored: &[Gate],
     listed: Option<SectionEntries<RawObject>>,
     policies: &PoliciesBeforeAndAfter,
+    deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
     let (mut steps, mut after) = (Vec::<GateChange>::new(), Vec::new());
     for gate in
@@ -64,7 +66,9 @@ pub async fn compare(
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, gates::warnings(&gate.spec));
-        report.warn(&at, gates::policies::untrusted_plan_warning(gateway, &gate.spec));
+        report.warn(&at, gates::hazards::of_spec(gateway, &gate.spec));
+        let hazards = gates::hazards::of_gate_write(gateway, before.map(|it| &it.spec), &gate, deadline()).await?;
+        report.record_hazards(&at, hazards);
         report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);
         report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields =
@@ -75,10 +79,10 @@ pub async fn compare(
     for policy in &policies.after {
         let name = policy.name.as_str();
         if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses_policy(name)) {
-            report.warn(
-                &Section::Policies.entry_path(name),
-                policy_warnings::unmatchable_key_warnings(&Vec::from_iter(&after), policy),
-            );
+            let (at, gates) = (Section::Policies.entry_path(name), Vec::from_iter(&after));
+            report.warn(&at, policy_warnings::unmatchable_key_warnings(&gates, policy));
+            let before = (&Vec::from_iter(stored)[..], policies.before.iter().find(|it| it.name == policy.name));
+            report.record_hazards(&at, policy_warnings::newly_idle_overrides(before, (&gates, policy)));
         }
     }
     report.check_capacity(

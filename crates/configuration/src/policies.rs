@@ -1,6 +1,6 @@
 //! Compares the `policies` section of a configuration, and works out which usage counts the changes would lose.
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_counts, policies, policy_warnings};
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, hazards, lost_counts, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
     limits::{Override, Policy, PolicyName, PolicySpec},
@@ -59,13 +59,15 @@ pub async fn compare(
     let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
         let at = SECTION.entry_path(&name);
-        let policy =
-            entry.map(|entry| report.ok_or_record_errors(&at, parse_entry(app, &name, &entry))).transpose()?.flatten();
+        let stored = before.iter().find(|stored| stored.name.as_str() == name);
+        let policy = entry
+            .map(|entry| report.ok_or_record_errors(&at, parse_entry(app, &name, stored, &entry)))
+            .transpose()?
+            .flatten();
         let Some(policy) = policy else {
             refused.push(name);
             continue;
         };
-        let stored = before.iter().find(|stored| stored.name == policy.name);
         let settings = |policy: &Policy| comparable_json(policies::policy_body(policy.clone(), &[]));
         let fields = stored.map(|stored| {
             let mut fields = changed_fields(&settings(stored), &settings(&policy));
@@ -78,10 +80,8 @@ pub async fn compare(
         report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { loses, ..change }));
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
         report.warn(&at, policy_warnings::denied_exemption_warning(app, &policy).await);
-        match stored {
-            Some(stored) => report.warn(&at, edit_warnings(app, stored, &policy.spec, deadline()).await?),
-            None => report.warn(&at, deleted_policies::reused_name_warning(app, &policy.name, deadline()).await),
-        }
+        report.warn(&at, stored.into_iter().flat_map(|stored| lifted_deny_warnings(&stored.spec, &policy.spec)));
+        report.record_hazards(&at, hazards::of_keys(app, stored, &policy, deadline()).await?);
         new += usize::from(stored.is_none());
         after.push(policy);
     }
@@ -104,35 +104,19 @@ pub async fn warn_of_unsubscribed_events(
     }
 }
 
-fn parse_entry(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
+fn parse_entry(app: &App, name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::parse_policy_name(name).map_err(entry_name_error)?;
-    let mut spec = policies::parse(&name, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
+    let json = check_size(entry.text(), POLICY_BODY_BYTES_MAX)?;
+    let mut spec = policies::parse(&name, json, stored.map(|stored| &stored.spec), app.service.format())?;
     policies::adapt_to_cluster_format(app, &mut spec)?;
-    Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
+    Ok(policies::unstored_policy(name, spec))
 }
 
-/// Returns warnings about a policy edit that removes a plan which keys are assigned to, or that stops denying a key.
-async fn edit_warnings(
-    app: &App,
-    before: &Policy,
-    after: &PolicySpec,
-    deadline: Instant,
-) -> Result<Vec<String>, Problem> {
-    let denied = before.spec.overrides.iter().filter(|(_, given)| **given == Override::Deny);
+/// Returns a warning for each key that a policy edit stops denying.
+fn lifted_deny_warnings(before: &PolicySpec, after: &PolicySpec) -> Vec<String> {
+    let denied = before.overrides.iter().filter(|(_, given)| **given == Override::Deny);
     let lifted = denied.filter(|(key, _)| after.overrides.get(*key) != Some(&Override::Deny));
-    let mut warnings: Vec<_> =
-        lifted.map(|(key, _)| format!("lifts the deny of the key {:?}", truncate_for_error(key))).collect();
-    let removed: Vec<_> = before.spec.plans.keys().filter(|plan| !after.plans.contains_key(*plan)).collect();
-    if removed.is_empty() {
-        return Ok(warnings);
-    }
-    let holdings = app.service.policy_data_summary(before.name.clone(), deadline).await?;
-    let fate = if after.denies_default { "are denied" } else { "get the default limit" };
-    for plan in removed.into_iter().filter(|plan| holdings.is_partial || holdings.plans.contains(*plan)) {
-        let have = if holdings.plans.contains(plan) { "have" } else { "may have" };
-        warnings.push(format!("removes the plan {plan:?}, which keys {have}; they {fate} then"));
-    }
-    Ok(warnings)
+    lifted.map(|(key, _)| format!("lifts the deny of the key {:?}", truncate_for_error(key))).collect()
 }
 
 /// Returns a description of the usage counts that a policy edit would lose. Such an edit is reported as an error unless

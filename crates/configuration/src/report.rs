@@ -136,6 +136,7 @@ pub struct DiffOut {
 
 pub struct DiffReport {
     pub prunes: bool,
+    forces: bool,
     pub owners: EntryOwners,
     /// All changes except the deletions that run last. Within a section, they are in the order in which to apply them.
     pub writes: Vec<Change>,
@@ -145,8 +146,16 @@ pub struct DiffReport {
 }
 
 impl DiffReport {
-    pub fn new(validator: Validator, prunes: bool, owners: EntryOwners) -> DiffReport {
-        DiffReport { prunes, owners, writes: Vec::new(), deletions: Vec::new(), warnings: Vec::new(), validator }
+    pub fn new(validator: Validator, prunes: bool, forces: bool, owners: EntryOwners) -> DiffReport {
+        DiffReport {
+            prunes,
+            forces,
+            owners,
+            writes: Vec::new(),
+            deletions: Vec::new(),
+            warnings: Vec::new(),
+            validator,
+        }
     }
 
     /// Records the deletion of an entry that is in the cluster but not in the configuration, unless it belongs to
@@ -161,8 +170,23 @@ impl DiffReport {
         self.validator.reject(if field.is_empty() { at.to_owned() } else { format!("{at}.{field}") }, message);
     }
 
+    /// Records the warnings that the entry at `at` doesn't have yet.
     pub fn warn(&mut self, at: &str, messages: impl IntoIterator<Item = String>) {
-        self.warnings.extend(messages.into_iter().map(|message| Warning { field: at.to_owned(), message }));
+        for message in messages {
+            if !self.warnings.iter().any(|known| known.field == at && known.message == message) {
+                self.warnings.push(Warning { field: at.to_owned(), message });
+            }
+        }
+    }
+
+    /// Records hazards as errors, or in a forced run as warnings.
+    pub fn record_hazards(&mut self, at: &str, hazards: Vec<String>) {
+        match self.forces {
+            true => self.warn(at, hazards),
+            false => {
+                hazards.iter().for_each(|why| self.record_error(at, "", format!("needs a run with --force: {why}")))
+            }
+        }
     }
 
     /// Returns the value of `outcome`, or records its validation errors for the entry at `at` and returns `None`. Only

@@ -158,6 +158,9 @@ pub enum Capability {
     HeldLapsedKeys,
     /// A read of a stored response can name the largest size that it takes.
     BoundedReplays,
+    /// A route can admit anonymous callers, and read the claims of `identify`. One without methods requires an
+    /// idempotency key only for POST and PATCH.
+    StatedCallers,
 }
 
 impl Capability {
@@ -227,7 +230,8 @@ impl Capability {
             Capability::AbandonedAttempts
             | Capability::ReleasedKeys
             | Capability::HeldLapsedKeys
-            | Capability::BoundedReplays => Format::NINE,
+            | Capability::BoundedReplays
+            | Capability::StatedCallers => Format::NINE,
         }
     }
 }

@@ -91,6 +91,8 @@ pub const UNKNOWN_CREDENTIALS_MAX: usize = 10_000;
 pub const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
 /// The largest response from an `identify` URL, which may be the customer's whole record.
 pub const IDENTITY_BYTES_MAX: usize = 64 << 10;
+/// The most bytes of JSON in the claims from `identify`, which a node caches for each API key.
+pub const CLAIMS_BYTES_MAX: usize = 1 << 10;
 
 /// The most bytes of a response that a gate reads after its client has disconnected. The longest LLM completions have a
 /// few MB of events.

@@ -5,8 +5,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use axum::http::{HeaderMap, HeaderName, header::FORWARDED};
 use onceward_dispatch::Cidr;
+use onceward_settings::{ForwardedHeader, HttpSettings};
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 pub fn is_trusted_proxy(trusted: &[Cidr], address: IpAddr) -> bool {
     let address = address.to_canonical();
@@ -14,28 +16,54 @@ pub fn is_trusted_proxy(trusted: &[Cidr], address: IpAddr) -> bool {
 }
 
 /// Returns the client address of a request that `peer` sent. Each proxy appends its caller's address on the right. So
-/// the forwarding headers are read from the right, and only as far as trusted proxies wrote them. The client may have
-/// forged the rest.
+/// the header is read from the right, and only as far as trusted proxies wrote it. The client may have forged the rest.
 ///
-/// Common proxies write either `Forwarded` or `X-Forwarded-For`, and pass the other one on unchanged. If the two
-/// disagree, either may be forged, so the proxy itself counts as the client.
-pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-    let peer = peer.to_canonical();
+/// Common proxies write either `Forwarded` or `X-Forwarded-For`, and pass the other one on as the client sent it. So
+/// only the one that the settings name counts.
+pub fn client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    let (peer, trusted) = (peer.to_canonical(), settings.trusted_proxies());
     if !is_trusted_proxy(trusted, peer) {
         return peer;
     }
-    let named = |header: HeaderName, read: fn(&str) -> Option<IpAddr>| {
-        headers.contains_key(&header).then(|| {
-            let values = headers.get_all(header).into_iter().rev();
-            let elements = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
-            let elements = elements.map(|element| element.trim_ascii()).filter(|element| !element.is_empty());
-            nearest_untrusted_address(trusted, peer, elements.map(|element| read(std::str::from_utf8(element).ok()?)))
-        })
+    let read = match settings.forwarded_header {
+        ForwardedHeader::XForwardedFor => parse_address,
+        ForwardedHeader::Forwarded => parse_forwarded_for,
     };
-    match (named(FORWARDED, parse_forwarded_for), named(X_FORWARDED_FOR, parse_address)) {
-        (Some(one), Some(other)) if one != other => peer,
-        (Some(client), _) | (None, Some(client)) => client,
-        (None, None) => peer,
+    let values = headers.get_all(believed_header(settings)).into_iter().rev();
+    let elements = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
+    let elements = elements.map(|element| element.trim_ascii()).filter(|element| !element.is_empty());
+    nearest_untrusted_address(trusted, peer, elements.map(|element| read(std::str::from_utf8(element).ok()?)))
+}
+
+/// Returns why [`client_address`] is probably the address of a proxy, which all of its clients would share.
+pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> Option<&'static str> {
+    let why = match &settings.trusted_proxies {
+        None if is_private(peer) => {
+            "a proxy has forwarded this request, so list it in the node's http.trusted_proxies, or set that to [] if \
+             there is none"
+        }
+        Some(trusted) if is_trusted_proxy(&trusted.0, peer) && !headers.contains_key(believed_header(settings)) => {
+            "its proxy doesn't write the header that the node's http.forwarded_header names"
+        }
+        _ => return None,
+    };
+    [X_FORWARDED_FOR, FORWARDED, X_REAL_IP].iter().any(|name| headers.contains_key(name)).then_some(why)
+}
+
+fn believed_header(settings: &HttpSettings) -> HeaderName {
+    match settings.forwarded_header {
+        ForwardedHeader::XForwardedFor => X_FORWARDED_FOR,
+        ForwardedHeader::Forwarded => FORWARDED,
+    }
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        // Clouds also use the shared range 100.64.0.0/10 for pods and load balancers.
+        IpAddr::V4(v4) => {
+            v4.is_private() || v4.is_loopback() || v4.is_link_local() || matches!(v4.octets(), [100, 64..128, ..])
+        }
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_loopback() || v6.is_unicast_link_local(),
     }
 }
 
@@ -97,6 +125,7 @@ pub fn client_network(client: IpAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderValue;
+    use onceward_settings::List;
     use proptest::prelude::*;
 
     use super::*;
@@ -104,7 +133,7 @@ mod tests {
     const PROXY: &str = "10.0.0.1";
 
     /// Returns the client address for the given headers, each written like `XFF 192.0.2.1`. Proxies in 10.0.0.0/8 are
-    /// trusted.
+    /// trusted, and write the header of the first line.
     fn client(peer: &str, lines: &[&str]) -> String {
         let mut headers = HeaderMap::new();
         for line in lines {
@@ -113,7 +142,27 @@ mod tests {
             headers.append(name, HeaderValue::from_str(value).expect("valid"));
         }
         let trusted = ["10.0.0.0/8", "2001:db8:1::/48"].map(|range| range.parse().expect("a range"));
-        client_address(&trusted, peer.parse().expect("an address"), &headers).to_string()
+        let mut settings = HttpSettings { trusted_proxies: Some(List(trusted.into())), ..HttpSettings::default() };
+        if lines.first().is_some_and(|line| line.starts_with("Forwarded")) {
+            settings.forwarded_header = ForwardedHeader::Forwarded;
+        }
+        client_address(&settings, peer.parse().expect("an address"), &headers).to_string()
+    }
+
+    #[test]
+    fn forwarded_request_is_doubted_only_from_a_private_peer_while_no_proxies_are_stated() {
+        let headers = HeaderMap::from_iter([(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.1"))]);
+        let (unset, none) = (
+            HttpSettings::default(),
+            HttpSettings { trusted_proxies: Some(List(Vec::new())), ..HttpSettings::default() },
+        );
+        let private = ["10.1.2.3", "172.16.0.1", "::ffff:192.168.0.1", "100.64.0.1", "127.0.0.1", "fd00::1", "::1"];
+        for peer in private.into_iter().chain(["192.0.2.9", "100.128.0.1", "2001:db8::1"]) {
+            let doubts =
+                |settings, headers| doubt_about_client_address(settings, peer.parse().expect(peer), headers).is_some();
+            assert_eq!(doubts(&unset, &headers), private.contains(&peer), "{peer}");
+            assert!(!doubts(&none, &headers), "{peer}");
+        }
     }
 
     #[test]
@@ -143,7 +192,8 @@ mod tests {
             (PROXY, &["Forwarded for=192.0.2.1;host=\"a;for=6.6.6.6\""], PROXY),
             (PROXY, &["Forwarded for=192.0.2.1;host=a;for=6.6.6.6"], PROXY),
             // The proxy wrote one of the headers, and the client wrote the other.
-            (PROXY, &["Forwarded for=192.0.2.1", "XFF 6.6.6.6"], PROXY),
+            (PROXY, &["Forwarded for=192.0.2.1", "XFF 6.6.6.6"], "192.0.2.1"),
+            (PROXY, &["XFF 192.0.2.1", "Forwarded for=6.6.6.6"], "192.0.2.1"),
             (PROXY, &["Forwarded for=192.0.2.1", "XFF 192.0.2.1"], "192.0.2.1"),
         ] {
             assert_eq!(client(peer, lines), expected, "{peer} {lines:?}");

@@ -111,7 +111,7 @@ impl HttpService {
         let context = Arc::new(RequestContext {
             frontend: self.frontend.clone(),
             peer,
-            client: client::client_address(&self.frontend.settings.trusted_proxies.0, peer, request.headers()),
+            client: client::client_address(&self.frontend.settings, peer, request.headers()),
             serial,
             operation: OnceLock::new(),
             caller: OnceLock::new(),

@@ -84,7 +84,7 @@ impl Listener {
             socket,
             pairs,
             overflow_max: max_overflow_connections(settings.max_connections) as usize,
-            slots: ConnectionLimiter::new(settings.max_connections, settings.trusted_proxies.0.clone()),
+            slots: ConnectionLimiter::new(settings.max_connections, settings.trusted_proxies().to_vec()),
             idle_timeout: Duration::from_millis(u64::from(settings.idle_timeout_ms)),
             headers_max: settings.max_headers as usize * HEADERS_HARD_FACTOR,
             protocol,

@@ -92,11 +92,28 @@ section! {
         /// A connection is closed if no complete request head arrives for this long, or if the client reads nothing of
         /// its answers for this long. Load balancers keep their connections for 60 s, and must not find a closed one.
         idle_timeout_ms: u32 = 75_000, in 100..=3_600_000;
-        /// Proxies whose `Forwarded` and `X-Forwarded-For` name the client. They may use all connections.
-        trusted_proxies: List<Cidr> = List(Vec::new());
+        /// Proxies whose `forwarded_header` names the client. They may use all connections. An empty list says that
+        /// there is no proxy, and `None` that nobody has said.
+        trusted_proxies: Option<List<Cidr>> = None;
+        forwarded_header: ForwardedHeader = ForwardedHeader::XForwardedFor;
         /// How long `/readyz` answers 503 before a stopping node stops accepting connections.
         drain_ms: u32 = 200, in 0..=60_000;
         reset_format: ResetFormat = ResetFormat::Unix;
+    }
+}
+
+impl HttpSettings {
+    pub fn trusted_proxies(&self) -> &[Cidr] {
+        self.trusted_proxies.as_ref().map_or(&[], |list| &list.0)
+    }
+}
+
+choice! {
+    /// The header in which trusted proxies name the client.
+    ForwardedHeader {
+        XForwardedFor = "X-Forwarded-For",
+        /// That of RFC 7239.
+        Forwarded = "Forwarded",
     }
 }
 
@@ -154,7 +171,7 @@ section! {
 choice! {
     /// How nodes prove to each other who they are.
     PeerSecurity {
-        /// A mutual challenge with a shared secret. The traffic itself is not encrypted.
+        /// A mutual challenge with a shared secret. Links that leave the machine derive their TLS keys from it.
         Hmac = "hmac",
         /// TLS with a certificate on both sides.
         Mtls = "mtls",

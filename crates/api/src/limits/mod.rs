@@ -39,12 +39,14 @@ use crate::App;
 impl App {
     /// Returns whether the named policy is a quota, or may be one that this node hasn't heard of yet.
     pub fn may_be_quota(&self, policy: &str) -> bool {
-        !policy.starts_with('=') && self.service.cached_policy(policy).is_none_or(|it| it.spec.kind.calendar().is_some())
+        Policy::rate_from_implicit_name(policy).is_none()
+            && self.service.test_policy(policy, |spec| spec.kind.calendar().is_some()) != Some(false)
     }
 
     /// Returns whether the named policy refuses requests while its shard is unavailable.
     fn fails_closed(&self, policy: &str) -> bool {
-        !policy.starts_with('=') && self.service.cached_policy(policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny && !it.spec.is_shadow)
+        self.service.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Deny && !spec.is_shadow)
+            == Some(true)
     }
 }
 
@@ -131,12 +133,7 @@ fn parse_key(validator: &mut Validator, field: Field<String>, path: impl Fn() ->
 
 fn parse_request_id(validator: &mut Validator, field: Field<String>, name: &str) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
-    validator.text(
-        field.accept_integer(),
-        || name.to_owned(),
-        REQUEST_ID_BYTES_MAX,
-        "a string of 1 to 64 bytes",
-    )
+    validator.text(field.accept_integer(), || name.to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
 /// Validates a cost in tokens, which must be at least `min`. `allowed` describes the valid range for the error message.

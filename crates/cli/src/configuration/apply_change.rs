@@ -40,7 +40,11 @@ pub async fn apply_change(
 
 async fn write_entry(client: &Client, change: &EntryChange, configuration: &Configuration) -> Result<(), CliError> {
     let path = change.section.api_path(&[change.id.as_ref().unwrap_or(&change.name)]);
-    let put = ApiRequest::new(Method::PUT, &path, None);
+    let mut put = ApiRequest::new(Method::PUT, &path, None);
+    // The comparison has judged the hazards of all changes together. One write alone may have others.
+    if matches!(change.section, Section::Policies | Section::Gates | Section::EnvoyDomains) {
+        put = put.query("force", true);
+    }
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
         None => client.send_with_retries(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
+    RunFlags,
     files::{Configuration, ConfigurationEntry, invalid_configuration_error},
     references::has_reference,
     section::Section,
@@ -32,6 +33,8 @@ struct DiffRequest<'c> {
     #[serde(flatten)]
     sections: BTreeMap<Section, BTreeMap<&'c str, &'c YamlNode>>,
     prune: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    force: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     owners: Option<&'c BTreeMap<String, BTreeMap<Section, Vec<String>>>>,
 }
@@ -88,7 +91,7 @@ impl ConfigurationDiff {
     pub async fn fetch(
         client: &Client,
         configuration: &Configuration,
-        prune: bool,
+        RunFlags { prune, force }: RunFlags,
         only_reads: bool,
     ) -> Result<ConfigurationDiff, CliError> {
         let sections = configuration.sections.iter().map(|(section, entries)| {
@@ -97,7 +100,7 @@ impl ConfigurationDiff {
         let diff_call =
             ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).extra_timeout(COMPARISON_TIMEOUT);
         let owners = Some(&configuration.owners).filter(|owners| owners.keys().any(|owner| !owner.is_empty()));
-        let request = DiffRequest { sections: sections.collect(), prune, owners };
+        let request = DiffRequest { sections: sections.collect(), prune, force, owners };
         let response = client.send_with_retries(&diff_call.query("read_only", only_reads).with_body(&request)?).await?;
         if response.is_success() {
             return response.parse();

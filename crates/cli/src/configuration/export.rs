@@ -130,13 +130,7 @@ impl Exporter {
         gate.retain(|field, _| field != "upstream" || !has_several);
         remove_redundant_fields(gate, &["name", "revision", "warnings"], &["cors_origins"]);
         for route in gate.get_mut("routes").map(YamlNode::children_mut).unwrap_or_default() {
-            // A route with `idempotency` or `receive` has different default methods, so an empty list must be kept.
-            let has_own_default = route.get("idempotency").or(route.get("receive")).is_some();
-            remove_redundant_fields(
-                route,
-                &[],
-                if has_own_default { &["exempt", "limits"] } else { &["exempt", "limits", "methods"] },
-            );
+            remove_redundant_fields(route, &[], &["exempt", "limits", "methods"]);
             route
                 .get_mut("idempotency")
                 .into_iter()

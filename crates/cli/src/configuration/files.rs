@@ -9,7 +9,7 @@ use std::{
 use onceward_yaml::{NodeContent, SyntaxError, YamlNode, find_no_break_space};
 
 use super::{
-    coercion,
+    RunFlags, coercion,
     envoy_domain::DomainText,
     folders::{EXTENSIONS, files_in},
     references::{SecretResolver, find_misspelt_references},
@@ -34,6 +34,7 @@ pub struct Configuration {
     /// The total bytes and the total number of values of the files read so far.
     size: (usize, usize),
     has_bare_section: bool,
+    is_forced: bool,
 }
 
 pub(super) struct ConfigurationEntry {
@@ -48,11 +49,12 @@ pub(super) struct ConfigurationEntry {
 
 impl Configuration {
     /// Reads the files and folders. The error lists the mistakes in all of them.
-    pub fn read(paths: &[PathBuf], prunes: bool) -> Result<Configuration, CliError> {
-        let (mut configuration, mut errors, mut seen) = (Configuration::default(), Vec::new(), BTreeSet::new());
+    pub fn read(paths: &[PathBuf], flags: RunFlags) -> Result<Configuration, CliError> {
+        let (mut configuration, mut errors, mut seen) =
+            (Configuration { is_forced: flags.force, ..Configuration::default() }, Vec::new(), BTreeSet::new());
         for path in paths {
             let mut files =
-                if path.is_dir() { files_in(path, prunes, &mut BTreeSet::new())? } else { vec![path.clone()] };
+                if path.is_dir() { files_in(path, flags.prune, &mut BTreeSet::new())? } else { vec![path.clone()] };
             if files.is_empty() {
                 errors.push(format!("{} has no file that ends in {}", path.display(), EXTENSIONS.join(", ")));
             }
@@ -91,8 +93,10 @@ impl Configuration {
         let failure = |SyntaxError { line, message }| {
             CliError::new(message).with_location(line.map_or(file.clone(), |line| format!("{file}:{line}")))
         };
-        if let Some(space) = find_no_break_space(&text) {
-            print_notice(&format!("warning: {}", failure(space)));
+        match find_no_break_space(&text).map(failure) {
+            Some(space) if self.is_forced => print_notice(&format!("warning: {space}")),
+            Some(space) => errors.push(format!("{space}, or pass --force")),
+            None => {}
         }
         let documents = YamlNode::read_all(&text).map_err(failure)?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
@@ -160,10 +164,12 @@ impl Configuration {
             body.restore_unquoted_templates();
         }
         coercion::fill_defaults(section, &mut body);
-        find_misspelt_references(&written, &mut |line, name| {
-            print_notice(&format!(
-                "warning: {file}:{line}: ${name} is taken as it stands; write ${{{name}}} for the variable"
-            ));
+        find_misspelt_references(&written, false, &mut |line, name, is_secret| {
+            let why = format!("${name} is taken as it stands; write ${{{name}}} for the variable");
+            match is_secret && !self.is_forced {
+                true => refuse(line, why + ", or pass --force"),
+                false => print_notice(&format!("warning: {file}:{line}: {why}")),
+            }
         });
         self.secrets.resolve(&mut body, &at, folder_of(path), refuse);
         if section == Section::EnvoyDomains && matches!(body.content, NodeContent::Map(_)) {

@@ -40,16 +40,25 @@ pub struct FileArgs {
     /// A file in YAML or JSON, a folder of such files, or - for the standard input. Can be repeated.
     #[arg(long = "file", short = 'f', value_name = "PATH", default_value = "onceward.yaml")]
     files: Vec<PathBuf>,
-    /// Also deletes entries that the files don't list, in the sections that they contain.
-    #[arg(long)]
-    prune: bool,
+    #[command(flatten)]
+    flags: RunFlags,
     #[command(flatten)]
     target: ClusterOptions,
 }
 
-pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
-    let configuration = Configuration::read(&files, prune)?;
-    let comparison = ConfigurationDiff::fetch(&target.connect().await?, &configuration, prune, true).await?;
+#[derive(Args, Clone, Copy, Default)]
+pub struct RunFlags {
+    /// Also deletes entries that the files don't list, in the sections that they contain.
+    #[arg(long)]
+    prune: bool,
+    /// Allows changes that probably lose events or bill wrongly, such as removing a plan that keys have.
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn diff(FileArgs { files, flags, target }: FileArgs) -> Result<ExitCode, CliError> {
+    let configuration = Configuration::read(&files, flags)?;
+    let comparison = ConfigurationDiff::fetch(&target.connect().await?, &configuration, flags, true).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
@@ -58,13 +67,13 @@ pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCod
     Ok(ExitCode::from(EXIT_NO))
 }
 
-pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
-    let configuration = Configuration::read(&files, prune)?;
-    apply(&target.connect().await?, &configuration, prune).await
+pub async fn run_apply(FileArgs { files, flags, target }: FileArgs) -> Result<ExitCode, CliError> {
+    let configuration = Configuration::read(&files, flags)?;
+    apply(&target.connect().await?, &configuration, flags).await
 }
 
-pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, CliError> {
-    let comparison = ConfigurationDiff::fetch(client, configuration, prune, false).await?;
+pub async fn apply(client: &Client, configuration: &Configuration, flags: RunFlags) -> Result<ExitCode, CliError> {
+    let comparison = ConfigurationDiff::fetch(client, configuration, flags, false).await?;
     comparison.print(configuration)?;
     let changes = &comparison.changes;
     if changes.is_empty() {

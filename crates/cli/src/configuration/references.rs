@@ -95,20 +95,21 @@ impl SecretResolver {
 }
 
 /// Finds words that look like a misspelt reference (`$NAME` or `$(NAME)`), and passes the line and name of each to
-/// `found`.
-pub fn find_misspelt_references(node: &YamlNode, found: &mut impl FnMut(u64, &str)) {
+/// `found`, and whether it stands where a secret may.
+pub fn find_misspelt_references(node: &YamlNode, is_secret: bool, found: &mut impl FnMut(u64, &str, bool)) {
+    const SECRET_FIELDS: [&str; 6] = ["headers", "secret", "secrets", "successors", "url", "verify_token"];
     let words = node.as_text().unwrap_or_default().split([' ', '/', ':', '=', '&', '@']);
     for name in words.filter_map(|word| Some(word.strip_prefix('$')?.trim_matches(['(', ')']))) {
         let is_in_capitals = name.starts_with(|letter: char| letter.is_ascii_uppercase())
             && name.chars().all(|letter| matches!(letter, 'A'..='Z' | '0'..='9' | '_'));
         if is_in_capitals || env::vars_os().any(|(variable, _)| variable == name) {
-            found(node.line, name);
+            found(node.line, name, is_secret);
         }
     }
-    node.elements()
-        .iter()
-        .chain(node.members().iter().map(|(_, it)| it))
-        .for_each(|child| find_misspelt_references(child, found));
+    node.elements().iter().for_each(|element| find_misspelt_references(element, is_secret, found));
+    for (field, member) in node.members() {
+        find_misspelt_references(member, is_secret || SECRET_FIELDS.contains(&field.as_str()), found);
+    }
 }
 
 /// Returns the value of a reference. An empty value is an error, because CI pipelines often supply one for a missing

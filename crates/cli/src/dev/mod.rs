@@ -29,7 +29,7 @@ use self::{exposed::ExposedAccess, settings::SettingOverride};
 use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
-    configuration::{self, Configuration},
+    configuration::{self, Configuration, RunFlags},
     dev_state::StateFileGuard,
     error::CliError,
     local,
@@ -92,7 +92,8 @@ struct ClusterLocation {
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     let mut stop = StopSignals::new()?;
-    let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
+    let configuration =
+        (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, RunFlags::default())).transpose()?;
     let (is_exposed, restarts, settings) = (args.expose, !args.no_restart, args.set.clone());
     if is_exposed && settings.iter().any(SettingOverride::is_api_token_setting) {
         let failure = CliError::new("--expose replaces auth.tokens with one token");
@@ -349,7 +350,7 @@ async fn serve(
         }
         settings::check_shard_count(&settings, &client).await?;
         if let Some(configuration) = configuration {
-            configuration::apply(&client, configuration, false).await?;
+            configuration::apply(&client, configuration, RunFlags::default()).await?;
         }
         Ok::<(), CliError>(())
     };

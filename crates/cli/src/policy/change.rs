@@ -41,7 +41,7 @@ pub struct PolicyChange {
     #[arg(long, conflicts_with = "notify_at")]
     no_notify: bool,
     /// For a calendar: keeps what each key was charged for this many periods, and sends an operational event when one
-    /// is final.
+    /// is final. Default: thirteen months.
     #[arg(long, value_name = "N")]
     keep_periods: Option<u64>,
     /// For a calendar: sends an operational event when a key has fewer credits than this. 0 turns it off.
@@ -66,7 +66,7 @@ pub struct PolicyChange {
     /// (each node admits its share), but deny for a calendar and for concurrency.
     #[arg(long, value_enum)]
     on_unavailable: Option<OnUnavailable>,
-    /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 250ms.
+    /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 2s.
     #[arg(long, value_name = "DURATION", value_parser = bounded_duration_parser("10ms", "2s"))]
     timeout: Option<u64>,
     /// Always allows this key, or all keys with this prefix if it ends in *. Can be repeated.
@@ -149,6 +149,12 @@ impl PolicyChange {
         let amount = policy.get("rate").and_then(|rate| rate.as_str()?.split('/').next()?.parse::<u64>().ok());
         if self.rate.is_some() && policy.get("burst").and_then(Value::as_u64) == amount {
             policy.remove("burst");
+        }
+        // The default of monthly and weekly quotas follows a new unit in the same way.
+        if matches!(policy.get("keep_periods").and_then(Value::as_u64), Some(13 | 57))
+            && (self.rate.is_some() || !self.plans.is_empty())
+        {
+            policy.remove("keep_periods");
         }
         if self.has_limit() {
             remove_fields(policy, &["rate", "limit", "default"]);

@@ -66,7 +66,7 @@ pub fn render_policy(response: &ApiResponse) -> Result<String, CliError> {
         ("time zone", policy.time_zone),
         ("notify at", join_non_empty(policy.notify_at.iter().map(|percent| format!("{percent} %")), ", ")),
         ("notify below", policy.notify_below.map(|credits| pluralize(credits, "credit"))),
-        ("keeps", policy.keep_periods.map(|periods| pluralize(periods, "period"))),
+        ("keeps", policy.keep_periods.filter(|periods| *periods > 0).map(|periods| pluralize(periods, "period"))),
         ("shadow", policy.shadow.then(|| "it counts, but refuses nothing".to_owned())),
         ("bans for", policy.ban_ms.map(format_duration)),
         ("if unavailable", Some(policy.on_unavailable)),

@@ -32,13 +32,16 @@ pub struct SetArgs {
     name: String,
     #[command(flatten)]
     change: PolicyChange,
+    /// Stores it even if that probably bills wrongly or breaks a gate, as by removing a plan that keys have.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     format: OutputFormat,
     #[command(flatten)]
     target: ClusterOptions,
 }
 
-pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, CliError> {
+pub async fn run(SetArgs { name, change, force, format, target }: SetArgs) -> Result<ExitCode, CliError> {
     let (client, path) = (target.client()?, ["v1", "policies", name.as_str()]);
     let (mut tries, mut confirmed) = (0, None);
     let response = loop {
@@ -60,7 +63,7 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
             }
             confirmed = Some(lost);
         }
-        let response = write_if_unchanged(&client, &path, after, etag, before.is_empty()).await?;
+        let response = write_if_unchanged(&client, &path, after, etag, (before.is_empty(), force)).await?;
         tries += 1;
         if response.status != 412 || tries == TRIES_MAX {
             break response.error_for_status()?;
@@ -79,10 +82,11 @@ async fn write_if_unchanged(
     path: &[&str],
     policy: Map<String, Value>,
     etag: Option<String>,
-    is_new: bool,
+    (is_new, force): (bool, bool),
 ) -> Result<ApiResponse, CliError> {
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
-    let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).with_precondition(condition);
+    let put =
+        ApiRequest::new(Method::PUT, path, Some(policy.into())).query("force", force).with_precondition(condition);
     match client.send(&put).await? {
         response if is_new && response.status == 409 => client.send(&put.with_precondition(None)).await,
         response => Ok(response),
@@ -100,7 +104,7 @@ fn describe_lost_counts(before: &Map<String, Value>, after: &Map<String, Value>)
     match counts(before).filter(|_| counts(before) != counts(after)) {
         // No warning is needed if the policy keeps periods, because the cluster then rejects a change of algorithm.
         Some(all) => (kept(before) == 0).then(|| all.to_owned()),
-        None if kept(after) >= kept(before) => None,
+        None if kept(after) >= kept(before) || !after.contains_key("keep_periods") => None,
         None if kept(after) == 0 => Some("all closed periods".to_owned()),
         None => Some(format!("each key's closed periods beyond the latest {}", kept(after))),
     }

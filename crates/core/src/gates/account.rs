@@ -35,11 +35,13 @@ impl GateSpec {
         Ok(credential.map(|credential| (identify, credential.into_owned())))
     }
 
-    /// Returns the account that `identify` reported, or else the one from the gate's account template.
+    /// Returns the account that `identify` reported, or else the one from the gate's account template. A
+    /// credential that the request has twice is an error of its own.
     pub fn account(&self, parts: &impl RequestPartLookup, secret: &HashSecret) -> Result<Account, PlanError> {
         if let Some(identity) = parts.identity() {
             return Ok(identity.account.clone());
         }
+        self.credential(parts, secret)?;
         let slot = self.account_placeholder().ok_or(PlanError::NoAccount)?;
         // Any client can forge a header that isn't a secret, so it counts only if a trusted proxy sent the request.
         if slot.needs_trusted_proxy() && !parts.is_from_trusted_proxy() {

@@ -5,7 +5,7 @@ use std::iter;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    IdentifySpec, KeyPart, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, ReceiveSpec,
+    Anonymous, IdentifySpec, KeyPart, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, ReceiveSpec,
     RefusalTemplate,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, KeyPlaceholder},
@@ -126,14 +126,19 @@ pub struct RouteSpec {
     /// From format 4 on: the settings for receiving webhooks, if this route does so.
     #[serde(default)]
     pub receive: Option<Box<ReceiveSpec>>,
+    /// From format 9 on: whether callers without credentials may pass, although the route reads the account or a claim.
+    #[serde(default)]
+    pub anonymous: Option<Anonymous>,
 }
 
 /// Omits trailing fields that have their defaults. A derived implementation would also skip a default `timeouts` before
 /// `receive`, and so shift the positions.
 impl Serialize for RouteSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let RouteSpec { path, methods, exempt, limits, idempotency, timeouts, receive } = self;
-        if receive.is_some() {
+        let RouteSpec { path, methods, exempt, limits, idempotency, timeouts, receive, anonymous } = self;
+        if anonymous.is_some() {
+            (path, methods, exempt, limits, idempotency, timeouts, receive, anonymous).serialize(serializer)
+        } else if receive.is_some() {
             (path, methods, exempt, limits, idempotency, timeouts, receive).serialize(serializer)
         } else if !is_default(timeouts) {
             (path, methods, exempt, limits, idempotency, timeouts).serialize(serializer)
@@ -161,7 +166,8 @@ pub struct RouteTimeouts {
 /// A route's settings for requests with an `Idempotency-Key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotencySpec {
-    /// Whether a request without an idempotency key is refused.
+    /// Whether a request without an idempotency key is refused. On a route without methods, that holds only for POST
+    /// and PATCH.
     pub required: bool,
     pub on_lease_expiry: OnLeaseExpiry,
     /// The event types that the upstream's response may publish.
@@ -220,7 +226,10 @@ impl GateSpec {
             let mut slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::placeholders);
             slots.any(|slot| slot.filters.contains(&filter))
         };
+        let has_claims = || self.templates().flat_map(KeyTemplate::placeholders).any(KeyPlaceholder::is_claim);
         let newest = [
+            ("anonymous", self.routes.iter().any(|route| route.anonymous.is_some()), Capability::StatedCallers),
+            ("a claim of identify", self.jwt.is_none() && has_claims(), Capability::StatedCallers),
             ("key_header", self.options.key_header.is_some(), Capability::GateContracts),
             ("refusal", self.options.refusal.is_some(), Capability::GateContracts),
             ("guesses", self.options.never_guesses, Capability::StatedReadings),
@@ -289,10 +298,6 @@ impl RouteSpec {
         self.methods.iter().any(|named| named == method)
     }
 
-    pub(super) fn needs_account(&self) -> bool {
-        self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.uses_part(&KeyPart::Account))
-    }
-
     /// Returns how long the upstream may be silent after a request without an idempotency key.
     pub fn response_ms(&self) -> u64 {
         let with_key = self.idempotency.as_ref().map_or(0, |keyed| keyed.timeout_ms);
@@ -354,6 +359,7 @@ mod tests {
             idempotency: None,
             timeouts: RouteTimeouts::default(),
             receive: None,
+            anonymous: None,
         }
     }
 
@@ -484,7 +490,7 @@ mod tests {
         gate.jwt = Some(JwtSpec { keys: JwtKeys::Url(String::new()), issuer: None, audience: None });
         let warnings = gate.warnings();
         assert_eq!(warnings.len(), 5, "{warnings:?}");
-        for (warning, word) in warnings.iter().zip(["audience", "no token", "429", "routes[4] never", "{id}"]) {
+        for (warning, word) in warnings.iter().zip(["{id}", "routes[4] never", "audience", "no token", "429"]) {
             assert!(warning.contains(word), "{warning}");
         }
     }

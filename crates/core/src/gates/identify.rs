@@ -1,6 +1,8 @@
 //! The settings with which a gate asks the upstream for a credential's account, instead of reading the account from the
 //! request.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::KeyTemplate;
@@ -22,9 +24,11 @@ pub struct IdentifySpec {
     pub unknown_rate: Rate,
 }
 
-/// The account and the plan that the upstream reported for a credential.
+/// The account, the plan and the claims that the upstream reported for a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub account: Account,
     pub plan: Option<PolicyName>,
+    /// The claims as JSON, or what is wrong with them. That matters only to routes that read one.
+    pub claims: Result<Arc<str>, &'static str>,
 }

@@ -110,6 +110,14 @@ pub trait RequestPartLookup {
     fn identity(&self) -> Option<&Identity> {
         None
     }
+    /// Returns whether the caller has verified claims, from a JWT or from `identify`.
+    fn has_claims(&self) -> bool {
+        false
+    }
+    /// Returns whether the request has no credentials, and may pass without them.
+    fn is_anonymous(&self) -> bool {
+        false
+    }
 }
 
 /// The HMAC key for the `|hash` filter. Without it, a hashed value can't be found by brute force.

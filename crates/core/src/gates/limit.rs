@@ -52,8 +52,8 @@ pub struct TokenOptions {
     /// Whether the gate asks the upstream to include the usage in a stream. With `None`, it asks only on the paths of
     /// completions.
     pub include_usage: Option<bool>,
-    /// From format 5 on: whether a request may ask the upstream to work in the background. `None` allows it, with a
-    /// warning.
+    /// From format 5 on: whether a request may ask the upstream to work in the background. `None` allows it, and only
+    /// gates that an earlier release has stored have that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub background: Option<bool>,
 }
@@ -145,14 +145,26 @@ impl LimitSpec {
             .chain(self.options.tokens.estimate.iter().flat_map(|it| &it.from))
     }
 
-    /// Returns what a request costs, or its estimate.
-    pub(super) fn cost(&self, parts: &impl RequestPartLookup) -> Result<u64, PlanError> {
+    /// Returns what a request costs, or its estimate. `early_fields` are those in the start of a body that is streamed.
+    /// If they have no estimate, it may come later, so the maximum is reserved.
+    pub(super) fn cost(
+        &self,
+        parts: &impl RequestPartLookup,
+        early_fields: Option<&[(String, String)]>,
+    ) -> Result<u64, PlanError> {
         let Some(estimate) = &self.options.tokens.estimate else { return Ok(self.cost) };
-        let mut greatest = None;
+        let (mut greatest, mut otherwise) = (None, self.cost);
         for slot in estimate.from.iter().flat_map(KeyTemplate::placeholders) {
-            greatest = greatest.max(find_part(parts, &slot.part)?.map(|text| estimate.parse_cost(&text)));
+            greatest = greatest.max(match (&slot.part, early_fields) {
+                (KeyPart::Body(name), Some(fields)) => {
+                    otherwise = estimate.max;
+                    let named = fields.iter().filter(|(path, _)| path.eq_ignore_ascii_case(name));
+                    named.map(|(_, text)| estimate.parse_cost(text)).max()
+                }
+                (part, _) => find_part(parts, part)?.map(|text| estimate.parse_cost(&text)),
+            });
         }
-        Ok(greatest.unwrap_or(self.cost))
+        Ok(greatest.unwrap_or(otherwise))
     }
 
     /// Returns a warning, to follow "the cost", for the default limit and for each plan that is too small to ever admit

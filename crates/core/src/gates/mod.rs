@@ -6,8 +6,10 @@
 
 mod account;
 pub mod bounds;
+mod callers;
 mod gate;
 mod guess;
+mod hazards;
 mod identify;
 mod key;
 mod limit;
@@ -29,6 +31,7 @@ pub type GateName = crate::limits::PolicyName;
 /// The name of an inbox within its gate. The same names are allowed as for policies.
 pub type InboxName = crate::limits::PolicyName;
 
+pub use callers::Anonymous;
 pub use gate::{
     ANY_HOST, ANY_ORIGIN, DEFAULT_KEY_HEADER, GateOptions, GateSpec, HostHeader, IdempotencySpec, JwtKeys, JwtSpec,
     RouteSpec, RouteTimeouts,

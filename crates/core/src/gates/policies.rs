@@ -2,7 +2,7 @@
 //! either can cause a mismatch.
 
 use super::{GateSpec, KeyPart, LimitSpec, RouteSpec, key::KeyPlaceholder};
-use crate::limits::{FieldError, Policy, PolicyKind, PolicySpec};
+use crate::limits::{FieldError, Policy, PolicyKind, PolicyName, PolicySpec};
 
 /// The conflicts between a gate's limits and their policies.
 #[derive(Debug, Default)]
@@ -37,6 +37,13 @@ impl GateSpec {
                 let warnings = limit.warnings(policy).into_iter().chain(of_route.into_iter().flatten());
                 found.warnings.extend(warnings.map(|why| format!("{at}.{why}")));
             }
+            if let Some(plan) = route.anonymous.as_ref().and_then(|it| it.plan.as_ref()).map(PolicyName::as_str)
+                && all.len() == route.limits.len()
+                && !all.iter().any(|(limit, policy)| limit.reads_caller() && policy.plans.contains_key(plan))
+            {
+                let message = format!("must be true or a plan that exists; no policy of its limits has {plan:?}");
+                found.errors.push(FieldError { field: format!("routes[{number}].anonymous"), message });
+            }
             let holds_nothing =
                 all.iter().all(|(limit, policy)| policy.kind.is_rate() && !limit.options.cost_depends_on_response());
             if route.timeouts.read_on_ms.is_some_and(|ms| ms > 0) && holds_nothing {
@@ -54,7 +61,7 @@ impl GateSpec {
 }
 
 impl LimitSpec {
-    /// Returns the fields that can't work with this policy, each with the reason.
+    /// Returns the fields that can't work with this policy or would do harm, each with the reason.
     fn errors(&self, policy: &PolicySpec) -> Vec<(&'static str, String)> {
         let (name, mut errors) = (self.policy.as_str(), Vec::new());
         if let Some(plan) = self.options.fixed_plan().filter(|plan| !policy.plans.contains_key(*plan)) {
@@ -67,6 +74,19 @@ impl LimitSpec {
         {
             errors.push((field, format!("is not for {name:?}, whose slots are freed whatever the answer is")));
         }
+        // Only its owner can send an API key or a token, but anybody can send someone else's user name.
+        let is_of_sender = |slot: &KeyPlaceholder| {
+            matches!(slot.part, KeyPart::Client | KeyPart::Account | KeyPart::Claim(_)) || slot.is_secret()
+        };
+        if policy.ban_ms > 0
+            && self.key.placeholders().any(|slot| slot.part.is_client_controlled())
+            && !self.key.placeholders().any(is_of_sender)
+        {
+            errors.push(("key", format!(
+                "lets a stranger ban anybody whose name they know, because {name:?} has ban_ms; write {}:{{client}}",
+                self.key
+            )));
+        }
         errors
     }
 
@@ -77,19 +97,6 @@ impl LimitSpec {
             self.never_admitted_warnings(policy).into_iter().map(|why| format!("cost {why}")).collect();
         if self.options.plan.is_some() && self.options.fixed_plan().is_none() && policy.plans.is_empty() {
             warnings.push(format!("plan has no effect, because {name:?} has no plans; give it some"));
-        }
-        // Only its owner can send an API key or a token, but anybody can send someone else's user name.
-        let is_of_sender = |slot: &KeyPlaceholder| {
-            matches!(slot.part, KeyPart::Client | KeyPart::Account | KeyPart::Claim(_)) || slot.is_secret()
-        };
-        if policy.ban_ms > 0
-            && self.key.placeholders().any(|slot| slot.part.is_client_controlled())
-            && !self.key.placeholders().any(is_of_sender)
-        {
-            warnings.push(format!(
-                "key lets a stranger ban anybody whose name they know, because {name:?} has ban_ms; write {}:{{client}}",
-                self.key
-            ));
         }
         warnings
     }
@@ -104,12 +111,13 @@ impl RouteSpec {
         policy: &PolicySpec,
         all: &[(&LimitSpec, &PolicySpec)],
     ) -> Option<String> {
-        let is_locked = self.idempotency.is_some()
-            || all.iter().any(|(it, policy)| it.key.uses_part(&KeyPart::Account) && !policy.is_shadow);
-        (policy.is_shadow && limit.key.uses_part(&KeyPart::Account) && !is_locked).then(|| {
+        let is_intended = self.idempotency.is_some()
+            || self.anonymous.is_some()
+            || all.iter().any(|(it, policy)| it.reads_caller() && !policy.is_shadow);
+        (policy.is_shadow && limit.reads_caller() && !is_intended).then(|| {
             format!(
-                "key has {{account}}, so requests without credentials get 401, although {:?} is a shadow; if the route \
-                 is for anonymous callers, write {{client}}",
+                "key needs credentials, so requests without them get 401, although {:?} is a shadow; if anybody may \
+                 call the route, give it anonymous: true",
                 limit.policy.as_str()
             )
         })

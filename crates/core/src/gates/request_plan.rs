@@ -8,13 +8,13 @@ use super::{
 };
 use crate::{
     idempotency::{Account, NameError},
-    limits::CheckItem,
+    limits::{CheckItem, PlanChoice},
 };
 
 /// The account and the limit checks of one request, which the gate runs before it forwards the request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestPlan<'g> {
-    /// The caller's account, or `None` if the route doesn't need one.
+    /// The caller's account, or `None` if the route doesn't need one or the caller is anonymous.
     pub account: Option<Account>,
     pub checks: Vec<CheckItem>,
     /// The limit that each check comes from. The list is empty for checks that the gate makes on its own behalf.
@@ -79,7 +79,11 @@ impl<'g> RouteMatch<'g, '_> {
         secret: &HashSecret,
         is_quota: impl Fn(&CheckItem) -> bool,
     ) -> Result<RequestPlan<'g>, PlanError> {
-        let account = if self.needs_account() { Some(self.gate.account(parts, secret)?) } else { None };
+        let needs_account = !parts.is_anonymous() && self.needs_account();
+        let account = needs_account.then(|| self.gate.account(parts, secret)).transpose()?;
+        if !parts.is_anonymous() && !parts.has_claims() && self.reads_claims() {
+            return Err(PlanError::NoAccount);
+        }
         let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
         let mut plan = RequestPlan { may_reset, ..RequestPlan::default() };
         let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
@@ -191,6 +195,8 @@ impl<'g> RouteMatch<'g, '_> {
         if count > LIMITS_MAX {
             return Err(PlanError::TooManyReadings);
         }
+        let anonymous = guess.map_or(self.route, |guess| guess.route).anonymous.as_ref();
+        let anonymous = anonymous.filter(|_| parts.is_anonymous() && limit.reads_caller());
         let check = |mut number: usize| {
             let mut slots = choices.iter();
             let key = limit.key.render_key(secret, |_| {
@@ -199,8 +205,12 @@ impl<'g> RouteMatch<'g, '_> {
                 number /= values.len();
                 Ok::<_, PlanError>(Cow::Borrowed(value))
             })?;
-            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
-            check.options.plan = limit.plan(parts, secret)?;
+            let mut check =
+                CheckItem::new(limit.policy.as_str(), key, limit.cost(parts, self.early_fields.as_deref())?);
+            check.options.plan = match (limit.plan(parts, secret)?, anonymous.and_then(|it| it.plan.as_ref())) {
+                (PlanChoice::Assigned, Some(plan)) => PlanChoice::IfKnown(plan.to_string()),
+                (own, _) => own,
+            };
             Ok(check)
         };
         (0..count).map(check).collect()

@@ -3,7 +3,8 @@
 use std::{iter, ptr};
 
 use super::{
-    CostSource, GateSpec, IdempotencySpec, KeyPart, KeyTemplate, LimitSpec, PathError, PathMatching, RouteSpec,
+    CostSource, GateSpec, IdempotencySpec, KeyPart, KeyTemplate, LimitSpec, PathError, PathMatching, PathPattern,
+    RouteSpec,
     guess::{GuessedPath, PARAMETER_FORMAT_SUFFIXES},
     key::KeyPlaceholder,
     path::RequestPath,
@@ -31,6 +32,29 @@ pub struct RouteMatch<'g, 'r> {
     /// Whether the whole body is available in a readable form. If not, the plan skips the shadow limits that need the
     /// body.
     pub has_body_for_shadows: bool,
+    /// If the body is streamed instead of buffered: the fields in its start, by their dotted paths.
+    pub early_fields: Option<Vec<(String, String)>>,
+    method: MethodKind,
+}
+
+/// What a request's method means for idempotency keys, on a route that lists no methods.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MethodKind {
+    /// It changes nothing, so its key is ignored.
+    Safe,
+    /// POST or PATCH, which must have a key if the route requires one.
+    Unrepeatable,
+    Other,
+}
+
+impl MethodKind {
+    fn of(method: &str) -> MethodKind {
+        match method {
+            "GET" | "HEAD" | "OPTIONS" | "TRACE" => MethodKind::Safe,
+            _ if ["POST", "PATCH"].iter().any(|it| method.eq_ignore_ascii_case(it)) => MethodKind::Unrepeatable,
+            _ => MethodKind::Other,
+        }
+    }
 }
 
 /// Another way in which the upstream may route a request. The limits and the idempotency of that route apply too.
@@ -54,8 +78,10 @@ impl GateSpec {
             false => route.path.matches(&path),
         };
         let Some(route) = self.first_route(method, fits) else { return Ok(None) };
-        let mut found =
-            RouteMatch { guesses_values: !self.options.never_guesses, ..RouteMatch::new_unguessed(self, route, path) };
+        let mut found = RouteMatch {
+            guesses_values: !self.options.never_guesses,
+            ..RouteMatch::new_unguessed(self, route, path, MethodKind::of(method))
+        };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
             found.guessed_paths = self.guess_paths(&route.path, &segments);
@@ -71,7 +97,12 @@ impl GateSpec {
 }
 
 impl<'g, 'r> RouteMatch<'g, 'r> {
-    fn new_unguessed(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> RouteMatch<'g, 'r> {
+    fn new_unguessed(
+        gate: &'g GateSpec,
+        route: &'g RouteSpec,
+        path: RequestPath<'r>,
+        method: MethodKind,
+    ) -> RouteMatch<'g, 'r> {
         RouteMatch {
             gate,
             route,
@@ -83,13 +114,18 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
             overrides: Vec::new(),
             shadows: None,
             has_body_for_shadows: false,
+            early_fields: None,
+            method,
         }
     }
 
     /// Returns the match with only the request's own route. If a request is refused and this match would not be, a
     /// guess is the cause.
     pub fn without_guesses(&self) -> RouteMatch<'g, 'r> {
-        RouteMatch { shadows: self.shadows, ..RouteMatch::new_unguessed(self.gate, self.route, self.path.clone()) }
+        RouteMatch {
+            shadows: self.shadows,
+            ..RouteMatch::new_unguessed(self.gate, self.route, self.path.clone(), self.method)
+        }
     }
 
     fn may_guess(&self) -> bool {
@@ -184,7 +220,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         Some(if is_cut_in_name { last } else { stem })
     }
 
-    fn routes(&self) -> impl Iterator<Item = &'g RouteSpec> {
+    pub(super) fn routes(&self) -> impl Iterator<Item = &'g RouteSpec> {
         iter::once(self.route).chain(self.guesses.iter().map(|guess| guess.route))
     }
 
@@ -203,33 +239,47 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     }
 
     pub fn idempotency(&self) -> Option<&'g IdempotencySpec> {
-        self.routes().find_map(|route| route.idempotency.as_ref())
+        let mut routes = self.routes().filter(|route| self.method != MethodKind::Safe || !route.methods.is_empty());
+        routes.find_map(|route| route.idempotency.as_ref())
     }
 
     pub fn requires_idempotency_key(&self) -> bool {
-        self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required)
+        (self.method == MethodKind::Unrepeatable || !self.route.methods.is_empty())
+            && self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required)
     }
 
-    pub fn needs_account(&self) -> bool {
-        self.routes().any(RouteSpec::needs_account)
+    /// Returns whether the response may publish an event. That takes an idempotency key, so the gate makes one up if
+    /// the request's method requires none.
+    pub fn always_has_idempotency_key(&self) -> bool {
+        self.method != MethodKind::Safe
+            && self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required && !keyed.events.is_empty())
     }
 
-    /// Returns the key templates of all limits. Shadows are included, so that a route still requires credentials after
-    /// its policy becomes a shadow.
+    /// Returns whether the upstream may take the request's path for this one.
+    pub fn may_mean_path(&self, path: &PathPattern) -> bool {
+        path.matches(&self.path) || self.guessed_paths.iter().any(|guess| path.matches_normalized(&guess.segments))
+    }
+
+    /// Returns the templates of all limits, shadows included.
     fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {
         self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }
 
-    fn key_placeholders(&self) -> impl Iterator<Item = &'g KeyPlaceholder> {
-        let account = self.gate.account.iter().filter(|_| self.needs_account());
-        account.chain(self.templates()).flat_map(KeyTemplate::placeholders)
+    /// Returns whether the request's body is needed to plan its checks. Its start may do.
+    pub fn reads_body(&self) -> bool {
+        self.refuses_background_requests() || self.enforced_limits().any(LimitSpec::reads_body)
     }
 
-    /// Returns whether the request's body is needed to plan its checks.
-    pub fn reads_body(&self) -> bool {
-        self.refuses_background_requests()
-            || self.enforced_limits().any(LimitSpec::reads_body)
-            || (self.needs_account() && self.gate.account.iter().any(KeyTemplate::reads_body))
+    /// Returns whether a limit has a part of the body in its key, which takes the whole body.
+    pub fn reads_whole_body(&self) -> bool {
+        self.enforced_limits().any(|limit| limit.key.reads_body())
+    }
+
+    /// Returns the names of the fields in the body from which limits take their estimates.
+    pub fn estimate_field_names(&self) -> impl Iterator<Item = &'g str> {
+        let estimates = self.enforced_limits().filter_map(|limit| limit.options.tokens.estimate.as_ref());
+        let parts = estimates.flat_map(|it| &it.from).flat_map(KeyTemplate::placeholders).map(|slot| &slot.part);
+        parts.filter_map(|part| if let KeyPart::Body(name) = part { Some(name.as_str()) } else { None })
     }
 
     /// Returns the names of the query parameters in the limits' keys. Many frameworks also look for them in the body.
@@ -237,11 +287,6 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         let limits = self.enforced_limits().filter(|_| self.guesses_values);
         let parts = limits.flat_map(|limit| limit.key.placeholders()).map(|slot| &slot.part);
         parts.filter_map(|part| if let KeyPart::Query(name) = part { Some(name.as_str()) } else { None })
-    }
-
-    /// Returns whether the claims of the request's JWT are needed to plan its checks.
-    pub fn reads_claims(&self) -> bool {
-        self.key_placeholders().any(|slot| matches!(slot.part, KeyPart::Claim(_)))
     }
 
     pub fn refuses_background_requests(&self) -> bool {

@@ -39,21 +39,22 @@ impl GateSpec {
             identify.check(&mut errors);
             if self.account.is_some() {
                 errors.add("account", "must be left out, because identify tells the account");
-            } else if !self.routes.iter().any(RouteSpec::needs_account) {
+            } else if !self.routes.iter().any(|route| self.needs_account_for(route)) {
                 errors
                     .add("identify", "is never asked: a route needs idempotency, or a limit with {account} in its key");
             }
         } else if self.account.is_none()
-            && let Some(at) = self.routes.iter().position(RouteSpec::needs_account)
+            && let Some(at) = self.routes.iter().position(RouteSpec::reads_account)
         {
             errors.add("account", format!("is missing, and routes[{at}] needs it"));
         }
         self.check_key_header(&mut errors);
         let mut slots = self.templates().flat_map(KeyTemplate::placeholders);
         if self.jwt.is_none()
-            && let Some(slot) = slots.find(|slot| matches!(slot.part, KeyPart::Claim(_)))
+            && self.options.identify.is_none()
+            && let Some(slot) = slots.find(|slot| slot.is_claim())
         {
-            errors.add("jwt", format!("is missing, and {{{}}} needs it", slot.part));
+            errors.add("jwt", format!("is missing, and {{{}}} needs it, or identify", slot.part));
         }
         errors.check_count("routes", self.routes.len(), 1, ROUTES_MAX);
         for (at, route) in self.routes.iter().enumerate().take(ROUTES_MAX) {
@@ -69,6 +70,7 @@ impl GateSpec {
         if bytes > SPEC_BYTES_MAX {
             errors.add("routes", format!("take {bytes} bytes; at most {SPEC_BYTES_MAX} are allowed"));
         }
+        errors.0.extend(self.hazards());
         errors.0
     }
 
@@ -160,6 +162,14 @@ impl GateSpec {
                 "can be changed by the client with every request; add a limit with the key {client} to this route",
             );
         }
+        if route.anonymous.as_ref().is_some_and(|it| it.plan.is_some())
+            && !route.limits.iter().any(|limit| limit.reads_caller() && limit.options.fixed_plan().is_none())
+        {
+            errors.add(
+                format!("{at}.anonymous"),
+                "names a plan, which needs a limit by the account or a claim; write true",
+            );
+        }
         if let Some(keyed) = &route.idempotency {
             keyed.check(&format!("{at}.idempotency"), errors);
         }
@@ -169,7 +179,7 @@ impl GateSpec {
 impl RouteSpec {
     /// Returns an error message, to follow "the path", if the path has a parameter in another router's notation, such
     /// as `:id`.
-    pub(super) fn parameter_notation_error(&self) -> Option<String> {
+    fn parameter_notation_error(&self) -> Option<String> {
         let (segment, name) = self.path.find_other_router_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
     }

@@ -17,10 +17,11 @@ pub const TOKENS_PER_US_MAX: u64 = 1_000;
 /// The largest capacity of a token bucket, and the largest limit of a sliding window.
 pub const BURST_MAX: u64 = 1_000_000_000_000;
 
-/// The bounds and the default of how long a check waits for a shard before `on_unavailable` decides it.
+/// The bounds and the default of how long a check waits for a shard before `on_unavailable` decides it. The
+/// default outlasts an election.
 pub const TIMEOUT_MS_MIN: u32 = 10;
 pub const TIMEOUT_MS_MAX: u32 = 2_000;
-pub const TIMEOUT_MS_DEFAULT: u32 = 250;
+pub const TIMEOUT_MS_DEFAULT: u32 = 2_000;
 
 /// The maximum numbers of a policy's exemptions and overrides. A policy is copied to every shard and kept decoded in
 /// memory, so long lists belong in policies of their own.

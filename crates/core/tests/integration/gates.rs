@@ -1,7 +1,10 @@
 //! Tests of how the system shard stores gates: each host belongs to one gate, and the hash secret never changes.
 
 use onceward_core::{
+    codec,
     command::{Command, Reply},
+    format::Format,
+    gates::Anonymous,
     gates::{
         GateName, GateSpec, HashSecret, IdempotencySpec, KeyTemplate, LimitSpec, PathMatching, PathPattern, RouteSpec,
         bounds::*,
@@ -31,6 +34,7 @@ fn spec(host: &str) -> GateSpec {
         ttl_ms: 86_400_000,
     };
     let route = RouteSpec {
+        anonymous: None,
         path: PathPattern::parse("/payments/{id}").unwrap(),
         methods: vec!["POST".into()],
         exempt: false,
@@ -49,6 +53,18 @@ fn spec(host: &str) -> GateSpec {
         routes: vec![route],
         options: Default::default(),
     }
+}
+
+#[test]
+fn route_with_anonymous_callers_keeps_its_encoding_and_needs_format_9() {
+    let SystemCommand::PutGate { mut spec, .. } = put("shop", "a.test") else { unreachable!() };
+    let before = codec::encode(&spec.routes[0]);
+    spec.routes[0].anonymous = Some(Anonymous { plan: Some(PolicyName::parse("free").unwrap()) });
+    // Three more fields follow: no timeouts, no `receive`, and the plan.
+    let after = [&[0x98], &before[1..], &[0x93, 0xc0, 0xc0, 0xc0, 0xc0, 0x91, 0xa4], b"free"].concat();
+    assert_eq!(codec::encode(&spec.routes[0]), after);
+    assert_eq!(codec::decode::<RouteSpec>(&after).unwrap(), spec.routes[0]);
+    assert_eq!(spec.required_format(), Some(("anonymous", Format::NINE)));
 }
 
 /// Returns the command that stores a gate with one host.

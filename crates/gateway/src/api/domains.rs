@@ -8,7 +8,10 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use onceward_api::App;
+use onceward_api::{
+    App,
+    hazards::{self, Force},
+};
 use onceward_core::{format::Capability, gates::bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     call::{Deadline, PathSegments, TextBody},
@@ -75,13 +78,16 @@ pub fn parse_domain_config(app: &App, domain: &str, text: &str) -> Result<Domain
 #[utoipa::path(
     put, path = "/v1/envoy/domains/{domain}", tag = "envoy",
     request_body(content = String, content_type = "application/yaml"),
-    params(("domain" = String, Path, description = "1 to 128 bytes, the same as in the body")),
+    params(
+        ("domain" = String, Path, description = "1 to 128 bytes, the same as in the body"),
+        ("force" = Option<bool>, Query, description = "true: store it although parts of it have no effect"),
+    ),
     responses(
         (status = 200, description = "replaced", body = DomainChangeBody),
         (status = 201, description = "created", body = DomainChangeBody),
         (status = 202, description = "stored; the nodes in pending_nodes get it later", body = DomainChangeBody),
         (status = 400, description = "invalid_request, with the line; the old limits stay"),
-        (status = 409, description = "conflict: only a cluster that has finished its upgrade can read this text"),
+        (status = 409, description = "conflict: a part has no effect, or the text needs `onceward upgrade finish`"),
         (status = 413, description = "too_large: the body is too large, or there are too many domains"),
         NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retrying is safe"),
@@ -91,9 +97,13 @@ pub async fn put_domain(
     State(app): State<App>,
     Deadline(deadline): Deadline,
     PathSegments(domain): PathSegments<String>,
+    Force(is_forced): Force,
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
     let read = parse_domain_config(&app, &domain, &text)?;
+    if !is_forced {
+        hazards::refuse(read.warnings.clone())?;
+    }
     match app.service.put_domain(domain.clone(), text, deadline).await? {
         PutDomainOutcome::Stored { created, pending_nodes } => {
             info!(domain, "the limits of a domain are stored");

@@ -246,8 +246,12 @@ mod tests {
         }
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let sender =
-            RequestAddresses { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
+        let sender = RequestAddresses {
+            peer: address(peer),
+            client: address(client),
+            is_trusted_proxy: peer != client,
+            doubt: None,
+        };
         build_upstream_headers(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
     }
 

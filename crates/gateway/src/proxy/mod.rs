@@ -14,8 +14,8 @@
 //!    node's own replica, so this needs no quorum. A route that receives webhooks leaves the pipeline here.
 //! 2. **Plan.** The gate identifies the caller's account, and fills in the key of each limit. If a framework might read
 //!    another path, method or field value, the checks for that *guess* are added too.
-//! 3. **Admit.** All limits are checked together, all or nothing. A denial returns 429. Concurrency slots and estimated
-//!    costs are taken under a lease, which a background task renews.
+//! 3. **Admit.** All limits are checked together, all or nothing. A denial returns 429. Concurrency slots, quotas and
+//!    estimated costs are taken under a lease, which a background task renews.
 //! 4. **Claim the idempotency key**, if the route uses keys and the request has one. A retry waits up to 5 s for the
 //!    first request, and gets its stored response.
 //! 5. **Forward.** Without a key, both bodies stream, unless a limit needs the request's body. With a key, the call
@@ -43,13 +43,14 @@
 //!
 //! - [`request_context`]: steps 1 and 2, and the result of the check
 //! - [`request_parts`], [`fields`], [`multipart`], [`long_bodies`]: the values for keys
-//! - [`jwt`], [`identify`]: the caller's account
+//! - [`callers`], [`jwt`], [`identify`]: the caller's account
 //! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
 //! - [`idempotency`]: steps 4 and 5 for requests with a key
 //! - [`upstreams`], [`servers`], [`connections`], [`idle_timeout`], [`overtime`]: the HTTP client and its timeouts
 //! - [`headers`], [`limit_headers`], [`cors`], [`error_response`]: headers, and the gate's own errors
 //! - [`receiving`]: incoming webhooks; [`traffic`]: response counts per route
 
+mod callers;
 mod connections;
 pub(crate) mod cors;
 pub(crate) mod error_response;
@@ -93,7 +94,7 @@ use futures::{
 };
 use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprints};
 use idle_timeout::IdleTimeoutBody;
-use leases::{Admission, LeaseGuard, LeaseTracker};
+use leases::{LeaseGuard, LeaseTracker};
 use long_bodies::StreamedFieldChecker;
 use onceward_core::{
     gates::{HostHeader, RefusalTemplate, RouteMatch, RouteSpec},
@@ -106,7 +107,7 @@ use onceward_http::{
     call::{PeekedBody, peek_body, read_body_bytes, require_uncompressed},
     check_host,
     metrics::Metrics,
-    problem::{Code, Problem},
+    problem::Problem,
     request_id_of, set_host_from_absolute_uri,
 };
 use onceward_shard::OsEntropy;
@@ -128,7 +129,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
 use traffic::RouteId;
 use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, build_request};
-use usage::IncludeUsageInjector;
+use usage::{BackgroundDetector, IncludeUsageInjector};
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -310,7 +311,7 @@ impl ProxyState {
                 }
             };
         }
-        let (body, read, late) = self.read_fields(&context, &mut matched, body).await?;
+        let (mut body, read, late) = self.read_fields(&context, &mut matched, body).await?;
         let is_free =
             |matched: &RouteMatch<'_, '_>| matched.enforced_limits().any(|limit| limit.options.websocket_evades_cost());
         if headers::is_upgrade(&head.headers) && is_free(&matched) {
@@ -321,9 +322,13 @@ impl ProxyState {
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan_checks(&matched, text).await?;
         context.record_skipped_shadow_limits(&plan);
-        if matched.refuses_background_requests() && usage::may_request_background_mode(text) {
+        let background_refusal = || {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(with_parser_guess_hint(!matched.without_guesses().refuses_background_requests(), problem));
+            with_parser_guess_hint(!matched.without_guesses().refuses_background_requests(), problem)
+        };
+        let refuses_background = matched.refuses_background_requests();
+        if refuses_background && BackgroundDetector::default().push(text) {
+            return Err(background_refusal());
         }
         let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
         if let Err(refusal) = &taken
@@ -332,8 +337,12 @@ impl ProxyState {
             (plan, extras.limits) = (newer, HeaderMap::new());
             taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut extras.limits)).await;
         }
-        let Admission { leased, quotas } = taken?;
-        let (lease_guard, settlement) = leased.unzip();
+        let (lease_guard, settlement) = taken?.unzip();
+        let mut was_background = None;
+        if let Some(lease_guard) = lease_guard.as_ref().filter(|_| refuses_background && read.is_none()) {
+            let (watched, was_refused) = lease_guard.refuse_background_mode(body);
+            (body, was_background) = (watched, Some(was_refused));
+        }
         let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard };
         let answer = match late {
             Some(late) => {
@@ -342,9 +351,8 @@ impl ProxyState {
             }
             None => self.forward(&context, &matched, admitted).await,
         };
-        if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
-            Box::pin(self.leases.refund_quotas(&self.gateway, quotas)).await;
-        }
+        let answer =
+            if was_background.is_some_and(|was_refused| was_refused()) { Err(background_refusal()) } else { answer };
         let due = answer.as_ref().map(|answer| resets::commands_for(&plan, answer.status())).unwrap_or_default();
         if !due.is_empty() {
             Box::pin(resets::send(&self.gateway, due)).await;
@@ -373,17 +381,24 @@ impl ProxyState {
         let blame = |matched: &RouteMatch<'_, '_>, problem| {
             with_parser_guess_hint(!matched.without_guesses().reads_body(), problem)
         };
-        if matched.reads_body() {
+        let mut late = None;
+        if matched.reads_whole_body() {
             let whole = read_body_bytes(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
-        } else if has_fields {
+        } else if has_fields || matched.reads_body() {
             let PeekedBody { body: rest, start, is_complete: is_whole } =
                 Box::pin(peek_body(body, bytes_max, frontend)).await?;
-            if !is_whole {
-                return StreamedFieldChecker::wrap_body(context, matched, &start, rest)
-                    .map(|(body, late)| (body, None, Some(late)));
+            body = rest;
+            if is_whole {
+                read = Some(start);
+            } else {
+                if has_fields {
+                    let (scanned, checker) = StreamedFieldChecker::wrap_body(context, matched, &start, body)?;
+                    (body, late) = (scanned, Some(checker));
+                }
+                matched.early_fields =
+                    Some(usage::early_fields(&start, &Vec::from_iter(matched.estimate_field_names())));
             }
-            (body, read) = (rest, Some(start));
         }
         if let Some(read) = read.as_ref().filter(|_| has_fields) {
             context.apply_method_field(matched, read)?;
@@ -392,7 +407,7 @@ impl ProxyState {
             // The fields of an encoded body can't be read, so it would bypass the limits that use them.
             require_uncompressed(headers).map_err(|problem| blame(matched, problem))?;
         }
-        if matched.shadows_read_body() && require_uncompressed(headers).is_ok() {
+        if matched.shadows_read_body() && matched.early_fields.is_none() && require_uncompressed(headers).is_ok() {
             if read.is_none() {
                 let PeekedBody { body: rest, start, is_complete: is_whole } =
                     Box::pin(peek_body(body, bytes_max, frontend)).await?;
@@ -400,7 +415,7 @@ impl ProxyState {
             }
             matched.has_body_for_shadows = read.is_some();
         }
-        Ok((body, read, None))
+        Ok((body, read, late))
     }
 
     async fn forward(
@@ -438,10 +453,10 @@ impl ProxyState {
                 idempotency::with_key_header_name(&gate.spec, problem),
             )
         };
-        // On a route with idempotency, only a CORS preflight can have no account.
+        // A request without an account is a CORS preflight, or has no key.
         if let (Some(spec), Some(account)) = (matched.idempotency(), account)
-            && let Some(key) =
-                idempotency::key_of(&gate.spec, &head.headers, matched.requires_idempotency_key()).map_err(blame)?
+            && let Some((key, spec)) =
+                idempotency::key_and_settings(matched, &gate.spec, spec, &head.headers).map_err(blame)?
         {
             idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
@@ -453,7 +468,6 @@ impl ProxyState {
             let request = IdempotentRequest {
                 gateway: self.gateway.clone(),
                 gate: gate.name.clone(),
-                spec: spec.clone(),
                 overtime: self.overtime.for_call(account.as_str()),
                 account,
                 key,
@@ -461,6 +475,7 @@ impl ProxyState {
                 fingerprints: RequestFingerprints::compute(gate, &host_of(head), &request, &matched.overrides, format),
                 target,
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
+                spec,
                 request,
             };
             return Box::pin(self.run_idempotent(request, lease_guard)).await.map_err(blame);
@@ -469,8 +484,8 @@ impl ProxyState {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
                 true => asked.edit_buffered(read_body_bytes(body, body_bytes_max, frontend).await?).into(),
                 false => {
-                    headers.remove(header::CONTENT_LENGTH);
-                    asked.edit_streaming(body)
+                    let length = headers.remove(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
+                    asked.edit_streaming(body, length)
                 }
             };
         }

@@ -7,7 +7,6 @@ use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{denial::denial_problem, headers};
 use onceward_core::{
     gates::{HashSecret, KeyPart, LimitSpec, PlanError, RequestPlan, RouteMatch, bounds::LIMITS_MAX},
-    idempotency::Account,
     limits::{CheckItem, CheckMode, Decision, DenialReason, ItemResult, LimitRefusal, Override, Policy},
     system::Gate,
 };
@@ -24,6 +23,7 @@ use super::{
     cors,
     fields::{FieldValues, METHOD_FIELD},
     headers::method_overrides,
+    leases,
     request_parts::{RequestAddresses, RequestParts},
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
@@ -67,6 +67,9 @@ impl<'v> RequestContext<'v> {
                 self.gate.name.as_str()
             ))
         })?;
+        if self.would_call_identify(&matched) {
+            return Err(Problem::not_found("this path is only for the gate's own lookups of API keys"));
+        }
         matched.shadows = Some(&**self.gateway);
         // Some upstreams obey a method override header and others don't, so both methods are checked. Servers also
         // differ in whether they read `_` as `-`.
@@ -113,20 +116,6 @@ impl<'v> RequestContext<'v> {
         self.plan_checks_with_refresh(matched, body, false).await
     }
 
-    /// Returns the caller's account, regardless of the route, or `None` if the credentials are missing or invalid.
-    pub async fn account(&self) -> Result<Option<Account>, Problem> {
-        let (spec, secret) = (&self.gate.spec, self.hash_secret());
-        let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(KeyPart::Claim(_)))) {
-            Some(jwt) => self.gateway.tokens.verified_claims(jwt, &self.head.headers).await?,
-            None => None,
-        };
-        let mut parts = RequestParts::new(self.head, self.sender, &[], claims.as_ref());
-        if let Ok(Some((identify, credential))) = spec.credential(&parts, secret) {
-            parts.identity = self.gateway.identities.identify(self, identify, credential, false).await?;
-        }
-        Ok(spec.account(&parts, secret).ok())
-    }
-
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
     pub fn record_skipped_shadow_limits(&self, plan: &RequestPlan<'_>) {
         for limit in &plan.unread_shadows {
@@ -171,26 +160,16 @@ impl<'v> RequestContext<'v> {
         if is_preflight && !matched.route.accepts_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
         }
-        let claims = match self.gate.spec.jwt.as_ref().filter(|_| matched.reads_claims()) {
-            Some(jwt) => Box::pin(self.gateway.tokens.verified_claims(jwt, &self.head.headers))
-                .await
-                .map_err(|problem| with_parser_guess_hint(!matched.without_guesses().reads_claims(), problem))?,
-            None => None,
-        };
-        let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
-        let credential =
-            if matched.needs_account() { self.gate.spec.credential(&parts, self.hash_secret()) } else { Ok(None) };
-        if let Ok(Some((spec, credential))) = credential.clone() {
-            parts.identity = Box::pin(self.gateway.identities.identify(self, spec, credential, is_refused))
-                .await
-                .map_err(|problem| with_parser_guess_hint(!matched.without_guesses().needs_account(), problem))?;
-        }
+        let mut parts = RequestParts::new(self.head, self.sender, body);
+        self.authenticate(matched, &mut parts, is_refused).await?;
         let plan = |matched: &RouteMatch<'v, '_>| {
-            matched.plan_checks(&parts, self.hash_secret(), |check| self.is_quota(check))
+            matched.plan_checks(&parts, self.hash_secret(), |check| self.gateway.api.may_be_quota(&check.policy))
         };
-        let problem = match credential.and_then(|_| plan(matched)) {
-            Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
-            Ok(plan) => return Box::pin(self.reject_if_blocked(plan)).await,
+        let problem = match plan(matched) {
+            Ok(plan) => {
+                self.require_client_address(matched, &plan)?;
+                return if plan.unbilled.is_empty() { Ok(plan) } else { Box::pin(self.reject_if_blocked(plan)).await };
+            }
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
             Err(PlanError::NoAccount) => Problem::new(
                 Code::Unauthorized,
@@ -206,8 +185,18 @@ impl<'v> RequestContext<'v> {
         Err(with_parser_guess_hint(plan(&matched.without_guesses()).is_ok(), problem))
     }
 
-    fn is_quota(&self, check: &CheckItem) -> bool {
-        self.gateway.api.service.cached_policy(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
+    /// Fails if an enforced limit counts by the client's address, and that is probably a proxy's. One client could
+    /// otherwise use up the limit of all.
+    fn require_client_address(&self, matched: &RouteMatch<'_, '_>, plan: &RequestPlan<'_>) -> Result<(), Problem> {
+        let Some(why) = self.sender.doubt else { return Ok(()) };
+        for (at, limit) in plan.limits.iter().enumerate().filter(|(_, limit)| !matched.is_shadow(limit)) {
+            if limit.key.uses_part(&KeyPart::Client) || plan.missing.iter().any(|(of, _)| *of == at) {
+                return Err(Problem::unavailable(format!(
+                    "not applied: the gate can't tell the client's address; {why}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects the request if the key of any check that the plan doesn't charge is blocked.
@@ -257,7 +246,7 @@ impl<'v> RequestContext<'v> {
         if plan.checks.is_empty() {
             return Ok(());
         }
-        match check_limits(self.gateway, CheckMode::Enforce, &plan.checks, None).await {
+        match leases::check_at_final_cost(self.gateway, &plan.checks).await {
             Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),

@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::{HeaderName, header, request::Parts as Head};
 use onceward_core::gates::{DuplicatePart, Identity, KeyPart, RequestPartLookup, cookie_value, form_value, json_value};
-use onceward_http::client::{client_address, client_network, is_trusted_proxy};
+use onceward_http::client::{client_address, client_network, doubt_about_client_address, is_trusted_proxy};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
@@ -19,15 +19,17 @@ pub struct RequestAddresses {
     /// The client's address: the peer's, or the one that a trusted proxy has forwarded.
     pub client: IpAddr,
     pub is_trusted_proxy: bool,
+    /// Why `client` is probably the address of a proxy, if so.
+    pub doubt: Option<&'static str>,
 }
 
 impl RequestAddresses {
     pub fn new(settings: &HttpSettings, peer: IpAddr, head: &Head) -> RequestAddresses {
-        let trusted = &settings.trusted_proxies.0;
         RequestAddresses {
             peer: peer.to_canonical(),
-            client: client_address(trusted, peer, &head.headers),
-            is_trusted_proxy: is_trusted_proxy(trusted, peer),
+            client: client_address(settings, peer, &head.headers),
+            is_trusted_proxy: is_trusted_proxy(settings.trusted_proxies(), peer),
+            doubt: doubt_about_client_address(settings, peer, &head.headers),
         }
     }
 }
@@ -36,22 +38,25 @@ impl RequestAddresses {
 pub struct RequestParts<'r> {
     head: &'r Head,
     body: &'r [u8],
-    claims: Option<&'r Value>,
+    /// The verified claims of the caller's JWT, or those from `identify`.
+    pub claims: Option<Value>,
     client: String,
     is_from_trusted_proxy: bool,
     pub identity: Option<Identity>,
+    pub is_anonymous: bool,
 }
 
 impl<'r> RequestParts<'r> {
     /// Wraps a request. `body` may be empty if no key template reads it.
-    pub fn new(head: &'r Head, sender: RequestAddresses, body: &'r [u8], claims: Option<&'r Value>) -> Self {
+    pub fn new(head: &'r Head, sender: RequestAddresses, body: &'r [u8]) -> Self {
         RequestParts {
             head,
             body,
-            claims,
+            claims: None,
             client: client_network(sender.client).to_string(),
             is_from_trusted_proxy: sender.is_trusted_proxy,
             identity: None,
+            is_anonymous: false,
         }
     }
 
@@ -91,7 +96,7 @@ impl<'r> RequestParts<'r> {
     }
 
     fn claim(&self, name: &str) -> Option<Cow<'_, str>> {
-        match nested_claim(self.claims?, name)? {
+        match nested_claim(self.claims.as_ref()?, name)? {
             Value::String(text) => Some(Cow::Borrowed(text)),
             Value::Number(number) => Some(Cow::Owned(number.to_string())),
             Value::Bool(truth) => Some(Cow::Owned(truth.to_string())),
@@ -114,6 +119,14 @@ fn nested_claim<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
 impl RequestPartLookup for RequestParts<'_> {
     fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
+    }
+
+    fn has_claims(&self) -> bool {
+        self.claims.is_some()
+    }
+
+    fn is_anonymous(&self) -> bool {
+        self.is_anonymous
     }
 
     fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
@@ -167,9 +180,9 @@ mod tests {
             .header("cookie", "t=3; u=4");
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let client = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let sender = RequestAddresses { peer: client, client, is_trusted_proxy: false };
+        let sender = RequestAddresses { peer: client, client, is_trusted_proxy: false, doubt: None };
         let claims = serde_json::json!({"sub": "ann", "n": 17, "list": [], "a.example/org": {"ids": [7]}});
-        let parts = RequestParts::new(&head, sender, body.as_bytes(), Some(&claims));
+        let parts = RequestParts { claims: Some(claims), ..RequestParts::new(&head, sender, body.as_bytes()) };
         parts.value(part).map(|value| value.map(Cow::into_owned))
     }
 

@@ -399,7 +399,7 @@ async fn account_bound_token_can_use_only_its_own_limit_keys() {
 #[tokio::test]
 async fn invalid_tokens_are_counted_per_client_behind_a_trusted_proxy() {
     let mut settings = with_tokens();
-    settings.http.trusted_proxies.0.push("127.0.0.1".parse::<IpAddr>().unwrap().into());
+    settings.http.trusted_proxies = Some(onceward_settings::List(vec!["127.0.0.1".parse::<IpAddr>().unwrap().into()]));
     let api = api_with(&settings);
     let status = async |client: &str, token: &str| {
         let request = Request::get("/v1/policies").header("authorization", format!("Bearer {token}"));

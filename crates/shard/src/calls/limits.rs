@@ -78,8 +78,11 @@ pub trait LimitCalls {
     fn policy_data_summary(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary>;
     /// Returns this node's cached copy of a policy, which may be slightly stale.
     fn cached_policy(&self, name: &str) -> Option<Arc<Policy>>;
-    /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
-    fn is_shadow(&self, name: &str) -> bool;
+    /// Applies `test` to this node's copy of a stored policy. It is cheap enough to call for every check.
+    fn test_policy(&self, name: &str, test: fn(&PolicySpec) -> bool) -> Option<bool>;
+    fn is_shadow(&self, name: &str) -> bool {
+        self.test_policy(name, |spec| spec.is_shadow) == Some(true)
+    }
     fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>>;
     /// Returns all policies, sorted by name.
     fn list_policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>>;
@@ -223,8 +226,8 @@ impl LimitCalls for Node {
         self.serving_node().ok()?.limits.policies.load().get(name)
     }
 
-    fn is_shadow(&self, name: &str) -> bool {
-        self.local.serving.load().as_ref().is_some_and(|serving| serving.limits.policies.is_shadow(name))
+    fn test_policy(&self, name: &str, test: fn(&PolicySpec) -> bool) -> Option<bool> {
+        self.local.serving.load().as_ref()?.limits.policies.test(name, test)
     }
 
     fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>> {

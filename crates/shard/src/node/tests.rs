@@ -404,6 +404,7 @@ async fn restarted_node_keeps_its_buckets_and_a_second_init_changes_nothing() {
 /// Stores a gate for `host` that exempts every request from limits.
 async fn put_gate(node: &Node, host: &str) -> PutGateOutcome {
     let route = RouteSpec {
+        anonymous: None,
         path: PathPattern::parse("/**").unwrap(),
         methods: Vec::new(),
         exempt: true,

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     format::Capability,
-    limits::{CopyPolicies, Policy, PolicyDataSummary, PolicyName},
+    limits::{CopyPolicies, Policy, PolicyDataSummary, PolicyName, PolicySpec},
     query::{self, Answer, Query},
     system::{PolicyDeletionCommand, PolicyReply, SystemCommand},
 };
@@ -226,8 +226,8 @@ impl PolicyCache {
         PolicySnapshot(self.0.load_full())
     }
 
-    pub(crate) fn is_shadow(&self, name: &str) -> bool {
-        self.0.load().get(name).is_some_and(|policy| policy.spec.is_shadow)
+    pub(crate) fn test(&self, name: &str, test: fn(&PolicySpec) -> bool) -> Option<bool> {
+        self.0.load().get(name).map(|policy| test(&policy.spec))
     }
 
     /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.

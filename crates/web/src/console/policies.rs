@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{limits, lost_counts, now_ms, policies, policy_warnings};
+use onceward_api::{hazards::Force, limits, lost_counts, now_ms, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
     limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
@@ -88,18 +88,23 @@ pub async fn create(
 
 async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<(), Problem> {
     let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    let spec = spec_from_form(&name, &Value::Null, form)?;
+    let spec = spec_from_form(console, &name, None, form)?;
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
-    policies::store_policy(&console.api, name, spec, condition_if_supported(console, WriteCondition::Absent), deadline)
-        .await
-        .map(drop)
+    let is_absent = condition_if_supported(console, WriteCondition::Absent);
+    policies::store_policy(&console.api, name, (None, spec), is_absent, Force(false), deadline).await.map(drop)
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
-fn spec_from_form(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
-    policies::parse(name, policy_form::apply_form(stored, form)?.to_string().as_bytes())
+fn spec_from_form(
+    console: &Console,
+    name: &PolicyName,
+    stored: Option<&Policy>,
+    form: &Form,
+) -> Result<PolicySpec, Problem> {
+    let body = policy_form::apply_form(&stored.map(as_json).unwrap_or_default(), form)?.to_string();
+    policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec), console.api.service.format())
 }
 
 fn as_json(policy: &Policy) -> Value {
@@ -185,7 +190,7 @@ pub async fn submit_edit(
             audit::add_event_detail("saved", "no");
             break (before, Some(merged), pages::policy::render_concurrent_edit_warning(&changes), None);
         }
-        let wanted = match spec_from_form(&before.name, &as_json(&before), &form) {
+        let wanted = match spec_from_form(&console, &before.name, Some(&before), &form) {
             Ok(wanted) => wanted,
             // Attach the problem for the audit log, which can't take the outcome from the status, because the form is
             // shown again with 200.
@@ -196,8 +201,20 @@ pub async fn submit_edit(
             break (before, None, form_feedback, None);
         }
         let unchanged = condition_if_supported(&console, WriteCondition::Revisions(vec![before.revision]));
-        match policies::store_policy(&console.api, before.name, wanted, unchanged, deadline).await {
+        match policies::store_policy(
+            &console.api,
+            before.name.clone(),
+            (Some(&before), wanted),
+            unchanged,
+            Force(false),
+            deadline,
+        )
+        .await
+        {
             Err(problem) if problem.code == Code::PreconditionFailed => continue,
+            Err(problem) if problem.code == Code::Conflict => {
+                break (before, None, ui::error_notice(&problem), Some(Extension(problem)));
+            }
             stored => stored?,
         };
         let back = pages::policy_path(&name, &[("key", form.first_value("key")), ("done", "changed")]);

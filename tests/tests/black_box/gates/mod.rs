@@ -2,6 +2,8 @@
 //! one test runs them all on one cluster. [`site`], [`upstream`] and [`wire`] have the helpers for those cases.
 
 mod accounts;
+mod bills;
+mod callers;
 mod calls;
 mod contract;
 mod cors;
@@ -10,6 +12,7 @@ mod fingerprints;
 mod formats;
 mod framing;
 mod guide;
+mod hazards;
 mod headers;
 mod identify;
 mod jwks;
@@ -17,6 +20,7 @@ mod leases;
 mod links;
 mod paid;
 mod plans;
+mod proxies;
 mod readings;
 mod reports;
 mod routes;

@@ -1,5 +1,4 @@
-//! Tests of JSON Web Tokens: which keys of a set are used, which claims limits read, and the warning about a missing
-//! audience.
+//! Tests of JSON Web Tokens: which keys of a set are used, which claims limits read, and whose tokens pass.
 
 use std::{
     io::Write,
@@ -23,7 +22,7 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         a_key_for_encryption_verifies_no_token,
         a_token_must_have_the_algorithm_of_its_key,
         every_algorithm_admits_its_own_signatures_and_no_others,
-        a_gate_without_an_audience_has_a_warning,
+        a_gate_without_an_audience_admits_only_tokens_without_one,
         limits_read_nested_claims,
     ]
 }
@@ -222,7 +221,7 @@ async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &GateClus
     }
 }
 
-async fn a_gate_without_an_audience_has_a_warning(site: &GateCluster) {
+async fn a_gate_without_an_audience_admits_only_tokens_without_one(site: &GateCluster) {
     let signer = Signer::new("k");
     let (gate, mut spec) = (site.draft("anybody").await, with_keys(&[signer.jwk(json!({}))]));
     spec["jwt"].as_object_mut().unwrap().remove("audience");
@@ -230,8 +229,12 @@ async fn a_gate_without_an_audience_has_a_warning(site: &GateCluster) {
     for answer in [written, gate.stored().await, gate.explain(json!({"path": "/"})).await] {
         assert!(answer["warnings"].to_string().contains("audience"), "{answer}");
     }
-    let foreign = format!("authorization: Bearer {}", signer.token(json!({"aud": "another service"})));
-    gate.send("GET /", &[&foreign], "").await.expect_status(200);
+    for (audience, status) in
+        [(json!("another service"), 401), (json!(["a", "b"]), 401), (json!(7), 401), (Value::Null, 200)]
+    {
+        let bearer = format!("authorization: Bearer {}", signer.token(json!({"aud": audience})));
+        assert_eq!(gate.send("GET /", &[&bearer], "").await.status(), status, "{audience}");
+    }
 }
 
 async fn limits_read_nested_claims(site: &GateCluster) {

@@ -39,18 +39,9 @@ async fn mismatched_gate_and_policy_cause_a_warning_whichever_is_written_last(si
     // Each row has the policy's options, a limit that conflicts with them, a limit that doesn't, and words of the
     // warning.
     let pairs = [
-        (json!({"ban_ms": 900_000}), by("{body.user|trim}"), by("{body.user|trim}:{client}"), "lets a stranger ban"),
         (json!({"shadow": true}), by("{account}"), by("{client}"), "get 401"),
         (json!({"exempt": ["10.0.0.0/8"]}), by("{route}:{client}"), by("{client}"), "whole key is {client}"),
         (json!({"exempt": ["sk-test-*"]}), by("{account}"), by("{query.user}"), "onceward gate account"),
-        (json!({"overrides": {"sk-ann": "deny"}}), by("{account}"), by("{query.user}"), "onceward gate account"),
-        (json!({"overrides": {"2001:db8::/64": "deny"}}), by("{client}"), by("{query.user}"), "is 2001:db8::"),
-        (
-            json!({"overrides": {"ann:2001:db8::/64": "deny"}}),
-            by("{query.user}:{client}"),
-            by("{query.user}"),
-            "is ann:2001%3Adb8%3A%3A",
-        ),
         (
             json!({"exempt": ["ann:10.0.0.0/8"]}),
             by("{query.user}:{client}"),
@@ -85,7 +76,7 @@ async fn mismatched_gate_and_policy_cause_a_warning_whichever_is_written_last(si
 }
 
 async fn gate_warns_of_options_that_it_never_uses(site: &GateCluster) {
-    site.policy("hasty", json!({"rate": "5/s"})).await;
+    site.policy("hasty", json!({"rate": "5/s", "timeout_ms": 250})).await;
     site.policy("tiers", merged(fixed(5), json!({"plans": {"pro": {"rate": "9/h"}}}))).await;
     let (gate, route) = (site.draft("unread").await, limited("/a", "many", "{account}"));
     let with_plan =
@@ -93,19 +84,17 @@ async fn gate_warns_of_options_that_it_never_uses(site: &GateCluster) {
     let jwt = json!({"jwks_url": format!("{}/keys", gate.upstream.url), "audience": "shop"});
     for (spec, words) in [
         (json!({"routes": [limited("/a", "many", "{client}")]}), "account is never read"),
-        (json!({"jwt": jwt, "routes": [route]}), "jwt verifies no token"),
-        (json!({"routes": [keyed_with("/a", json!({"events": ["paid"]}))]}), "set required"),
+        (json!({"jwt": jwt, "routes": [merged(route.clone(), json!({"anonymous": true}))]}), "jwt verifies no token"),
         (json!({"routes": [merged(route.clone(), json!({"read_on_ms": 500}))]}), "read_on_ms has no effect"),
         (json!({"routes": [limited_by_part("/a", "hasty", "{account}")]}), "waits only for the 250"),
-        (json!({"routes": [with_plan("many", "{header.x-plan}")]}), "has no plans"),
-        (json!({"routes": [with_plan("tiers", "{header.x-plan}")]}), "http.trusted_proxies"),
+        (json!({"routes": [with_plan("many", "{claim.plan}")], "jwt": jwt}), "has no plans"),
     ] {
         let said = warnings(&gate.put(spec).await);
         assert!(said.contains(words), "{words}: {said}");
     }
     let sound = [with_plan("tiers", "pro"), keyed_with("/b", json!({"events": ["paid"], "required": true}))];
     assert_eq!(warnings(&gate.put(json!({"routes": sound})).await), "");
-    assert!(warnings(&gate.api.put_policy("tiers", fixed(5)).await).contains("has no plan \"pro\""));
+    assert!(gate.api.put_policy("tiers", fixed(5)).await.expect_status(409).body.contains("has no plan"));
 }
 
 /// The gate's own response shows whether each assignment has had an effect.
@@ -215,7 +204,9 @@ async fn search_for_an_ipv6_address_finds_the_key_of_its_network(site: &GateClus
         assert!(said.contains("2001:db8:6::/64"), "{arguments:?}: {said}");
     }
     for options in [json!({"exempt": [address]}), json!({"overrides": {address: "deny"}})] {
-        assert!(warnings(&api.put_policy("six", merged(fixed(1), options)).await).contains("2001:db8:6::/64"));
+        assert!(
+            warnings(&api.put_policy("six?force=true", merged(fixed(1), options)).await).contains("2001:db8:6::/64")
+        );
     }
 }
 

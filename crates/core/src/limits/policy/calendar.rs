@@ -109,6 +109,15 @@ impl PeriodUnit {
         (self.max_days() as u64 * 24 + 2) * 3_600_000
     }
 
+    /// Returns how many periods cover thirteen months: a year, and a month to write its invoices.
+    pub fn periods_kept_by_default(self) -> u16 {
+        match self {
+            PeriodUnit::Day => 397,
+            PeriodUnit::Week => 57,
+            PeriodUnit::Month => 13,
+        }
+    }
+
     /// Returns the period that contains this instant.
     pub fn period_containing(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, wall_ms: u64) -> Period {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;

@@ -39,6 +39,7 @@ fn format_4_adds_inboxes_and_routes_that_receive() {
             succession: SecretSuccession::default(),
         };
         let route = RouteSpec {
+            anonymous: None,
             path: PathPattern::parse("/hooks").unwrap(),
             methods: vec!["POST".to_owned()],
             exempt: false,

@@ -90,7 +90,7 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
     let head = request_head_with_credential(part, credential).ok_or_else(is_wrong)?;
     // Unknown credentials are rate-limited by client address, so use one that no real client has.
     let client = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    let sender = RequestAddresses { peer: client, client, is_trusted_proxy: true };
+    let sender = RequestAddresses { peer: client, client, is_trusted_proxy: true, doubt: None };
     let account = RequestContext { gateway, gates: &gates, gate, head: &head, sender }.account().await?;
     let account = account.ok_or_else(|| Problem::not_found("the gate doesn't accept this credential"))?;
     Ok(account.as_str().to_owned())

@@ -61,7 +61,7 @@ static PROXIES: [ForwardAuthProxy; 3] = [
 ///
 /// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the
 /// limits of its route. The API token goes in `Onceward-Authorization`, because `Authorization` is the client's. The
-/// proxy must be in `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots,
+/// proxy must be in `http.trusted_proxies`, or limits by address return 503. Routes with `idempotency`, `receive`, slots,
 /// `settle`, `resets` or `counts` need a gate that requests pass through.
 #[utoipa::path(
     get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
@@ -132,17 +132,13 @@ async fn decide(
         )));
     }
     let has_key = matched.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
-    if (matched.route.idempotency.is_some() || has_key || matched.reads_body())
-        && cors::preflight_method(context.head).is_none()
-    {
+    let is_keyed = matched.route.idempotency.is_some() && matched.idempotency().is_some();
+    if (is_keyed || has_key || matched.reads_body()) && cors::preflight_method(context.head).is_none() {
         let problem = Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             matched.route.path
         ));
-        return Err(with_parser_guess_hint(
-            matched.route.idempotency.is_none() && !matched.without_guesses().reads_body(),
-            problem,
-        ));
+        return Err(with_parser_guess_hint(!is_keyed && !matched.without_guesses().reads_body(), problem));
     }
     let mut plan = context.plan_checks(&matched, &[]).await?;
     context.record_skipped_shadow_limits(&plan);

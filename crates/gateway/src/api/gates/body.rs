@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use axum::http::HeaderName;
 use onceward_core::{
+    format::Capability,
     gates::{
-        ANY_HOST, ANY_ORIGIN, CostEstimate, CostSource, GateName, GateOptions, GateSpec, HostHeader, IdempotencySpec,
-        JwtKeys, JwtSpec, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, RefusalTemplate, RouteSpec,
-        RouteTimeouts, TokenOptions,
+        ANY_HOST, ANY_ORIGIN, Anonymous, CostEstimate, CostSource, GateName, GateOptions, GateSpec, HostHeader,
+        IdempotencySpec, JwtKeys, JwtSpec, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern,
+        RefusalTemplate, RouteSpec, RouteTimeouts, TokenOptions,
         bounds::{
             CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOSTS_MAX,
             LIMITS_MAX, METHODS_MAX, ROUTES_MAX, UPSTREAMS_MAX,
@@ -116,7 +117,7 @@ pub struct JwtBody {
     /// The `iss` that JWTs must have.
     #[schema(value_type = String, required = false)]
     issuer: Field<String>,
-    /// The `aud` that JWTs must have. Without it, JWTs issued for other services are accepted too.
+    /// The `aud` that JWTs must have. Without it, they must have none.
     #[schema(value_type = String, required = false)]
     audience: Field<String>,
 }
@@ -127,12 +128,16 @@ pub struct RouteBody {
     /// `/users/{id}/orders`. `*` matches any segment, and a trailing `/**` everything below.
     #[schema(value_type = String)]
     path: Field<String>,
-    /// Default: all; with `idempotency`, POST and PATCH; with `receive`, what the provider sends. GET includes HEAD.
+    /// Default: all; with `receive`, what the provider sends. GET includes HEAD.
     #[schema(value_type = Vec<String>, required = false)]
     methods: Field<BoundedList<String, METHODS_MAX>>,
     /// Must be true if the route has neither limits, idempotency nor receive.
     #[schema(value_type = bool, required = false)]
     exempt: Field<bool>,
+    /// `true` admits callers without credentials, and counts them by address. A plan's name also gives them that plan.
+    /// In a gate with `jwt` or `identify`, a route whose limits read no account or claim must have it.
+    #[schema(value_type = serde_json::Value, required = false)]
+    anonymous: Field<AnonymousBody>,
     /// All of them must allow the request.
     #[schema(value_type = Vec<LimitBody>, required = false, max_items = 16)]
     limits: Field<BoundedList<Object<LimitBody>, LIMITS_MAX>>,
@@ -158,6 +163,23 @@ pub struct RouteBody {
     read_on_ms: Field<u64>,
 }
 
+enum AnonymousBody {
+    Flag(bool),
+    Plan(String),
+}
+
+impl FromJson<'_> for AnonymousBody {
+    const WHAT: &'static str = "true, false or the name of a plan";
+
+    fn from_bool(flag: bool) -> Option<Self> {
+        Some(AnonymousBody::Flag(flag))
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        Some(text.parse().map_or_else(|_| AnonymousBody::Plan(text.to_owned()), AnonymousBody::Flag))
+    }
+}
+
 #[derive(ToSchema)]
 #[schema(as = GateLimit)]
 pub struct LimitBody {
@@ -169,7 +191,7 @@ pub struct LimitBody {
     /// first dot. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Default: 1. With `settle`, it is the estimate, and the cost of a call that reports no usage.
+    /// Default: 1. With `settle`, it is the estimate, and the cost of a successful call that reports no usage.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
     cost: Field<u64>,
     /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which is accepted only from
@@ -194,8 +216,8 @@ pub struct LimitBody {
     /// paths that end in `/completions`. Set it to false for a server that refuses `stream_options`.
     #[schema(value_type = bool, required = false)]
     include_usage: Field<bool>,
-    /// With `openai`: false refuses requests with `"background": true`, whose responses have no usage. Without this
-    /// field they pass, and the gate has a warning.
+    /// With `openai`: true admits requests with `"background": true`. Their responses have no usage, so they pay only
+    /// `cost`. Default: false.
     #[schema(value_type = bool, required = false)]
     background: Field<bool>,
 }
@@ -216,14 +238,14 @@ pub struct EstimateBody {
 #[derive(ToSchema)]
 #[schema(as = GateIdempotency)]
 pub struct KeyedBody {
-    /// Refuse requests without an idempotency key. Default: false.
+    /// Refuse requests without an idempotency key: POST and PATCH, or those in `methods`. Default: false.
     #[schema(value_type = bool, required = false)]
     required: Field<bool>,
     /// What happens if the upstream call's outcome is unknown. `hold` (default): an operator decides, and retries get
     /// 409. `takeover`: the next retry calls the upstream again, which must tolerate that.
     #[schema(value_type = String, required = false)]
     on_lease_expiry: Field<String>,
-    /// The types of events that responses may publish with the header `Onceward-Event`.
+    /// The types of events that responses may publish with the header `Onceward-Event`. It needs `required`.
     #[schema(value_type = Vec<String>, required = false)]
     events: Field<BoundedList<String, EVENTS_MAX>>,
     /// Statuses that mean the upstream did nothing: the key is free again. Default: 401 and 429. It may include 503,
@@ -264,6 +286,7 @@ object!(RouteBody {
     path,
     methods,
     exempt,
+    anonymous,
     limits,
     idempotency,
     receive,
@@ -340,8 +363,8 @@ pub fn parse(
     let options = GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
-    let spec = parser.validator.finish(spec)?;
-    match spec.check() {
+    let mut spec = parser.validator.finish(spec)?;
+    match [spec.check(), spec.take_anonymous_statements()].concat() {
         errors if errors.is_empty() => Ok(spec),
         errors => Err(Problem::invalid_fields(errors)),
     }
@@ -503,18 +526,16 @@ impl GateParser<'_> {
         };
         let call_ms = timeouts.response_ms.map_or(CALL_MS_DEFAULT, |ms| ms.clamp(CALL_MS_MIN, CALL_MS_MAX));
         let keyed = self.optional(route.idempotency, &path("idempotency"), "an object");
-        let is_keyed = keyed.is_some();
         let idempotency = keyed.and_then(|keyed| self.parse_idempotency(&path("idempotency"), keyed, call_ms));
         let receive = self.optional(route.receive, &path("receive"), "an object");
         let receive =
             receive.and_then(|receive| self.parse_receive(&path("receive"), receive, pattern.as_ref())).map(Box::new);
         let of_provider =
             receive.as_ref().map(|it| if it.verify_token.is_some() { &["GET", "POST"][..] } else { &["POST"] });
-        let methods = match route.methods {
+        let methods: Vec<String> = match route.methods {
             Field::Absent | Field::Null if of_provider.is_some() => {
                 of_provider.into_iter().flatten().map(|it| (*it).to_owned()).collect()
             }
-            Field::Absent | Field::Null if is_keyed => vec!["POST".to_owned(), "PATCH".to_owned()],
             given => self
                 .string_list(given, &path("methods"), "a list like [\"POST\"]")
                 .iter()
@@ -531,7 +552,14 @@ impl GateParser<'_> {
         if let Some(sent) = of_provider.filter(|sent| !sent.iter().eq(BTreeSet::from_iter(&methods))) {
             self.validator.reject(path("methods"), format!("must be {sent:?} for this provider, or be left out"));
         }
-        Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive })
+        let anonymous = match self.optional(route.anonymous, &path("anonymous"), AnonymousBody::WHAT) {
+            None | Some(AnonymousBody::Flag(false)) => None,
+            Some(AnonymousBody::Flag(true)) => Some(Anonymous::default()),
+            Some(AnonymousBody::Plan(name)) => {
+                Some(Anonymous { plan: self.ok_or_record_error(&path("anonymous"), PolicyName::parse(&name)) })
+            }
+        };
+        Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive, anonymous })
     }
 
     fn parse_limit(&mut self, at: &str, limit: LimitBody) -> Option<LimitSpec> {
@@ -559,10 +587,14 @@ impl GateParser<'_> {
         }
         let resets = self.parse_statuses(limit.resets, &path("resets"));
         let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
+        let has_background =
+            settle == Some(CostSource::OpenAi) && self.secrets.format.supports(Capability::FailedCalls);
         let tokens = TokenOptions {
             estimate: estimate.and_then(|estimate| self.parse_estimate(&path("estimate"), estimate)),
             include_usage: self.optional(limit.include_usage, &path("include_usage"), "true or false"),
-            background: self.optional(limit.background, &path("background"), "true or false"),
+            background: self
+                .optional(limit.background, &path("background"), "true or false")
+                .or(has_background.then_some(false)),
         };
         Some(LimitSpec {
             policy: policy?,

@@ -28,7 +28,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{not_found, parse_gate_name, policies, warnings};
+use super::{hazards, not_found, parse_gate_name, policies, warnings};
 use crate::{
     Gateway,
     proxy::{
@@ -155,9 +155,11 @@ pub async fn explain_request(
     let sender = RequestAddresses::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.api, gate);
-    said.warnings.extend(gate.spec.policy_mismatches(&used, |_| true).warnings);
+    let mismatches = gate.spec.policy_mismatches(&used, |_| true);
+    said.warnings.extend(mismatches.errors.iter().map(|error| format!("{} {}", error.field, error.message)));
+    said.warnings.extend(mismatches.warnings);
     said.warnings.extend(policies::unmatchable_key_warnings(gateway, gate, &used));
-    said.warnings.extend(policies::untrusted_plan_warning(gateway, &gate.spec));
+    said.warnings.extend(hazards::of_spec(gateway, &gate.spec));
     match (DryRun { gateway, gates: &gates, gate, deadline }).simulate(&head, sender, &body, &mut said).await {
         Ok(detail) => said.detail = detail,
         Err(problem) => {

@@ -5,6 +5,7 @@ pub mod auth;
 pub mod body;
 mod edit;
 pub mod explain;
+pub mod hazards;
 mod identify;
 pub mod inboxes;
 pub mod policies;
@@ -22,8 +23,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use body::GateBody;
+use onceward_api::hazards::{Force, refuse};
 use onceward_core::{
-    gates::{GateName, GateSpec},
+    format::Capability,
+    gates::{GateName, GateSpec, RouteSpec},
     limits::FieldError,
     system::Gate,
 };
@@ -41,7 +44,7 @@ use utoipa::ToSchema;
 use yaml::JsonOrYaml;
 
 use super::node_numbers;
-use crate::{Gateway, proxy::receiving::decrypt_secret};
+use crate::Gateway;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Gates)]
@@ -81,7 +84,16 @@ pub fn parse_gate(
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
     let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: secret_masker(here.as_deref()), format };
     let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
-    match spec.required_format().filter(|(_, needed)| *needed > format) {
+    // Nodes of an earlier release would require a key of every method. Stored gates may have such a route, so this is
+    // not part of the format that the gate's command requires.
+    let requires_keys =
+        |route: &RouteSpec| route.methods.is_empty() && route.idempotency.as_ref().is_some_and(|it| it.required);
+    let of_methods = spec
+        .routes
+        .iter()
+        .any(requires_keys)
+        .then(|| ("required on a route without methods", Capability::StatedCallers.format()));
+    match spec.required_format().into_iter().chain(of_methods).find(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
         None => Ok(spec),
     }
@@ -107,16 +119,6 @@ pub async fn missing_listener_warning(gateway: &Gateway, spec: &GateSpec) -> Opt
     responses.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
 }
 
-/// Returns warnings about secrets that look like unexpanded variables, such as `${NAME}`.
-fn unexpanded_secret_warnings(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
-    let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
-    let is_variable =
-        |sealed| decrypt_secret(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
-    let routes = spec.receiving_routes().filter(|(_, receive)| receive.secrets.iter().any(is_variable));
-    let advice = "reads like a variable, but is used as it stands; only `onceward apply` resolves ${NAME}";
-    routes.map(|(route, _)| format!("a secret of the route {} {advice}", route.path)).collect()
-}
-
 /// Creates or replaces a gate.
 ///
 /// A gate defines what happens to a request before the upstream gets it: first its limits, then its idempotency key.
@@ -125,7 +127,10 @@ fn unexpanded_secret_warnings(gateway: &Gateway, spec: &GateSpec) -> Vec<String>
 #[utoipa::path(
     put, path = "/v1/gates/{gate}", tag = "gates",
     request_body(content((GateBody = "application/json"), (GateBody = "application/yaml"))),
-    params(("gate" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}")),
+    params(
+        ("gate" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}"),
+        ("force" = Option<bool>, Query, description = "true: store it despite its hazards"),
+    ),
     responses(
         (status = 200, description = "replaced", body = GateAnswerBody),
         (status = 201, description = "created", body = GateAnswerBody),
@@ -134,7 +139,7 @@ fn unexpanded_secret_warnings(gateway: &Gateway, spec: &GateSpec) -> Vec<String>
             body = GateAnswerBody
         ),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: the gate uses a feature that needs `onceward upgrade finish`"),
+        (status = 409, description = "conflict: the write has a hazard, or needs `onceward upgrade finish`"),
         (status = 413, description = "too_large: the body is too large, or there are too many gates"),
         NotAppliedResponse,
         SafeToRepeat,
@@ -144,6 +149,7 @@ pub async fn put_gate(
     State(gateway): State<Arc<Gateway>>,
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
+    Force(is_forced): Force,
     JsonOrYaml(body): JsonOrYaml,
 ) -> Result<Response, Problem> {
     let name = parse_gate_name(&gate)?;
@@ -152,11 +158,14 @@ pub async fn put_gate(
     let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
+    if !is_forced {
+        let own = hazards::of_gate_write(&gateway, before, &new, deadline).await?;
+        refuse([own, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
+    }
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;
-    warnings.extend(policies::untrusted_plan_warning(&gateway, &spec));
+    warnings.extend(hazards::of_spec(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
-    warnings.extend(unexpanded_secret_warnings(&gateway, &spec));
     warnings.extend(missing_listener_warning(&gateway, &spec).await);
     match gateway.api.service.put_gate(name, spec, deadline).await? {
         PutGateOutcome::Stored { gate, created, pending_nodes } => {

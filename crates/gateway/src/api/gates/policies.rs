@@ -18,18 +18,37 @@ pub fn validate_limits(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<Strin
 /// Returns warnings about exemptions and overrides in the gate's policies that no request could match once this gate is
 /// stored.
 pub fn unmatchable_key_warnings(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
+    warnings_with_gate(gateway, gate, policies, policy_warnings::unmatchable_key_warnings)
+}
+
+/// Returns the overrides in the gate's policies that would stop applying if it were stored.
+pub fn newly_idle_overrides(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
+    let here = gateway.api.service.local_gates();
+    let stored: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
+    warnings_with_gate(gateway, gate, policies, |gates, policy| {
+        policy_warnings::newly_idle_overrides((&stored, Some(policy)), (gates, policy))
+    })
+}
+
+/// Calls `find` for each policy of `gate`, with all gates as they are once it is stored.
+fn warnings_with_gate(
+    gateway: &Gateway,
+    gate: &Gate,
+    policies: &[Policy],
+    find: impl Fn(&[&Gate], &Policy) -> Vec<String>,
+) -> Vec<String> {
     let here = gateway.api.service.local_gates();
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
     let gates: Vec<&Gate> = [gate].into_iter().chain(others).collect();
     let used = policies.iter().filter(|policy| gate.spec.uses_policy(policy.name.as_str()));
-    used.flat_map(|policy| policy_warnings::unmatchable_key_warnings(&gates, policy)).collect()
+    used.flat_map(|policy| find(&gates, policy)).collect()
 }
 
 /// Returns a warning if a limit takes its plan from a header, but this node trusts no proxy to set that header.
-pub fn untrusted_plan_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
+pub(super) fn untrusted_plan_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     let mut plans = spec.routes.iter().flat_map(|route| &route.limits).filter_map(|limit| limit.options.plan.as_ref());
     let plan = plans.find(|plan| plan.headers().next().is_some())?;
-    gateway.api.frontend.settings.trusted_proxies.0.is_empty().then(|| {
+    gateway.api.frontend.settings.trusted_proxies().is_empty().then(|| {
         format!("the plan {plan} is ignored, because this node trusts no proxy; name yours in http.trusted_proxies")
     })
 }

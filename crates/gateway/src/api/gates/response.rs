@@ -6,7 +6,6 @@ use onceward_core::{
 };
 use serde::Serialize;
 use serde_json::value::RawValue;
-use url::Url;
 use utoipa::ToSchema;
 
 use super::{
@@ -23,24 +22,7 @@ pub fn warnings(spec: &GateSpec) -> Vec<String> {
         let for_others = set.non_signing.iter().map(|at| format!("keys[{at}] is not for signatures"));
         warnings.extend(for_others.chain(set.unusable).map(|why| format!("jwt.jwks has a key that is skipped: {why}")));
     }
-    warnings.extend(exposed_identify_warning(spec));
     warnings
-}
-
-/// Returns a warning if clients can reach the `identify` URL through the gate. A server may have several host names, so
-/// an explicit port that matches is enough to count as the same server.
-fn exposed_identify_warning(spec: &GateSpec) -> Option<String> {
-    let url = Url::parse(&spec.options.identify.as_ref()?.url).ok()?;
-    let is_same = |server: Url| server.port() == url.port() && (url.port().is_some() || server.host() == url.host());
-    spec.upstream_urls().flat_map(Url::parse).any(is_same).then_some(())?;
-    let route = spec.match_route("POST", url.path()).ok()??.route;
-    route.receive.is_none().then(|| {
-        let path = url.path();
-        format!(
-            "the route {} lets clients call {path}, which tells whose an API key is; write narrower routes",
-            route.path
-        )
-    })
 }
 
 /// A stored gate.
@@ -105,6 +87,9 @@ pub struct RouteOut {
     /// Empty: all.
     methods: Vec<String>,
     exempt: bool,
+    /// `true` or a plan's name. Absent if the route admits only callers with credentials, or the gate has none to verify.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    anonymous: Option<serde_json::Value>,
     limits: Vec<LimitOut>,
     #[serde(skip_serializing_if = "Option::is_none")]
     idempotency: Option<KeyedOut>,
@@ -193,14 +178,18 @@ impl GateAnswerBody {
             key_header: spec.options.key_header,
             refusal: spec.options.refusal.and_then(|template| RawValue::from_string(template.into()).ok()),
             cors_origins: spec.cors_origins,
-            routes: spec.routes.into_iter().map(|route| RouteOut::new(route, masks)).collect(),
+            routes: spec.routes.into_iter().map(|route| RouteOut::new(&gate.spec, route, masks)).collect(),
             pending_nodes,
         }
     }
 }
 
 impl RouteOut {
-    fn new(route: RouteSpec, masks: SecretMasker<'_>) -> RouteOut {
+    fn new(gate: &GateSpec, route: RouteSpec, masks: SecretMasker<'_>) -> RouteOut {
+        let anonymous = match &route.anonymous {
+            Some(anonymous) => Some(anonymous.plan.as_ref().map_or(true.into(), |plan| plan.as_str().into())),
+            None => (!route.reads_caller() && gate.skips_authentication_on(&route)).then(|| true.into()),
+        };
         let limit = |limit: LimitSpec| LimitOut {
             policy: limit.policy.to_string(),
             key: limit.key.into(),
@@ -221,6 +210,7 @@ impl RouteOut {
             path: route.path.into(),
             methods: route.methods,
             exempt: route.exempt,
+            anonymous,
             limits: route.limits.into_iter().map(limit).collect(),
             idempotency: route.idempotency.map(|keyed| KeyedOut {
                 required: keyed.required,

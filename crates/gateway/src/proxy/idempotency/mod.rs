@@ -20,10 +20,10 @@ pub use fingerprint::RequestFingerprints;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
-    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, IdempotencySpec},
+    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, IdempotencySpec, RouteMatch},
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, ExtendCommand,
-        Key, OnLeaseExpiry, Outbox,
+        Key, OnLeaseExpiry, Outbox, bounds::TTL_MS_MIN,
     },
 };
 use onceward_http::{
@@ -43,6 +43,7 @@ use super::{
     idle_timeout::IdleTimeoutBody,
     leases::LeaseGuard,
     overtime::{CallTimeout, Overtime},
+    unguessable_id,
     upstreams::{UpstreamError, UpstreamTarget, build_request},
 };
 use crate::{
@@ -102,6 +103,27 @@ pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Op
         (Some(value), None) => str::from_utf8(value.as_bytes()).unwrap_or("\u{0}"),
     };
     Key::parse(value).map(Some).map_err(|error| Problem::invalid(format!("Idempotency-Key {error}")))
+}
+
+/// Returns the key and the settings under which a request runs, or `None` if it runs without a key.
+pub fn key_and_settings(
+    matched: &RouteMatch<'_, '_>,
+    gate: &GateSpec,
+    spec: &IdempotencySpec,
+    headers: &HeaderMap,
+) -> Result<Option<(Key, IdempotencySpec)>, Problem> {
+    Ok(match key_of(gate, headers, matched.requires_idempotency_key())? {
+        Some(key) => Some((key, spec.clone())),
+        // Nobody can retry a key that the gate has made up, so it is neither held nor kept.
+        None if matched.always_has_idempotency_key() => {
+            let key = Key::parse(&unguessable_id()).expect("hex digits are a key");
+            Some((
+                key,
+                IdempotencySpec { on_lease_expiry: OnLeaseExpiry::Takeover, ttl_ms: TTL_MS_MIN, ..spec.clone() },
+            ))
+        }
+        None => None,
+    })
 }
 
 /// Replaces `Idempotency-Key` in an error message with the header name that this gate uses.

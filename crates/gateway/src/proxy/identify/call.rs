@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use url::Url;
 
 use crate::{
-    bounds::{IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
+    bounds::{CLAIMS_BYTES_MAX, IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
     proxy::upstreams::{UpstreamClient, UpstreamTarget, build_request},
 };
 
@@ -78,7 +78,11 @@ fn parse_identity(body: &[u8]) -> Result<Identity, String> {
         }
         _ => return Err("its plan must be a string or null".to_owned()),
     };
-    Ok(Identity { account: account.map_err(|error| format!("its account {error}"))?, plan })
+    const _: () = assert!(CLAIMS_BYTES_MAX == 1024);
+    let claims = Some(&answer["claims"]).filter(|claims| claims.is_object() || claims.is_null());
+    let claims = claims.map(Value::to_string).filter(|json| json.len() <= CLAIMS_BYTES_MAX);
+    let claims = claims.map(Into::into).ok_or("its claims must be an object of at most 1024 bytes");
+    Ok(Identity { account: account.map_err(|error| format!("its account {error}"))?, plan, claims })
 }
 
 #[test]

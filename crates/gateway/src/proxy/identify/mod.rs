@@ -156,6 +156,21 @@ impl IdentityCache {
             None => answer.await,
         }
     }
+
+    /// Returns the claims that came with an identity. Fails if they are unusable, because the limits would count by
+    /// address instead.
+    pub fn claims_of(
+        &self,
+        context: &RequestContext<'_>,
+        spec: &IdentifySpec,
+        identity: &Identity,
+    ) -> Result<serde_json::Value, Problem> {
+        let json = identity.claims.as_ref().map_err(|why| {
+            self.for_gate(context, &spec.url).log_failure(why);
+            unavailable_error()
+        })?;
+        Ok(serde_json::from_str(json).unwrap_or_default())
+    }
 }
 
 fn unavailable_error() -> Problem {

@@ -50,7 +50,8 @@ impl JwtVerifier {
         }
         validation.set_required_spec_claims(&required);
         let verified = keys.candidates_for(&header).find_map(|key| decode::<Value>(token, key, &validation).ok());
-        Ok(verified.map(|token| token.claims))
+        // A token that names its audience is for nobody else (RFC 7519, 4.1.3).
+        Ok(verified.map(|token| token.claims).filter(|claims| spec.audience.is_some() || claims["aud"].is_null()))
     }
 }
 

@@ -7,7 +7,7 @@ use onceward_core::{
     gates::{CostSource, LimitSpec},
     limits::{CheckItem, LeaseAction, LeaseItem, bounds::BURST_MAX},
 };
-use onceward_http::metrics::Metrics;
+use onceward_http::{REPLAYED, metrics::Metrics};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::proxy::usage::reader::{ReportedCost, UsageReader};
@@ -24,11 +24,17 @@ pub struct CostTracker {
 pub struct CallProgress {
     /// Whether the upstream may have received the request.
     pub is_sent: bool,
+    /// Whether the gate has refused the request while its body was forwarded, and kept the end of it back.
+    pub is_refused: bool,
+    /// Whether the request's body broke off before a response came.
+    pub is_request_broken: bool,
     /// Whether the response was read to its end.
     pub is_complete: bool,
     /// Whether the client disconnected and the gate did not read the rest of the response.
     pub is_cut_off: bool,
     status: Option<StatusCode>,
+    /// Whether the upstream has replayed the response to an earlier request.
+    is_replay: bool,
     header: ReportedCost,
     pub body: UsageReader,
 }
@@ -93,6 +99,7 @@ impl CallProgress {
     pub fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         let mut costs = headers.get_all(COST).iter();
         self.status = Some(status);
+        self.is_replay = headers.get(REPLAYED).is_some_and(|value| value == "true");
         self.header = match (costs.next(), costs.next()) {
             (None, _) => ReportedCost::Missing,
             (Some(cost), None) => ReportedCost::parse(cost.as_bytes()),
@@ -104,11 +111,16 @@ impl CallProgress {
         let options = &limit.options;
         // A call without a status is charged. Otherwise a client could guess passwords for free by disconnecting early.
         let is_free = |status: StatusCode| !options.counts.is_empty() && !options.counts.contains(&status.as_u16());
-        if !self.is_sent || self.status.is_some_and(is_free) {
+        if !self.is_sent || self.is_refused || self.is_replay || self.status.is_some_and(is_free) {
             return 0;
         }
+        // A status that `counts` lists is charged even if it says that the call has failed.
+        let failure = self.status.filter(|status| status.as_u16() >= 300 && options.counts.is_empty());
         let (reading, text, is_final) = match options.settle {
+            // A limit behind the gate has refused the request.
+            None if failure == Some(StatusCode::TOO_MANY_REQUESTS) => return 0,
             None => return estimate,
+            Some(_) if self.is_request_broken => return 0,
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),
             // The text of an error response is not model output, and may echo the prompt, so it isn't counted.
             Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
@@ -121,6 +133,7 @@ impl CallProgress {
         let least = if self.is_cut_off { estimate } else { limit.cost.min(estimate) };
         let (cost, outcome) = match (reading, is_final) {
             (ReportedCost::Cost(cost), true) if text == 0 || self.body.has_last_event() => (cost, "reported"),
+            (ReportedCost::Missing | ReportedCost::Invalid, _) if failure.is_some() => return 0,
             (ReportedCost::Cost(cost), _) => (least.max(cost + text), "interrupted"),
             (ReportedCost::Missing, true) => (least.max(text), "missing"),
             (ReportedCost::Invalid, true) => (least.max(text), "invalid"),

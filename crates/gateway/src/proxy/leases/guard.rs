@@ -13,7 +13,7 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
 use onceward_http::problem::Problem;
@@ -23,7 +23,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{background_read::BackgroundReader, cost::CostTracker};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    proxy::{upstreams::UpstreamError, usage::IncludeUsageInjector},
+    proxy::{
+        upstreams::UpstreamError,
+        usage::{BackgroundDetector, IncludeUsageInjector},
+    },
 };
 
 type PolledFrame = Option<Result<Frame<Bytes>, axum::Error>>;
@@ -50,6 +53,21 @@ impl LeaseGuard {
         self.report.reads_body()
     }
 
+    /// Wraps a streamed request body, so that it breaks off before the upstream can read `"background": true` as part
+    /// of a whole request. The call then costs nothing, and the returned function says that it has happened.
+    pub fn refuse_background_mode(&self, body: Body) -> (Body, impl Fn() -> bool + use<>) {
+        let (mut detector, report, observed) =
+            (BackgroundDetector::default(), self.report.clone(), self.report.clone());
+        let chunks = body.into_data_stream().map(move |chunk| match chunk? {
+            chunk if detector.push(&chunk) => {
+                report.progress().is_refused = true;
+                Err(axum::Error::new("the request asks for background mode"))
+            }
+            chunk => Ok(chunk),
+        });
+        (Body::from_stream(chunks), move || observed.progress().is_refused)
+    }
+
     /// Runs the upstream call. The guard moves into the response for as long as the call needs its leases.
     pub async fn run_call(self, call: impl Future<Output = CallResult> + Send + 'static) -> CallResult {
         self.report.progress().is_sent = true;
@@ -63,8 +81,11 @@ impl LeaseGuard {
     }
 
     fn attach_to_response(self, answer: CallResult) -> CallResult {
-        let mut answer =
-            answer.inspect_err(|error| self.report.progress().is_sent = !matches!(error, UpstreamError::NotSent))?;
+        let mut answer = answer.inspect_err(|error| {
+            let mut progress = self.report.progress();
+            progress.is_sent = !matches!(error, UpstreamError::NotSent);
+            progress.is_request_broken = matches!(error, UpstreamError::BrokenRequest);
+        })?;
         self.report.progress().record_head(answer.status(), answer.headers());
         let (reads_body, is_complete) = (self.reads_body(), answer.body().is_end_stream());
         self.report.progress().is_complete = is_complete;

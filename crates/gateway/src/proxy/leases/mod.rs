@@ -1,5 +1,5 @@
-//! Upstream calls that hold leases: concurrency slots, and estimated costs whose real value is known only from the
-//! response.
+//! Upstream calls that hold leases: concurrency slots, quotas, and estimated costs whose real value is known only from
+//! the response.
 //!
 //! One task makes the check, renews the leases and settles them, whatever happens to the client. The request only holds
 //! a [`LeaseGuard`], and the task settles when that is dropped. So no code path can forget to settle.
@@ -7,7 +7,7 @@
 //! - [`task`]: the check, the renewals and the settlement; [`cost`]: what the call has cost
 //! - [`guard`]: the request's side, which observes the response; [`background_read`]: the same after the client has
 //!   disconnected
-//! - [`quotas`]: refunds of quota units that were taken without a lease
+//! - [`quotas`]: checks without a lease, and their refunds
 
 mod background_read;
 mod cost;
@@ -30,7 +30,7 @@ use onceward_core::{
 use onceward_http::problem::Problem;
 use onceward_shard::{CheckDecision, CheckError, CheckResult, ServiceError};
 use onceward_trace::{Span, SpanKind};
-pub use quotas::QuotaCharges;
+pub use quotas::check_at_final_cost;
 use task::LeaseTask;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -60,12 +60,8 @@ pub struct LeaseTracker {
     uncertain_calls: Arc<Semaphore>,
 }
 
-/// The leases and quota units that an admitted request has taken.
-#[derive(Default)]
-pub struct Admission {
-    pub leased: Option<(LeaseGuard, SettlementWait)>,
-    pub quotas: QuotaCharges,
-}
+/// The leases that an admitted request has taken, if it needs any.
+pub type Admission = Option<(LeaseGuard, SettlementWait)>;
 
 impl LeaseTracker {
     pub fn new(tasks: TaskTracker, background_reads_max: usize) -> LeaseTracker {
@@ -90,7 +86,7 @@ impl LeaseTracker {
         told: &mut HeaderMap,
     ) -> Result<Admission, Problem> {
         if plan.checks.is_empty() {
-            return Ok(Admission::default());
+            return Ok(None);
         }
         let limits = &plan.limits;
         let mut retries = limits.iter();
@@ -102,12 +98,7 @@ impl LeaseTracker {
                 };
                 Box::pin(self.check_with_leases(context, limits, &plan.checks, read_on)).await
             } else {
-                let checked = check_limits(context.gateway, CheckMode::Enforce, &plan.checks, None).await;
-                let quotas = checked
-                    .as_ref()
-                    .map(|answer| QuotaCharges::from_decision(&plan.checks, answer, None))
-                    .unwrap_or_default();
-                (checked, Admission { leased: None, quotas })
+                (check_limits(context.gateway, CheckMode::Enforce, &plan.checks, None).await, None)
             };
             match checked {
                 Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) if retries.next().is_some() => {
@@ -118,12 +109,6 @@ impl LeaseTracker {
         }
     }
 
-    /// Refunds the quota units of a request that never reached the upstream. The refund continues if the client stops
-    /// waiting.
-    pub async fn refund_quotas(&self, gateway: &Arc<Gateway>, quotas: QuotaCharges) {
-        let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.refund(gateway.clone()))).await;
-    }
-
     /// Settles the leases of the calls that are still running, because the node is shutting down.
     pub async fn settle_running_calls(&self) {
         self.stopping.cancel();
@@ -131,13 +116,13 @@ impl LeaseTracker {
         let _ = timeout(SETTLE_WAIT, self.tasks.wait()).await;
     }
 
-    /// Returns whether a limit needs a lease: it depends on the response, counts slots, or is billed. A billed quota
+    /// Returns whether a limit needs a lease: it depends on the response, counts slots, or is a quota. A quota
     /// has one so that it charges only calls that may have reached the upstream.
     fn needs_lease(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
         let policy = limit.policy.as_str();
         limit.options.cost_depends_on_response()
             || self.slot_policies.load().contains(policy)
-            || gateway.api.service.cached_policy(policy).is_some_and(|policy| policy.spec.uses_billing())
+            || gateway.api.service.test_policy(policy, |spec| spec.kind.calendar().is_some()) == Some(true)
     }
 
     fn set_counts_slots(&self, policy: &str, has_slots: bool) {
@@ -167,11 +152,10 @@ impl LeaseTracker {
         let mut lease_guard = LeaseGuard::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
         // Use a fresh id rather than the client's request id, which a client could reuse.
-        let (request_id, asked) = (unguessable_id(), items.clone());
-        let task = LeaseTask::new(context, request_id.clone(), report, ended.clone());
+        let task = LeaseTask::new(context, unguessable_id(), report, ended.clone());
         let (span, uncertain_calls) = (Span::child("lease", SpanKind::Internal), self.uncertain_calls.clone());
         self.tasks.spawn(
-            async move { span.in_scope(task.run(asked, tell, settling, &uncertain_calls)).await }.in_current_span(),
+            async move { span.in_scope(task.run(items, tell, settling, &uncertain_calls)).await }.in_current_span(),
         );
         // The sender is dropped without a result only if the task panicked.
         let checked: CheckResult = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
@@ -185,11 +169,7 @@ impl LeaseTracker {
                 }
             }
         }
-        let quotas = checked
-            .as_ref()
-            .map(|answer| QuotaCharges::from_decision(&items, answer, Some(request_id)))
-            .unwrap_or_default();
-        (checked, Admission { leased: Some((lease_guard, SettlementWait::new(ended, settled))), quotas })
+        (checked, Some((lease_guard, SettlementWait::new(ended, settled))))
     }
 }
 

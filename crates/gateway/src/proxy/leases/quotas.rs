@@ -1,65 +1,45 @@
-//! The quota units that a request has taken without a lease. They are refunded if the gate itself responds with 503,
-//! because quotas are billed. Rate limits are not refunded, so that they still bound the retries.
+//! Checks without a lease, for callers that never report the end of a request. If the outcome of such a check is
+//! unknown, its request gets an error, so the quotas are refunded. Rates are not, so that they still bound the retries.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use onceward_core::limits::{CheckItem, GiveBackCommand, RefundCommand, RefundReply, UsageKind};
+use onceward_core::limits::{CheckItem, CheckMode, RefundCommand, RefundReply, bounds::ADMITTED_ID_US};
 use onceward_http::bounds::DEADLINE_MS_MAX;
-use onceward_shard::{CheckDecision, ServiceError};
-use tokio::time::{Instant, sleep};
+use onceward_shard::{CheckError, CheckResult, ServiceError};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     Gateway,
-    bounds::{REFUND_DEADLINE, STORE_RETRY_BACKOFF},
+    bounds::STORE_RETRY_BACKOFF,
+    proxy::{request_context::check_limits, unguessable_id},
 };
 
-#[derive(Default)]
-pub struct QuotaCharges {
-    /// One item for each quota counter, with the total cost.
-    items: Vec<CheckItem>,
-    request_id: Option<String>,
+const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
+
+pub async fn check_at_final_cost(gateway: &Arc<Gateway>, items: &[CheckItem]) -> CheckResult {
+    let quotas = || items.iter().filter(|item| gateway.api.may_be_quota(&item.policy));
+    let request_id = quotas().next().map(|_| unguessable_id());
+    let checked = check_limits(gateway, CheckMode::Enforce, items, request_id.as_deref()).await;
+    if let (Err(CheckError::Service(ServiceError::Unknown)), Some(request_id)) = (&checked, request_id) {
+        let refunds = quotas().map(|item| {
+            let CheckItem { policy, key, .. } = item.clone();
+            let cost = item.total_cost_on_counter(items);
+            refund(
+                gateway.clone(),
+                RefundCommand { policy, key, cost, request_id: request_id.clone(), by_tenant: false },
+            )
+        });
+        tokio::spawn(timeout(Duration::from_micros(ADMITTED_ID_US), join_all(refunds)));
+    }
+    checked
 }
 
-impl QuotaCharges {
-    pub(super) fn from_decision(
-        items: &[CheckItem],
-        answer: &CheckDecision,
-        request_id: Option<String>,
-    ) -> QuotaCharges {
-        let mut taken: Vec<CheckItem> = Vec::new();
-        for (item, result) in items.iter().zip(&answer.decision.results) {
-            let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, UsageKind::Quota(_)));
-            let is_leased = |other: &CheckItem| other.shares_counter_with(item) && other.options.lease_us.is_some();
-            if is_quota && !items.iter().any(is_leased) && !taken.iter().any(|other| other.shares_counter_with(item)) {
-                taken.push(CheckItem::new(&item.policy, &item.key, item.total_cost_on_counter(items)));
-            }
-        }
-        QuotaCharges { items: taken, request_id }
-    }
-
-    pub(super) async fn refund(self, gateway: Arc<Gateway>) {
-        join_all(self.items.iter().map(async |item| {
-            while !self.try_refund(&gateway, item).await {
-                sleep(STORE_RETRY_BACKOFF).await;
-            }
-        }))
-        .await;
-    }
-
-    /// Tries the refund once. Returns false if it should be retried, which is then safe.
-    async fn try_refund(&self, gateway: &Gateway, item: &CheckItem) -> bool {
-        let (CheckItem { policy, key, cost, .. }, service) = (item.clone(), &gateway.api.service);
-        match self.request_id.clone() {
-            Some(request_id) => {
-                let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
-                let refund = RefundCommand { policy, key, cost, request_id, by_tenant: false };
-                service.refund(refund, deadline).await.is_ok_and(|reply| reply != RefundReply::AwaitsHold)
-            }
-            None => matches!(
-                service.give_back_tokens(GiveBackCommand { policy, key, cost }, Instant::now() + REFUND_DEADLINE).await,
-                Ok(_) | Err(ServiceError::Unknown)
-            ),
-        }
+async fn refund(gateway: Arc<Gateway>, command: RefundCommand) {
+    // The check may be in flight until its deadline.
+    sleep(DEADLINE).await;
+    let is_final = |reply| reply != RefundReply::AwaitsHold;
+    while !gateway.api.service.refund(command.clone(), Instant::now() + DEADLINE).await.is_ok_and(is_final) {
+        sleep(STORE_RETRY_BACKOFF).await;
     }
 }

@@ -61,7 +61,7 @@ impl IncomingWebhook<'_> {
         request: ReceivedRequest,
     ) -> ReceiveEvent {
         let RequestContext { gates, head, sender, gateway, .. } = self.context;
-        let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
+        let (parts, secret) = (RequestParts::new(head, *sender, &request.body), hash_secret(gates));
         let fill = |template: &KeyTemplate| self.found.render_template(template, &parts, secret);
         let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
         let body = || split_around_numeric_field(scheme.attempt_member.as_deref(), &request.body);

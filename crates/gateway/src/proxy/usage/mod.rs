@@ -3,8 +3,10 @@
 //! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response reports usage
 //! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
 //! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
+//! [`estimate`] reads the start of a long request.
 
 mod edited_body;
+mod estimate;
 mod events;
 pub(super) mod reader;
 mod request;
@@ -12,15 +14,12 @@ mod scanner;
 
 use std::sync::{Arc, OnceLock};
 
-use axum::{
-    body::{Body, HttpBody},
-    http::header,
-    response::Response,
-};
+use axum::{body::Body, http::header, response::Response};
 use bytes::Bytes;
 use edited_body::{BodyEditor, EditedBody};
+pub use estimate::early_fields;
 use events::UsageEventFilter;
-pub use request::may_request_background_mode;
+pub use request::BackgroundDetector;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
 use super::upstreams::UpstreamError;
@@ -40,8 +39,8 @@ impl IncludeUsageInjector {
 
     /// Adds the option to a streaming body. The length has to be sent first, so the largest possible one is declared
     /// and the body is padded with spaces.
-    pub fn edit_streaming(&self, body: Body) -> Body {
-        let length = body.size_hint().exact().map(|length| length + GROWTH_BYTES_MAX as u64);
+    pub fn edit_streaming(&self, body: Body, length: Option<u64>) -> Body {
+        let length = length.map(|length| length + GROWTH_BYTES_MAX as u64);
         Body::new(EditedBody::new(body, RequestEditor::new(self.0.clone()), length))
     }
 
@@ -62,6 +61,7 @@ impl IncludeUsageInjector {
 
 #[cfg(test)]
 mod tests {
+    use axum::body::HttpBody;
     use futures::stream;
     use http_body_util::BodyExt;
     use serde_json::{Value, json};
@@ -85,7 +85,8 @@ mod tests {
         let whole = (read(&asked.edit_buffered(text.to_owned().into())), asked.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
             let asked = IncludeUsageInjector::default();
-            let body = asked.edit_streaming(body);
+            let length = body.size_hint().exact();
+            let body = asked.edit_streaming(body, length);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
             assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
             assert_eq!((read(sent.as_bytes()), asked.0.get().copied()), whole, "{text}");
@@ -118,6 +119,12 @@ mod tests {
 
     #[test]
     fn background_flag_is_detected_in_every_spelling() {
+        let may_request_background_mode = |text: &[u8]| {
+            let mut bytewise = BackgroundDetector::default();
+            let is_found = text.chunks(1).any(|byte| bytewise.push(byte));
+            assert_eq!(BackgroundDetector::default().push(text), is_found);
+            is_found
+        };
         let utf_16: String = r#"{"background":true}"#.chars().flat_map(|letter| [letter, '\0']).collect();
         let twice = r#"{"background":false,"Bac\u212aground" : "yes"}"#;
         for text in [r#"{"background":true}"#, "\u{feff}{\"n\":NaN,\"background\":1}", twice, &utf_16] {

@@ -55,13 +55,31 @@ fn field_name_matches(name: &str, ours: &str) -> bool {
     name.to_uppercase().to_lowercase() == ours
 }
 
-/// Returns whether a server might read `"background": true` in this body. JSON in UTF-16 always counts, because some
+/// Finds out whether a server might read `"background": true` in a body. JSON in UTF-16 always counts, because some
 /// servers parse it and the gate doesn't.
-pub fn may_request_background_mode(body: &[u8]) -> bool {
-    let mut editor = RequestEditor::new(Arc::default());
-    body.chunks(USAGE_TEXT_BYTES_MAX).for_each(|chunk| editor.edit(chunk, &mut Vec::new()));
-    let first = body.iter().find(|byte| !byte.is_ascii_whitespace() && ![0, 0xfe, 0xff].contains(byte));
-    editor.is_background || first == Some(&b'{') && body.iter().take(4).any(|byte| *byte == 0)
+pub struct BackgroundDetector {
+    editor: RequestEditor,
+    /// The first bytes, among which UTF-16 and UTF-32 have a zero.
+    start: Vec<u8>,
+    /// The first byte that is neither white space nor a part of such an encoding.
+    first_letter: Option<u8>,
+}
+
+impl Default for BackgroundDetector {
+    fn default() -> BackgroundDetector {
+        BackgroundDetector { editor: RequestEditor::new(Arc::default()), start: Vec::new(), first_letter: None }
+    }
+}
+
+impl BackgroundDetector {
+    /// Reads the next chunk. Returns true no later than for the chunk that ends the body's outermost object.
+    pub fn push(&mut self, chunk: &[u8]) -> bool {
+        chunk.chunks(USAGE_TEXT_BYTES_MAX).for_each(|part| self.editor.edit(part, &mut Vec::new()));
+        self.start.extend(chunk.iter().take(4 - self.start.len()));
+        let is_letter = |byte: &u8| !byte.is_ascii_whitespace() && ![0, 0xfe, 0xff].contains(byte);
+        self.first_letter = self.first_letter.or_else(|| chunk.iter().copied().find(is_letter));
+        self.editor.is_background || (self.first_letter == Some(b'{') && self.start.contains(&0))
+    }
 }
 
 impl RequestEditor {

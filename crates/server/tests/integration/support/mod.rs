@@ -254,8 +254,8 @@ impl LimitCalls for FakeService {
         Box::pin(std::future::ready(Ok(PolicyDataSummary::default())))
     }
 
-    fn is_shadow(&self, _: &str) -> bool {
-        false
+    fn test_policy(&self, name: &str, test: fn(&PolicySpec) -> bool) -> Option<bool> {
+        self.cached_policy(name).map(|policy| test(&policy.spec))
     }
 
     fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply> {
@@ -623,7 +623,7 @@ pub fn policy(name: &str) -> Policy {
     let body = br#"{"rate": "2/s", "burst": 20, "exempt": ["health", "internal-*"],
         "overrides": {"vip": {"rate": "5000/15min"}, "bad": "deny"}}"#;
     let name = PolicyName::parse(name).unwrap();
-    let spec = onceward_api::policies::parse(&name, body).unwrap();
+    let spec = onceward_api::policies::parse(&name, body, None, onceward_core::format::Format::NEWEST).unwrap();
     Policy { name, revision: 7, created_revision: 3, spec, placement: Default::default() }
 }
 

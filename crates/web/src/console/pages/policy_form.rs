@@ -83,7 +83,7 @@ pub fn render_fields(form: &Form, is_new: bool) -> Markup {
             (field("time_zone", "Time zone", "Like Europe/Berlin. Default: UTC."))
             (field("notify_at", "Notify at", "Percentages for a webhook, like 80, 100."))
             (field("notify_below", "Low credits", "A webhook tells when a key has fewer credits, like 1000."))
-            (field("keep_periods", "Periods to keep", "Keeps each key's count for invoices, like 12. Default: none."))
+            (field("keep_periods", "Periods to keep", "Keeps each key's count for invoices. Default: 13 months."))
         }
         (plan_rows(form))
         details.fold open[!is_new] {

@@ -1,0 +1,151 @@
+//! Tests of what a gate bills under a quota that has only its required options.
+
+use serde_json::{Value, json};
+
+use super::{
+    WAIT_MAX, cluster,
+    paid::used,
+    run_cases,
+    site::{ANN, Case, GateCluster, TestGate, cases, merged},
+    wire::response,
+};
+use crate::{command, until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gate_bills_what_the_upstream_has_done() {
+    run_cases(&GateCluster::start(cluster()).await, &[all]).await;
+}
+
+fn all(site: &GateCluster) -> Vec<Case<'_>> {
+    cases![site:
+        only_calls_that_ran_cost_a_plain_quota,
+        failure_without_usage_costs_nothing,
+        long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum,
+        background_call_is_refused_at_any_length,
+        quota_keeps_thirteen_months_and_never_fewer_by_omission,
+        retry_id_counts_only_under_a_quota,
+    ]
+}
+
+fn quota(rate: &str) -> Value {
+    json!({"algorithm": "calendar", "rate": rate})
+}
+
+/// Stores a gate with one route, and a quota of the same name for the key `ann`.
+async fn billed_gate(site: &GateCluster, name: &str, limit: Value, route: Value) -> TestGate {
+    site.cluster.api(1).put_policy_until_in_force(name, quota("1000000/month")).await;
+    let limits = [merged(json!({"policy": name, "key": "ann"}), limit)];
+    site.gate(name, json!({"routes": [merged(json!({"path": "/**", "limits": limits}), route)]})).await
+}
+
+fn by_usage() -> Value {
+    json!({"cost": 4000, "settle": "openai", "estimate": {"from": ["{body.max_tokens}"], "max": 128_000}})
+}
+
+async fn usage(gate: &TestGate) -> Value {
+    gate.api.get(&format!("/v1/limits/{}/ann", gate.name)).await.expect_status(200).json()
+}
+
+async fn bill(gate: &TestGate) -> Value {
+    until("all calls are settled", WAIT_MAX, async || usage(gate).await["reserved"] == 0).await;
+    usage(gate).await["used"].clone()
+}
+
+/// Returns a request with a photo that is too long to buffer, between two lists of members.
+fn long_prompt(before: &str, after: &str) -> String {
+    format!(r#"{{{before}"messages": [{{"max_tokens": 1, "image": "{}"}}]{after}}}"#, "A".repeat(1_100_000))
+}
+
+async fn only_calls_that_ran_cost_a_plain_quota(site: &GateCluster) {
+    let gate = billed_gate(site, "plain", json!({}), json!({"idempotency": {"required": true}})).await;
+    for (body, status) in [("a", 200), ("a", 200), ("a", 200), ("b", 422)] {
+        gate.send("POST /pay", &[ANN, &gate.key("k")], body).await.expect_status(status);
+    }
+    gate.send("POST /pay", &[ANN], "").await.expect_status(400);
+    assert_eq!((bill(&gate).await, gate.upstream.count("/pay")), (json!(1), 1));
+    // Middleware behind the gate replays and refuses too. The handler's own error counts.
+    for (status, header, total) in [(200, "idempotent-replayed: true", 1), (429, "retry-after: 1", 1), (404, "a: b", 2)]
+    {
+        gate.upstream.answer("/behind", response(status, &[header], ""));
+        gate.send("GET /behind", &[ANN], "").await.expect_status(status);
+        assert_eq!(bill(&gate).await, total, "{status}");
+    }
+}
+
+async fn failure_without_usage_costs_nothing(site: &GateCluster) {
+    for source in ["openai", "anthropic", "gemini", "header"] {
+        let name = format!("failed-{source}");
+        let gate = billed_gate(site, &name, json!({"cost": 4000, "settle": source}), json!({})).await;
+        for (status, body) in [(400, r#"{"error": {"message": "no"}}"#), (503, "<h1>Down</h1>"), (307, "")] {
+            gate.upstream.answer("/call", response(status, &[], body));
+            gate.send("POST /call", &[], "{}").await.expect_status(status);
+        }
+        assert_eq!(bill(&gate).await, 0, "{source}");
+        gate.upstream.answer("/call", response(200, &[], "{}"));
+        gate.send("POST /call", &[], "{}").await.expect_status(200);
+        assert_eq!(bill(&gate).await, 4000, "{source}");
+    }
+}
+
+async fn long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum(site: &GateCluster) {
+    let gate = billed_gate(site, "photos", by_usage(), json!({})).await;
+    gate.upstream.hold("/v1/chat/completions");
+    for (before, after, reserved) in [(r#""max_tokens": 50, "#, "", 50), ("", r#", "max_tokens": 50"#, 128_000)] {
+        let prompt = long_prompt(before, after);
+        let mut client = gate.open(1, "POST /v1/chat/completions", &[], &prompt).await;
+        let mut api = gate.upstream.held().await;
+        assert_eq!(usage(&gate).await["reserved"], reserved);
+        api.write(&response(200, &["connection: close"], &used(7))).await;
+        client.message().await.unwrap().expect_status(200);
+        let got = gate.upstream.last("/v1/chat/completions").expect_header("transfer-encoding", "");
+        assert!(got.json() == serde_json::from_str::<Value>(&prompt).unwrap());
+        bill(&gate).await;
+    }
+    assert_eq!(bill(&gate).await, 14);
+}
+
+async fn background_call_is_refused_at_any_length(site: &GateCluster) {
+    let gate = billed_gate(site, "background", by_usage(), json!({})).await;
+    let flag = r#""background": true"#;
+    for body in [format!("{{{flag}}}"), long_prompt(&format!("{flag}, "), ""), long_prompt("", &format!(", {flag}"))] {
+        assert!(gate.send("POST /v1/responses", &[], &body).await.expect_status(400).text().contains("background"));
+    }
+    assert_eq!((bill(&gate).await, gate.upstream.count("/v1/responses")), (json!(0), 0));
+    let gate = billed_gate(site, "allowed", merged(by_usage(), json!({"background": true})), json!({})).await;
+    gate.send("POST /v1/responses", &[], &format!("{{{flag}}}")).await.expect_status(200);
+}
+
+async fn quota_keeps_thirteen_months_and_never_fewer_by_omission(site: &GateCluster) {
+    let api = site.cluster.api(1);
+    for (rate, given, kept) in [
+        ("5/month", None, 13),
+        ("5/month", Some(24), 24),
+        ("6/month", None, 24),
+        ("5/week", None, 57),
+        ("5/day", None, 397),
+        ("5/month", Some(0), 0),
+        ("5/month", None, 13),
+    ] {
+        api.put_policy_until_in_force("kept", merged(quota(rate), json!({"keep_periods": given}))).await;
+        let stored = api.get("/v1/policies/kept").await.json();
+        assert_eq!((&stored["keep_periods"], &stored["timeout_ms"]), (&json!(kept), &json!(2000)), "{rate}");
+        assert_eq!(api.put_policy("kept", stored).await.json()["keep_periods"], kept);
+    }
+    assert_eq!(command(&site.cluster, 1, &["policy", "set", "kept", "5/day"]).0, 0);
+    assert_eq!(api.get("/v1/policies/kept").await.json()["keep_periods"], 397);
+    api.put_policy("kept", merged(quota("5/day"), json!({"overage": 1, "keep_periods": 0}))).await.expect_status(400);
+}
+
+async fn retry_id_counts_only_under_a_quota(site: &GateCluster) {
+    for (name, policy, remaining, on_unavailable) in [
+        ("retried-quota", quota("10/month"), 9, json!("deny")),
+        ("retried-rate", json!({"rate": "10/day"}), 8, Value::Null),
+    ] {
+        site.cluster.api(1).put_policy_until_in_force(name, policy).await;
+        let check = json!({"checks": [{"policy": name, "key": "ann"}], "retry_id": "r1"});
+        site.cluster.api(2).try_check(&check).await.unwrap().expect_status(200);
+        let result = site.cluster.api(1).try_check(&check).await.unwrap().json()["results"][0].clone();
+        assert_eq!((&result["remaining"], &result["on_unavailable"]), (&json!(remaining), &on_unavailable), "{name}");
+        site.cluster.api(1).try_check(&merged(check, json!({"request_id": "r1"}))).await.unwrap().expect_status(400);
+    }
+}
