@@ -64,7 +64,9 @@ test("with one URL, a check that a failed leader has left undecided is sent once
     for (const [failures, expected] of [[1, 200], [2, 503]]) {
       let asked = 0;
       const mock = await mockNode(t, (checked) => (checked !== undefined && asked++ < failures ? undecided : ADMITTED));
-      assert.deepEqual([await limited(new Onceward(mock.url), PATIENT, "api")(), asked], [expected, 2]);
+      const onceward = new Onceward(mock.url);
+      t.after(() => onceward.close());
+      assert.deepEqual([await limited(onceward, PATIENT, "api")(), asked], [expected, 2]);
     }
   }
 });
