@@ -12,7 +12,7 @@ NEEDS_RELEASE='binary(black_box) & (
 ) - default()'
 
 # These black-box tests take over half a minute each, which .ci/run has no time for.
-SLOW='test(/^(clients::(scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
+SLOW='test(/^(clients::(bills|scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
   | test(/^(console::(operator_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
   | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
   | test(/^healing::a_node_heals_itself_whether/)

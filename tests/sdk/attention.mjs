@@ -21,7 +21,7 @@ async function everyOverrideCanBeFoundAndSurvivesAChange() {
   // The denied keys fill more than the 64 KiB of other forms.
   const denied = Array.from({ length: 998 }, (_, n) => `user-${String(n).padStart(3, "0")}-${"|".repeat(30)}`);
   const overrides = { [odd]: { rate: "50/s", burst: 75 }, "pro:*": { rate: "9/s", burst: 9 }, ...Object.fromEntries(denied.map((key) => [key, "deny"])) };
-  await done("PUT", "/v1/policies/api", { rate: "5/s", overrides });
+  await done("PUT", "/v1/policies/api?force=true", { rate: "5/s", overrides });
   await page.goto(`${urls[0]}/console/policies`);
   await page.getByRole("row", { name: /^api Token bucket 5\/s – 1,000/ }).waitFor();
   await link("api").click();

@@ -63,19 +63,14 @@ pub fn added(before: &[String], mut after: Vec<String>) -> Vec<String> {
 }
 
 /// Returns the hazards of writing a policy while the gates stay as they are.
-pub async fn of_policy_write(
-    app: &App,
-    before: Option<&Policy>,
-    after: &Policy,
-    deadline: Instant,
-) -> Result<Vec<String>, Problem> {
+pub fn of_policy_at_gates(app: &App, before: Option<&Policy>, after: &Policy) -> Vec<String> {
     let here = app.service.local_gates();
     let gates: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let broken =
         |policy| Vec::from_iter(gates.iter().flat_map(|gate| policy_warnings::gate_mismatches(app, gate, policy).0));
     let of_gates = added(&before.map(broken).unwrap_or_default(), broken(after));
     let idle = policy_warnings::newly_idle_overrides((&gates, before), (&gates, after));
-    Ok([of_gates, idle, of_keys(app, before, after, deadline).await?].concat())
+    [of_gates, idle].concat()
 }
 
 /// Returns how writing a policy would take plans or credits from the keys that have them.

@@ -532,7 +532,7 @@ pub async fn put_policy(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
     Precondition(condition): Precondition,
-    force: Force,
+    Force(is_forced): Force,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let name = parse_policy_name(&policy)?;
@@ -540,7 +540,12 @@ pub async fn put_policy(
     parse(&name, &body, None, app.service.format())?;
     let before = app.service.policy(name.clone(), deadline).await?;
     let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
-    let (status, stored) = store_policy(&app, name, (before.as_ref(), spec), condition, force, deadline).await?;
+    let after = unstored_policy(name, spec);
+    if !is_forced {
+        let of_keys = hazards::of_keys(&app, before.as_ref(), &after, deadline).await?;
+        hazards::refuse([hazards::of_policy_at_gates(&app, before.as_ref(), &after), of_keys].concat())?;
+    }
+    let (status, stored) = store_policy(&app, after.name, after.spec, condition, deadline).await?;
     Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response())
 }
 
@@ -568,25 +573,20 @@ pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), P
     Ok(())
 }
 
-/// Stores a policy in place of `before`. The returned status code tells whether it is new, and whether all shards have it yet.
+/// Stores a policy. The returned status code tells whether it is new, and whether all shards have it yet.
 pub async fn store_policy(
     app: &App,
     name: PolicyName,
-    (before, mut spec): (Option<&Policy>, PolicySpec),
+    mut spec: PolicySpec,
     condition: Option<WriteCondition>,
-    Force(is_forced): Force,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     adapt_to_cluster_format(app, &mut spec)?;
-    let after = unstored_policy(name, spec);
-    if !is_forced {
-        hazards::refuse(hazards::of_policy_write(app, before, &after, deadline).await?)?;
-    }
-    let write = app.service.put_policy(after.name.clone(), after.spec, condition, deadline).await?;
+    let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PutPolicyOutcome::Stored { created: true, .. });
     let (status, mut body) = put_outcome_response(app, write).await?;
     if is_new {
-        let reused = crate::deleted_policies::reused_name_warning(app, &after.name, deadline).await;
+        let reused = crate::deleted_policies::reused_name_warning(app, &name, deadline).await;
         body.warnings.extend(reused.unwrap_or_default());
     }
     Ok((status, body))

@@ -78,8 +78,8 @@ pub async fn run_story(urls: &[String], script: PathBuf, api: &str) -> Result<()
         "account": "{header.x-api-key|hash}",
         "routes": [
             {"path": "/health", "exempt": true},
-            {"path": "/login", "limits": [{"policy": "edge-login", "key": "{header.x-api-key}"}, {"policy": "edge-client", "key": "{client}"}]},
-            {"path": "/payments", "idempotency": {"on_lease_expiry": "hold", "events": ["payment.created"]}},
+            {"path": "/login", "limits": [{"policy": "edge-login", "key": "{header.x-api-key|hash}"}, {"policy": "edge-client", "key": "{client}"}]},
+            {"path": "/payments", "idempotency": {"required": true, "events": ["payment.created"]}},
         ],
     });
     cluster.put_policy("edge-client", json!({ "rate": "1000/s" })).await?;

@@ -176,11 +176,14 @@ pub fn request(targets: &ReceiverUrls, call: &ClientCall) -> (&'static str, Stri
         ClientCall::Ban { policy, key, ban_ms } => {
             ("PUT", format!("/v1/limits/{policy}/{key}/ban"), Some(json!({ "ban_ms": ban_ms })))
         }
-        ClientCall::PutPolicy { policy, terms } => ("PUT", format!("/v1/policies/{policy}"), Some(policy_body(terms))),
+        // The workloads remove plans and reuse names on purpose.
+        ClientCall::PutPolicy { policy, terms } => {
+            ("PUT", format!("/v1/policies/{policy}?force=true"), Some(policy_body(terms)))
+        }
         ClientCall::GetPolicy { policy } => ("GET", format!("/v1/policies/{policy}"), None),
         ClientCall::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
         ClientCall::PutMeter { policy, meter } => {
-            ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter)))
+            ("PUT", format!("/v1/policies/{policy}?force=true"), Some(meters::policy(meter)))
         }
         ClientCall::WatchThresholds => {
             let body = json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached", "limit.period.closed"] });

@@ -57,7 +57,7 @@ async function pagesCallTheShop(t, { api, gate }) {
     { path: "/orders", limits: [await limit("{account}", 3)], idempotency: { on_lease_expiry: "hold", required: true } },
     { path: "/prices", exempt: true },
   ];
-  const spec = { account: "{header.authorization|hash}", cors_origins: gate && [origin(gate)], routes };
+  const spec = { account: "{header.authorization|credential|hash}", cors_origins: gate && [origin(gate)], routes };
   const { requests } = await upstream(t, spec, shopApi(origin(api)));
   const seen = (method) => requests.filter((request) => request.method === method).length;
   const run = randomUUID();

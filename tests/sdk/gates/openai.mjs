@@ -23,7 +23,7 @@ function client(url, options = {}) {
 /** A client can name any model, so a gate accepts a limit by model only beside one by address. */
 const byModel = async (burst) => [await limit("{account}:{body.model}", burst), await limit("{client}", 100)];
 
-function gate({ limits = [], account = "{header.authorization|hash}" } = {}) {
+function gate({ limits = [], account = "{header.authorization|credential|hash}" } = {}) {
   return { account, routes: [{ path: "/v1/chat/completions", limits, idempotency: { on_lease_expiry: "hold" } }] };
 }
 

@@ -24,7 +24,7 @@ function client(url, options = {}) {
   return stripe;
 }
 
-function gate({ limits = [], frees, account = "{header.authorization|hash}" } = {}) {
+function gate({ limits = [], frees, account = "{header.authorization|credential|hash}" } = {}) {
   return { account, routes: [{ path: "/**", limits, idempotency: { on_lease_expiry: "hold", required: true, frees } }] };
 }
 

@@ -101,7 +101,7 @@ async fn policy_set_keeps_the_fields_that_it_does_not_mention() {
         0,
         &["if unavailable local\ntimeout 2.0 s\nescrow auto"],
     );
-    let calendar = "policy set api --algorithm calendar --time-zone Asia/Tokyo --notify-at 50";
+    let calendar = "policy set api --algorithm calendar --time-zone Asia/Tokyo --notify-at 50 --keep-periods 0";
     shell.expect(calendar, 0, &["rate 9/day", "if unavailable deny\ntimeout 2.0 s\nescrow off", "big: 99/day\n"]);
     shell.expect("policy set api --algorithm token-bucket", 0, &["if unavailable local\ntimeout 2.0 s\nescrow auto"]);
     shell.expect("policy set api --algorithm concurrency --limit 2 --override big=4", 0, &["big: 4 at once"]);

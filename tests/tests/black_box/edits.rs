@@ -95,6 +95,8 @@ async fn policy_commands_and_forms_work_before_the_upgrade_is_finished() {
     for (field, value) in [("key_header", json!("X-Key")), ("refusal", json!({}))] {
         let mut gate = gate(true, "a");
         gate[field] = value;
+        gate["account"] = "{header.x-api-key|hash}".into();
+        gate["routes"] = json!([{ "path": "/**", "idempotency": {} }]);
         assert!(
             api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(409).body.contains("format 8")
         );
@@ -123,7 +125,7 @@ async fn cli_asks_for_confirmation_at_a_terminal_before_an_edit_discards_counts(
     for (options, reply, outcome, (field, value)) in [
         ("--keep-periods 4", "no", (0, false), ("keep_periods", json!(4))),
         ("--keep-periods 0", "no", (1, true), ("keep_periods", json!(4))),
-        ("--keep-periods 0", "yes", (0, true), ("keep_periods", Value::Null)),
+        ("--keep-periods 0", "yes", (0, true), ("keep_periods", json!(0))),
         ("--algorithm token-bucket", "", (1, true), ("algorithm", json!("calendar"))),
     ] {
         assert_eq!((typed(options, reply), &api.get(POLICY).await.json()[field]), (outcome, &value), "{options}");

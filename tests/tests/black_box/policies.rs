@@ -142,19 +142,20 @@ async fn writing_back_a_policy_as_it_was_read_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_that_looks_like_an_unsupported_pattern_gets_a_warning() {
+async fn key_that_looks_like_an_unsupported_pattern_needs_force_or_gets_a_warning() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let policy = json!({
         "rate": "1/h", "exempt": ["internal:*", "*.example.com", "2001:db8::/64"],
         "overrides": { "10.0.0.0/8": "deny", "pro:*": { "rate": "9/h" }, "ann": "deny" },
     });
-    let stored = cluster.api(1).put_policy("p", policy).await.expect_status(201).json();
+    cluster.api(1).put_policy("p", policy.clone()).await.expect_status(409);
+    let stored = cluster.api(1).put_policy("p?force=true", policy).await.expect_status(201).json();
     let warnings = stored["warnings"].as_array().expect("warnings");
     let named: Vec<&str> = warnings.iter().map(|text| text.as_str().unwrap().split('"').nth(1).unwrap()).collect();
     assert_eq!(named, ["10.0.0.0/8", "pro:*", "*.example.com"]);
     assert_eq!(cluster.api(1).put_policy("p", stored.clone()).await.expect_status(200).json(), stored);
 
-    let (status, printed) = command(&cluster, 1, &["policy", "set", "q", "1/h", "--override", "pro:*=9/h"]);
+    let (status, printed) = command(&cluster, 1, &["policy", "set", "q", "1/h", "--override", "pro:*=9/h", "--force"]);
     assert!(status == 0 && printed.contains("\nwarning: the override \"pro:*\" holds only"), "{printed}");
     let (status, printed) = command(&cluster, 1, &["policy", "set", "q", "--remove-override", "pro:*"]);
     assert!(status == 0 && !printed.contains("warning"), "{printed}");

@@ -118,7 +118,7 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
         { "path": "/secret", "limits": by("{header.x-api-key}") },
     ]);
     let spec = json!({ "upstream": upstream, "account": "{header.x-user|hash}", "routes": routes });
-    let stored = api.try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    let stored = api.try_json("PUT", "/v1/gates/shop?force=true", &spec).await.unwrap().expect_status(201);
     assert_eq!(stored.body.matches("shown to support").count(), 1, "{stored:?}");
     until("the node knows the gate", WAIT_MAX, async || gate.get("/a").await.status == 200).await;
     for path in ["/b", "/a", "/b", "/a", "/b"] {

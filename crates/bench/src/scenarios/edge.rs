@@ -143,7 +143,8 @@ async fn put_gate(cluster: &Cluster, host: &str, upstream: &str, route: Value) -
     let policy = json!({"rate": "1000000/s", "burst": 1_000_000_000, "on_unavailable": "deny", "timeout_ms": 2000});
     let written = cluster.api(1).put_policy("ample", policy).await;
     ensure!(matches!(written.status, 200 | 201), "the policy could not be written: {}", written.body);
-    let gate = json!({"upstream": upstream, "hosts": [host], "account": "{header.x-api-key|hash}", "routes": [route]});
+    let account = route.get("idempotency").map(|_| "{header.x-api-key|hash}");
+    let gate = json!({"upstream": upstream, "hosts": [host], "account": account, "routes": [route]});
     let stored = cluster.api(1).try_json("PUT", &format!("/v1/gates/{host}"), &gate).await;
     let stored = stored.map_err(|error| anyhow::anyhow!("{error:?}"))?;
     ensure!(stored.status == 201, "the gate could not be written: {}", stored.body);

@@ -156,6 +156,13 @@ impl PolicyChange {
         {
             policy.remove("keep_periods");
         }
+        // An overage can't be invoiced without periods, so it brings their default.
+        let mut limits = self.plans.iter().chain(&self.overrides);
+        if policy.get("keep_periods").is_some_and(|periods| periods == 0)
+            && (self.overage.is_some() || limits.any(|(_, limit)| limit.get("overage").is_some()))
+        {
+            policy.remove("keep_periods");
+        }
         if self.has_limit() {
             remove_fields(policy, &["rate", "limit", "default"]);
         }

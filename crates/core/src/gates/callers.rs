@@ -57,13 +57,14 @@ impl GateSpec {
             || (self.account_placeholder().is_some_and(KeyPlaceholder::is_claim) && route.reads_account())
     }
 
-    /// Returns whether the gate has a way to authenticate callers, which this route doesn't use. The hash of an API key
-    /// authenticates nobody.
+    /// Returns whether the gate has a way to authenticate callers which this route doesn't use, or an `account` that no
+    /// route reads. The hash of an API key authenticates nobody.
     pub fn skips_authentication_on(&self, route: &RouteSpec) -> bool {
         let has_verified_account = self.options.identify.is_some()
             || self.account_placeholder().is_some_and(KeyPlaceholder::needs_trusted_proxy);
         let is_verified = self.needs_claims_for(route) || (has_verified_account && route.reads_account());
-        (self.jwt.is_some() || self.options.identify.is_some())
+        let has_idle_account = self.account.is_some() && !self.routes.iter().any(RouteSpec::reads_account);
+        (self.jwt.is_some() || self.options.identify.is_some() || has_idle_account)
             && !(is_verified || route.exempt || route.receive.is_some())
     }
 

@@ -9,15 +9,55 @@ use super::{
 use crate::limits::FieldError;
 
 impl GateSpec {
+    /// Returns a sentence for each template that mishandles a credential. The remedy may give customers new keys,
+    /// without their plans and credits, so a gate that has such a template can still be edited.
+    pub fn credential_hazards(&self) -> Vec<String> {
+        let mut hazards = Vec::new();
+        let has_scheme = |slot: &&KeyPlaceholder| slot.is_authorization() && slot.filters == [Filter::Hash];
+        hazards.extend(self.account_placeholder().filter(has_scheme).map(|_| {
+            "account differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, which \
+             keeps the accounts of the first spelling"
+                .to_owned()
+        }));
+        let keys = self.account.iter().chain(self.limits().map(|limit| &limit.key));
+        for slot in keys.flat_map(KeyTemplate::placeholders).filter(|slot| slot.is_secret() && !slot.is_hashed()) {
+            let part = &slot.part;
+            let hazard = format!(
+                "{{{part}}} is stored and shown to support as it is; write {{{part}|hash}}, whose keys start without \
+                 plans and credits"
+            );
+            if !hazards.contains(&hazard) {
+                hazards.push(hazard);
+            }
+        }
+        hazards
+    }
+
+    /// Returns a sentence for each route that had methods in `before` and has none now, if that takes requests from the
+    /// limits of a later route.
+    pub fn widened_route_hazards(&self, before: &GateSpec) -> Vec<String> {
+        let hazard = |(at, route): (usize, &RouteSpec)| {
+            let was_narrower =
+                before.routes.iter().filter(|it| it.path == route.path).map(|it| !it.methods.is_empty()).min()?;
+            let loses_limits = |later: &&RouteSpec| {
+                (later.path.covers(&route.path) || route.path.covers(&later.path))
+                    && later.limits.iter().any(|limit| !route.limits.contains(limit))
+            };
+            let is_widened = was_narrower && route.methods.is_empty() && route.idempotency.is_some();
+            let later = self.routes[at + 1..].iter().find(loses_limits).filter(|_| is_widened)?;
+            Some(format!(
+                "the route {} has no methods, so it takes GET, PUT and DELETE from the limits of {}; give it methods: \
+                 [POST, PATCH], or those limits",
+                route.path, later.path
+            ))
+        };
+        self.routes.iter().enumerate().filter_map(hazard).collect()
+    }
+
+    /// Returns the hazards that have a harmless remedy, and so are always refused.
     pub(super) fn hazards(&self) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let mut add = |field: String, message: String| errors.push(FieldError { field, message });
-        let has_scheme = |slot: &KeyPlaceholder| slot.is_authorization() && slot.filters == [Filter::Hash];
-        if self.account.iter().flat_map(KeyTemplate::placeholders).any(has_scheme) {
-            let message = "differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, \
-                           which keeps the accounts of the first spelling";
-            add("account".to_owned(), message.to_owned());
-        }
         if self.options.key_header.is_some() && self.routes.iter().all(|route| route.idempotency.is_none()) {
             add("key_header".to_owned(), "protects no request; give a route idempotency, or leave it out".to_owned());
         }
@@ -27,12 +67,6 @@ impl GateSpec {
                     "never counts, because routes[{earlier}] fits all its requests; swap them, or give that one methods"
                 );
                 add(format!("routes[{at}]"), message);
-            }
-            for (number, limit) in route.limits.iter().enumerate() {
-                if let Some(slot) = limit.key.placeholders().find(|slot| slot.is_secret() && !slot.is_hashed()) {
-                    let message = format!("would store a secret, and show it to support; write {{{}|hash}}", slot.part);
-                    add(format!("routes[{at}].limits[{number}].key"), message);
-                }
             }
             if route.idempotency.as_ref().is_some_and(|keyed| !keyed.events.is_empty() && !keyed.required) {
                 let message =

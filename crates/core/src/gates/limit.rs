@@ -73,6 +73,21 @@ impl CostEstimate {
         let number = text.trim().parse::<f64>().ok().filter(|number| *number > 0.0);
         number.map_or(self.max, |number| (number.ceil() as u64).min(self.max).max(self.min))
     }
+
+    fn parse_field(&self, name: &str, fields: &[(String, String)]) -> Option<u64> {
+        fields.iter().filter(|(path, _)| path.eq_ignore_ascii_case(name)).map(|(_, text)| self.parse_cost(text)).max()
+    }
+
+    /// Returns the names of the fields in the body that it reads.
+    pub fn field_names(&self) -> impl Iterator<Item = &str> {
+        let parts = self.from.iter().flat_map(KeyTemplate::placeholders).map(|slot| &slot.part);
+        parts.filter_map(|part| if let KeyPart::Body(name) = part { Some(name.as_str()) } else { None })
+    }
+
+    /// Returns the greatest estimate among these fields of a body.
+    pub fn in_fields(&self, fields: &[(String, String)]) -> Option<u64> {
+        self.field_names().filter_map(|name| self.parse_field(name, fields)).max()
+    }
 }
 
 /// Where the upstream's response reports the real cost of a request.
@@ -131,6 +146,11 @@ impl LimitOptions {
             || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
     }
 
+    /// Returns the estimate if it reads the request's body.
+    pub fn estimate_from_body(&self) -> Option<&CostEstimate> {
+        self.tokens.estimate.as_ref().filter(|estimate| estimate.field_names().next().is_some())
+    }
+
     /// Returns the plan if it is the same for all requests.
     pub fn fixed_plan(&self) -> Option<&str> {
         self.plan.as_ref().filter(|plan| plan.placeholders().next().is_none()).map(KeyTemplate::as_str)
@@ -158,8 +178,7 @@ impl LimitSpec {
             greatest = greatest.max(match (&slot.part, early_fields) {
                 (KeyPart::Body(name), Some(fields)) => {
                     otherwise = estimate.max;
-                    let named = fields.iter().filter(|(path, _)| path.eq_ignore_ascii_case(name));
-                    named.map(|(_, text)| estimate.parse_cost(text)).max()
+                    estimate.parse_field(name, fields)
                 }
                 (part, _) => find_part(parts, part)?.map(|text| estimate.parse_cost(&text)),
             });

@@ -3,8 +3,8 @@
 use std::{iter, ptr};
 
 use super::{
-    CostSource, GateSpec, IdempotencySpec, KeyPart, KeyTemplate, LimitSpec, PathError, PathMatching, PathPattern,
-    RouteSpec,
+    CostEstimate, CostSource, GateSpec, IdempotencySpec, KeyPart, KeyTemplate, LimitSpec, PathError, PathMatching,
+    PathPattern, RouteSpec,
     guess::{GuessedPath, PARAMETER_FORMAT_SUFFIXES},
     key::KeyPlaceholder,
     path::RequestPath,
@@ -277,9 +277,9 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
 
     /// Returns the names of the fields in the body from which limits take their estimates.
     pub fn estimate_field_names(&self) -> impl Iterator<Item = &'g str> {
-        let estimates = self.enforced_limits().filter_map(|limit| limit.options.tokens.estimate.as_ref());
-        let parts = estimates.flat_map(|it| &it.from).flat_map(KeyTemplate::placeholders).map(|slot| &slot.part);
-        parts.filter_map(|part| if let KeyPart::Body(name) = part { Some(name.as_str()) } else { None })
+        self.enforced_limits()
+            .filter_map(|limit| limit.options.estimate_from_body())
+            .flat_map(CostEstimate::field_names)
     }
 
     /// Returns the names of the query parameters in the limits' keys. Many frameworks also look for them in the body.

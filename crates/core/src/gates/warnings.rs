@@ -8,6 +8,7 @@ impl GateSpec {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings =
             Vec::from_iter(self.check().iter().map(|error| format!("{} {}", error.field, error.message)));
+        warnings.extend(self.credential_hazards());
         if let Some(KeyPlaceholder { part, .. }) = self.account_placeholder().filter(|it| it.needs_trusted_proxy()) {
             warnings.push(format!(
                 "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
@@ -52,6 +53,6 @@ impl GateSpec {
             ));
         }
         (self.account.is_some() && !self.routes.iter().any(|route| route.reads_account()))
-            .then(|| format!("account is never read, so requests without credentials pass; {REMEDY}"))
+            .then(|| format!("account is never read, because all routes are open; {REMEDY}"))
     }
 }

@@ -61,7 +61,7 @@ fn route_with_anonymous_callers_keeps_its_encoding_and_needs_format_9() {
     let before = codec::encode(&spec.routes[0]);
     spec.routes[0].anonymous = Some(Anonymous { plan: Some(PolicyName::parse("free").unwrap()) });
     // Three more fields follow: no timeouts, no `receive`, and the plan.
-    let after = [&[0x98], &before[1..], &[0x93, 0xc0, 0xc0, 0xc0, 0xc0, 0x91, 0xa4], b"free"].concat();
+    let after = [&[before[0], 0x98], &before[2..], &[0x93, 0xc0, 0xc0, 0xc0, 0xc0, 0x91, 0xa4], b"free"].concat();
     assert_eq!(codec::encode(&spec.routes[0]), after);
     assert_eq!(codec::decode::<RouteSpec>(&after).unwrap(), spec.routes[0]);
     assert_eq!(spec.required_format(), Some(("anonymous", Format::NINE)));

@@ -1,6 +1,6 @@
 //! Finds out who sends a request: it verifies the JWT or looks up the API key, as far as the route needs them.
 
-use axum::http::{Method, header::AUTHORIZATION};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use onceward_core::{
     format::Capability,
     gates::{KeyPart, PathPattern, RequestPartLookup, RouteMatch},
@@ -51,6 +51,8 @@ impl RequestContext<'_> {
             && let Ok(Some((identify, credential))) = spec.credential(parts, self.hash_secret())
         {
             let blame = |problem| with_parser_guess_hint(!matched.without_guesses().needs_account(), problem);
+            // Unknown API keys are limited by address.
+            self.sender.require_known_client()?;
             let identities = &self.gateway.identities;
             parts.identity =
                 Box::pin(identities.identify(self, identify, credential, refreshes)).await.map_err(blame)?;
@@ -87,8 +89,11 @@ impl RequestContext<'_> {
     /// Returns whether the request would reach the gate's own `identify` URL, which tells whose an API key is. A server
     /// may have several host names, so an explicit port that matches is enough to count as the same server.
     pub(super) fn would_call_identify(&self, matched: &RouteMatch<'_, '_>) -> bool {
-        let (spec, method) = (&self.gate.spec, self.head.method.as_str());
-        let identify = spec.options.identify.as_ref().filter(|_| method.eq_ignore_ascii_case(Method::POST.as_str()));
+        let (spec, headers) = (&self.gate.spec, &self.head.headers);
+        // The API key is in the body, which some handlers read under any method.
+        let has_body =
+            || headers.contains_key(TRANSFER_ENCODING) || headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0");
+        let identify = spec.options.identify.as_ref().filter(|_| has_body());
         let Some(url) = identify.and_then(|identify| Url::parse(&identify.url).ok()) else { return false };
         let is_same =
             |server: Url| server.port() == url.port() && (url.port().is_some() || server.host() == url.host());

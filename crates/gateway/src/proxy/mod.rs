@@ -129,7 +129,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
 use traffic::RouteId;
 use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, build_request};
-use usage::{BackgroundDetector, IncludeUsageInjector};
+use usage::{BackgroundDetector, FieldFinder, IncludeUsageInjector};
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -326,8 +326,7 @@ impl ProxyState {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
             with_parser_guess_hint(!matched.without_guesses().refuses_background_requests(), problem)
         };
-        let refuses_background = matched.refuses_background_requests();
-        if refuses_background && BackgroundDetector::default().push(text) {
+        if matched.refuses_background_requests() && BackgroundDetector::default().push(text) {
             return Err(background_refusal());
         }
         let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
@@ -339,8 +338,8 @@ impl ProxyState {
         }
         let (lease_guard, settlement) = taken?.unzip();
         let mut was_background = None;
-        if let Some(lease_guard) = lease_guard.as_ref().filter(|_| refuses_background && read.is_none()) {
-            let (watched, was_refused) = lease_guard.refuse_background_mode(body);
+        if let Some(lease_guard) = lease_guard.as_ref().filter(|_| read.is_none() && matched.reads_body()) {
+            let (watched, was_refused) = lease_guard.watch_request(&matched, body);
             (body, was_background) = (watched, Some(was_refused));
         }
         let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard };
@@ -396,8 +395,9 @@ impl ProxyState {
                     let (scanned, checker) = StreamedFieldChecker::wrap_body(context, matched, &start, body)?;
                     (body, late) = (scanned, Some(checker));
                 }
-                matched.early_fields =
-                    Some(usage::early_fields(&start, &Vec::from_iter(matched.estimate_field_names())));
+                let mut finder = FieldFinder::new(matched.estimate_field_names());
+                finder.push(&start);
+                matched.early_fields = Some(finder.found);
             }
         }
         if let Some(read) = read.as_ref().filter(|_| has_fields) {

@@ -6,7 +6,7 @@ use std::{slice, sync::Arc, time::Duration};
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{denial::denial_problem, headers};
 use onceward_core::{
-    gates::{HashSecret, KeyPart, LimitSpec, PlanError, RequestPlan, RouteMatch, bounds::LIMITS_MAX},
+    gates::{CostEstimate, HashSecret, KeyPart, LimitSpec, PlanError, RequestPlan, RouteMatch, bounds::LIMITS_MAX},
     limits::{CheckItem, CheckMode, Decision, DenialReason, ItemResult, LimitRefusal, Override, Policy},
     system::Gate,
 };
@@ -166,8 +166,11 @@ impl<'v> RequestContext<'v> {
             matched.plan_checks(&parts, self.hash_secret(), |check| self.gateway.api.may_be_quota(&check.policy))
         };
         let problem = match plan(matched) {
-            Ok(plan) => {
+            Ok(mut plan) => {
                 self.require_client_address(matched, &plan)?;
+                if let Some(early_fields) = &matched.early_fields {
+                    Box::pin(self.fit_late_estimates(early_fields, &mut plan)).await;
+                }
                 return if plan.unbilled.is_empty() { Ok(plan) } else { Box::pin(self.reject_if_blocked(plan)).await };
             }
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
@@ -188,15 +191,27 @@ impl<'v> RequestContext<'v> {
     /// Fails if an enforced limit counts by the client's address, and that is probably a proxy's. One client could
     /// otherwise use up the limit of all.
     fn require_client_address(&self, matched: &RouteMatch<'_, '_>, plan: &RequestPlan<'_>) -> Result<(), Problem> {
-        let Some(why) = self.sender.doubt else { return Ok(()) };
-        for (at, limit) in plan.limits.iter().enumerate().filter(|(_, limit)| !matched.is_shadow(limit)) {
+        let doubted = plan.limits.iter().enumerate().filter(|_| self.sender.doubt.is_some());
+        for (at, limit) in doubted.filter(|(_, limit)| !matched.is_shadow(limit)) {
             if limit.key.uses_part(&KeyPart::Client) || plan.missing.iter().any(|(of, _)| *of == at) {
-                return Err(Problem::unavailable(format!(
-                    "not applied: the gate can't tell the client's address; {why}"
-                )));
+                self.sender.require_known_client()?;
             }
         }
         Ok(())
+    }
+
+    /// Lowers each maximum that stands for a late estimate to what the key has left, so that the guess alone refuses
+    /// no request.
+    async fn fit_late_estimates(&self, early_fields: &[(String, String)], plan: &mut RequestPlan<'_>) {
+        for (check, limit) in plan.checks.iter_mut().zip(&plan.limits) {
+            let is_late = |estimate: &&CostEstimate| estimate.in_fields(early_fields).is_none();
+            let Some(estimate) = limit.options.estimate_from_body().filter(is_late) else { continue };
+            let peeked =
+                check_limits(self.gateway, CheckMode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
+            for result in peeked.iter().flat_map(|answer| &answer.decision.results).filter(|result| !result.exempt) {
+                check.cost = check.cost.min(result.remaining.max(estimate.min));
+            }
+        }
     }
 
     /// Rejects the request if the key of any check that the plan doesn't charge is blocked.

@@ -6,6 +6,7 @@ use std::{borrow::Cow, net::IpAddr};
 use axum::http::{HeaderName, header, request::Parts as Head};
 use onceward_core::gates::{DuplicatePart, Identity, KeyPart, RequestPartLookup, cookie_value, form_value, json_value};
 use onceward_http::client::{client_address, client_network, doubt_about_client_address, is_trusted_proxy};
+use onceward_http::problem::Problem;
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
@@ -31,6 +32,12 @@ impl RequestAddresses {
             is_trusted_proxy: is_trusted_proxy(settings.trusted_proxies(), peer),
             doubt: doubt_about_client_address(settings, peer, &head.headers),
         }
+    }
+
+    /// Fails if `client` is probably the address of a proxy.
+    pub fn require_known_client(&self) -> Result<(), Problem> {
+        let error = |why| Problem::unavailable(format!("not applied: the gate can't tell the client's address; {why}"));
+        self.doubt.map(error).map_or(Ok(()), Err)
     }
 }
 

@@ -241,7 +241,7 @@ async fn policies_are_created_replaced_read_and_deleted() {
     let created = api.call("PUT", "/v1/policies/api", body).await;
     assert_eq!(created.status, 201);
     let expected = json!({"name": "api", "revision": 7, "algorithm": "token_bucket", "rate": "2/s", "burst": 20,
-        "on_unavailable": "local", "timeout_ms": 250, "exempt": [], "escrow": "auto",
+        "on_unavailable": "local", "timeout_ms": 2000, "exempt": [], "escrow": "auto",
         "overrides": {"vip": {"rate": "5000/15min", "burst": 5000}, "bad": "deny"}});
     assert_eq!(created.json(), expected);
     api.fake.set(|script| script.created = false);

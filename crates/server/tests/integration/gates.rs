@@ -141,7 +141,8 @@ impl TestGate {
         let upstream = FakeUpstream::start(answer, after).await;
         let api = api_with(settings);
         spec["upstream"] = upstream.url.clone().into();
-        let stored = api.call("PUT", "/v1/gates/g", spec.to_string()).await;
+        // The fake's policies have overrides that are no addresses.
+        let stored = api.call("PUT", "/v1/gates/g?force=true", spec.to_string()).await;
         assert_eq!(stored.status, 201, "{}", stored.json());
         api.fake.calls();
         let listener = Listener::bind_gates(settings).await.unwrap().unwrap();
@@ -199,7 +200,7 @@ fn idempotent_gate_spec() -> Value {
     json!({
         "account": "{header.x-api-key|hash}",
         "routes": [
-            {"path": "/payments", "idempotency": {"on_lease_expiry": "hold", "required": true, "events": ["paid"]}},
+            {"path": "/payments", "methods": ["POST", "PATCH"], "idempotency": {"required": true, "events": ["paid"]}},
             {"path": "/**", "limits": [{"policy": "a", "key": "{client}"}]},
         ],
     })
@@ -568,7 +569,7 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
     let api = api_with(&settings(&[]));
     let mut spec = idempotent_gate_spec();
     spec["upstream"] = "http://127.0.0.1:9999".into();
-    let created = api.call("PUT", "/v1/gates/pay", spec.to_string()).await;
+    let created = api.call("PUT", "/v1/gates/pay?force=true", spec.to_string()).await;
     assert_eq!(created.status, 201, "{}", created.json());
     let stored = api.call("GET", "/v1/gates/pay", "").await;
     assert_eq!(stored.json()["routes"][0]["methods"], json!(["POST", "PATCH"]));

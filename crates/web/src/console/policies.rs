@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{hazards::Force, limits, lost_counts, now_ms, policies, policy_warnings};
+use onceward_api::{hazards, limits, lost_counts, now_ms, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
     limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
@@ -92,8 +92,11 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
+    let new = policies::unstored_policy(name, spec);
+    let of_keys = hazards::of_keys(&console.api, None, &new, deadline).await?;
+    hazards::refuse([hazards::of_policy_at_gates(&console.api, None, &new), of_keys].concat())?;
     let is_absent = condition_if_supported(console, WriteCondition::Absent);
-    policies::store_policy(&console.api, name, (None, spec), is_absent, Force(false), deadline).await.map(drop)
+    policies::store_policy(&console.api, new.name, new.spec, is_absent, deadline).await.map(drop)
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
@@ -190,7 +193,12 @@ pub async fn submit_edit(
             audit::add_event_detail("saved", "no");
             break (before, Some(merged), pages::policy::render_concurrent_edit_warning(&changes), None);
         }
-        let wanted = match spec_from_form(&console, &before.name, Some(&before), &form) {
+        // What an edit takes from keys is no error here, because the page asks for confirmation.
+        let wanted = spec_from_form(&console, &before.name, Some(&before), &form).and_then(|spec| {
+            let after = policies::unstored_policy(before.name.clone(), spec);
+            hazards::refuse(hazards::of_policy_at_gates(&console.api, Some(&before), &after)).map(|()| after.spec)
+        });
+        let wanted = match wanted {
             Ok(wanted) => wanted,
             // Attach the problem for the audit log, which can't take the outcome from the status, because the form is
             // shown again with 200.
@@ -201,20 +209,8 @@ pub async fn submit_edit(
             break (before, None, form_feedback, None);
         }
         let unchanged = condition_if_supported(&console, WriteCondition::Revisions(vec![before.revision]));
-        match policies::store_policy(
-            &console.api,
-            before.name.clone(),
-            (Some(&before), wanted),
-            unchanged,
-            Force(false),
-            deadline,
-        )
-        .await
-        {
+        match policies::store_policy(&console.api, before.name, wanted, unchanged, deadline).await {
             Err(problem) if problem.code == Code::PreconditionFailed => continue,
-            Err(problem) if problem.code == Code::Conflict => {
-                break (before, None, ui::error_notice(&problem), Some(Extension(problem)));
-            }
             stored => stored?,
         };
         let back = pages::policy_path(&name, &[("key", form.first_value("key")), ("done", "changed")]);

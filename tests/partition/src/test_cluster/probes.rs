@@ -90,7 +90,8 @@ impl TestCluster {
 
     /// Creates a gate in front of `upstream`. All requests need idempotency keys, and none is forwarded twice.
     pub async fn create_gate(&self, upstream: &str) -> anyhow::Result<()> {
-        let route = json!({"path": "/**", "idempotency": {"required": true, "on_lease_expiry": "hold"}});
+        let route =
+            json!({"path": "/**", "methods": ["POST"], "idempotency": {"required": true, "on_lease_expiry": "hold"}});
         let gate = json!({"upstream": upstream, "account": "{header.x-api-key|hash}", "routes": [route]});
         self.put("/v1/gates/payments", &gate).await
     }

@@ -36,7 +36,7 @@ use crate::scripts::{GO, JAVASCRIPT, PYTHON};
 const ADMIN_TOKEN: &str = "secret-of-admin-0123456789";
 const SERVICE_TOKEN: &str = "secret-of-service-0123456789";
 /// With threads, the calls of one process can share batches.
-const GUNICORN: &str = "gunicorn --threads 32 --no-control-socket --bind 127.0.0.1:PORT";
+
 /// An application pays in rounds until nginx has shed a call to each of these paths.
 const PATHS: [&str; 3] = ["/v1/idempotency/begin", "/v1/idempotency/complete", "/v1/idempotency-batch"];
 /// The new accounts of a round, and the payments of each. All are sent at once.
@@ -136,7 +136,7 @@ async fn start_app(name: &'static str, cluster: &Cluster, balancer: &str, javasc
         python(cluster, format!("{server} kiosk:{name}").replace("PORT", &app.port.to_string()).split(' '))
     };
     let mut command = match name {
-        "flask" => in_python(GUNICORN),
+        "flask" => in_python(super::apps::GUNICORN_WITH_THREADS),
         "fastapi" => in_python(UVICORN),
         "express" => node(cluster, javascript, ["apps/kiosk.mjs"]),
         "go" => Command::new(go::build("kiosk", cluster.dir()).await),

@@ -103,7 +103,8 @@ async fn variables_work_in_numbers_and_names_and_apply_warns_of_likely_mistakes(
     let route = "{path: /hooks, receive: {provider: stripe, secrets: [$STRIPE_SECRET]}}";
     let gates = format!("gates: {{shop: {{upstream: 'http://127.0.0.1:9', routes: [{route}]}}}}");
     shell.write("onceward.yaml", &format!("policies: {{api-test: {{rate: 1/s}}}}\n{gates}"));
-    let warnings = shell.run("apply", 0).1;
+    assert!(shell.run("apply", 3).1.contains("write ${STRIPE_SECRET}"));
+    let warnings = shell.run("apply --force", 0).1;
     for words in ["write ${STRIPE_SECRET}", "the plan \"pro\"", "deny of the key \"0123\"", "gates.listen"] {
         assert!(warnings.contains(words), "{words}: {warnings}");
     }

@@ -24,7 +24,7 @@ async fn account_lookup_returns_the_account_that_requests_are_counted_under() {
     let by = |template: &str| json!({"account": template});
     let kinds = [
         (by("{header.x-api-key|hash}"), "sk-1", "/a", "x-api-key: sk-1".to_owned()),
-        (by("{header.authorization|hash}"), "Bearer sk-2", "/a", "authorization: Bearer sk-2".to_owned()),
+        (by("{header.x-token|hash}"), "Bearer sk-2", "/a", "x-token: Bearer sk-2".to_owned()),
         (by("{header.authorization|credential|hash}"), "sk-3", "/a", "authorization: bearer sk-3".to_owned()),
         (by("{query.key|hash}"), "sk 4&+", "/a?key=sk+4%26%2B", "accept: */*".to_owned()),
         (by("{header.x-user|lower}"), "Zoë", "/a", "x-user: ZOË".to_owned()),

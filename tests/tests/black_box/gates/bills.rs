@@ -21,6 +21,7 @@ fn all(site: &GateCluster) -> Vec<Case<'_>> {
         only_calls_that_ran_cost_a_plain_quota,
         failure_without_usage_costs_nothing,
         long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum,
+        late_estimate_neither_refuses_a_call_nor_raises_its_bill,
         background_call_is_refused_at_any_length,
         quota_keeps_thirteen_months_and_never_fewer_by_omission,
         retry_id_counts_only_under_a_quota,
@@ -35,7 +36,9 @@ fn quota(rate: &str) -> Value {
 async fn billed_gate(site: &GateCluster, name: &str, limit: Value, route: Value) -> TestGate {
     site.cluster.api(1).put_policy_until_in_force(name, quota("1000000/month")).await;
     let limits = [merged(json!({"policy": name, "key": "ann"}), limit)];
-    site.gate(name, json!({"routes": [merged(json!({"path": "/**", "limits": limits}), route)]})).await
+    let gate = site.draft(name).await;
+    gate.settle(json!({"routes": [merged(json!({"path": "/**", "limits": limits}), route)]})).await;
+    gate
 }
 
 fn by_usage() -> Value {
@@ -104,6 +107,17 @@ async fn long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum(site: 
     assert_eq!(bill(&gate).await, 14);
 }
 
+async fn late_estimate_neither_refuses_a_call_nor_raises_its_bill(site: &GateCluster) {
+    let gate = billed_gate(site, "late", by_usage(), json!({"read_on_ms": 0})).await;
+    gate.api.put_policy_until_in_force("late", quota("100000/month")).await;
+    gate.upstream.hold("/call");
+    let client = gate.open(1, "POST /call", &[], &long_prompt("", r#", "max_tokens": 50"#)).await;
+    let _api = gate.upstream.held().await;
+    assert_eq!(usage(&gate).await["reserved"], 100_000);
+    drop(client);
+    assert_eq!(bill(&gate).await, 50);
+}
+
 async fn background_call_is_refused_at_any_length(site: &GateCluster) {
     let gate = billed_gate(site, "background", by_usage(), json!({})).await;
     let flag = r#""background": true"#;
@@ -131,8 +145,10 @@ async fn quota_keeps_thirteen_months_and_never_fewer_by_omission(site: &GateClus
         assert_eq!((&stored["keep_periods"], &stored["timeout_ms"]), (&json!(kept), &json!(2000)), "{rate}");
         assert_eq!(api.put_policy("kept", stored).await.json()["keep_periods"], kept);
     }
-    assert_eq!(command(&site.cluster, 1, &["policy", "set", "kept", "5/day"]).0, 0);
-    assert_eq!(api.get("/v1/policies/kept").await.json()["keep_periods"], 397);
+    for (change, kept) in [("5/day", 397), ("--keep-periods=0", 0), ("6/day", 0), ("--overage=5", 397)] {
+        assert_eq!(command(&site.cluster, 1, &["policy", "set", "kept", change]).0, 0);
+        assert_eq!(api.get("/v1/policies/kept").await.json()["keep_periods"], kept, "{change}");
+    }
     api.put_policy("kept", merged(quota("5/day"), json!({"overage": 1, "keep_periods": 0}))).await.expect_status(400);
 }
 

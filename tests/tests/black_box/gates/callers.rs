@@ -45,13 +45,14 @@ fn by_identify(gate: &TestGate, routes: Value) -> Value {
 }
 
 async fn wrong_token_never_passes_a_route_that_reads_one(site: &GateCluster) {
+    site.policy("tiered", json!({"rate": "100/s", "plans": {"pro": {"rate": "200/s"}}})).await;
     let (signer, gate) = (Signer::new("k"), site.draft("readers").await);
     let bearer = |claims| format!("authorization: Bearer {}", signer.token(claims));
     let wrong = [bearer(json!({"exp": 1})), Signer::new("k").bearer(), "authorization: Basic YTpi".to_owned()];
     for reader in [
         json!({"limits": [{"policy": "many", "key": "{account}"}]}),
         json!({"limits": [{"policy": "many", "key": "{claim.org}"}]}),
-        json!({"limits": [{"policy": "many", "key": "{client}", "plan": "{claim.plan}"}]}),
+        json!({"limits": [{"policy": "tiered", "key": "{client}", "plan": "{claim.plan}"}]}),
         json!({"idempotency": {}}),
     ] {
         for (anonymous, without_token) in [(false, 401), (true, 200)] {
@@ -77,6 +78,7 @@ async fn route_that_verifies_nothing_must_say_so(site: &GateCluster) {
     let words = ["routes[0]", "anonymous: true"];
     gate.refuses(by_jwt(&signer, json!([login])), &words).await;
     gate.refuses(by_identify(&gate, json!([login, rest])), &words).await;
+    gate.refuses(json!({"account": "{header.x-api-key|hash}", "routes": [login]}), &words).await;
     gate.refuses(merged(by_jwt(&signer, json!([rest])), json!({"account": "{header.x-api-key|hash}"})), &words).await;
     gate.refuses(by_jwt(&signer, json!([merged(login.clone(), json!({"anonymous": "free"}))])), &["anonymous"]).await;
 
@@ -123,6 +125,8 @@ async fn one_check_limits_the_claims_from_identify(site: &GateCluster) {
         assert_eq!(call("/a", key, json!({"user": user, "team": {"id": 7}})).await, status, "{key}");
     }
     gate.send("GET /a", &[], "").await.expect_status(401);
+    // Behind a proxy that the node doesn't know, one client's unknown keys would lock all others out.
+    gate.send("GET /a", &["authorization: Bearer 1", "x-forwarded-for: 192.0.2.1"], "").await.expect_status(503);
     for (key, claims) in [("list", json!(["a"])), ("long", json!({"user": "a".repeat(2000)}))] {
         assert_eq!([call("/a", key, claims.clone()).await, call("/b", key, claims).await], [503, 200]);
     }
@@ -135,6 +139,7 @@ async fn clients_cannot_call_the_identify_url(site: &GateCluster) {
     for path in ["/who", "/WHO/", "//%77ho", "/who.json", "/index.php/who"] {
         gate.send(&format!("POST {path}"), &["authorization: Bearer sk-ann"], "{}").await.expect_status(404);
     }
+    gate.send("PUT /who", &["authorization: Bearer sk-ann"], "{}").await.expect_status(404);
     gate.send("POST /whole", &["authorization: Bearer sk-ann"], "{}").await.expect_status(200);
 }
 

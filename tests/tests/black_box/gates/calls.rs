@@ -35,7 +35,7 @@ async fn put_gate(cluster: &Cluster, api: &Receiver, routes: Value) {
 
 fn payments() -> Value {
     json!([
-        {"path": "/payments", "idempotency": {"on_lease_expiry": "hold", "events": ["payment.created"]}},
+        {"path": "/payments", "idempotency": {"required": true, "events": ["payment.created"]}},
         {"path": "/health", "exempt": true},
     ])
 }

@@ -63,10 +63,8 @@ async fn unsuitable_key_header_name_is_rejected(site: &GateCluster) {
     ] {
         gate.refuses(json!({"key_header": name, "routes": [keyed("/**")]}), &["key_header", words]).await;
     }
-    let idle = gate.put(json!({"key_header": "X-Key", "refusal": {}})).await.expect_status(201).json();
-    for field in ["key_header", "refusal"] {
-        assert!(idle["warnings"].to_string().contains(&format!("{field} has no effect")), "{idle}");
-    }
+    let idle = gate.put(json!({"refusal": {}})).await.expect_status(201).json();
+    assert!(idle["warnings"].to_string().contains("refusal has no effect"), "{idle}");
 }
 
 async fn refusal_uses_the_configured_body_template_and_the_usual_headers(site: &GateCluster) {

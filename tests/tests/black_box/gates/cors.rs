@@ -100,7 +100,7 @@ async fn a_star_allows_every_origin_without_credentials(site: &GateCluster) {
 }
 
 async fn a_preflight_reaches_an_upstream_that_does_cors(site: &GateCluster) {
-    let routes = [keyed("/pay"), limited("/orders", "many", "{account}")];
+    let routes = [merged(keyed("/pay"), json!({"methods": ["POST"]})), limited("/orders", "many", "{account}")];
     let gate = site.gate("preflights", json!({"cors_origins": ["https://admin.test"], "routes": routes})).await;
     for path in ["/pay", "/orders"] {
         gate.upstream.answer(path, response(200, &["access-control-allow-origin: https://shop.test"], ""));

@@ -12,7 +12,10 @@ use crate::{command, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_fields_wait_for_format_3_and_older_records_are_still_replayed() {
-    let mut site = GateCluster::start(cluster().data_shards(1).set("node.max_format", 2)).await;
+    let mut site = GateCluster::start(
+        cluster().data_shards(1).set("node.max_format", 2).set("http.trusted_proxies", vec!["192.0.2.1"]),
+    )
+    .await;
     let spec = json!({"routes": [keyed("/**")]});
     let (gate, other) = (site.gate("old", spec.clone()).await, site.gate("other", spec).await);
     let stored = gate.stored().await;

@@ -19,6 +19,7 @@ async fn a_harmful_write_is_refused() {
 fn all(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         harmful_gate_is_refused,
+        stored_hazard_stops_no_edit_and_no_route_loses_its_limits_by_default,
         harmful_pair_is_refused_whichever_is_written_last,
         policy_write_takes_nothing_from_its_keys_unless_forced,
         removing_the_route_of_waiting_events_is_refused,
@@ -33,7 +34,7 @@ fn apply(site: &GateCluster, name: &str, configuration: &Value, options: &[&str]
 }
 
 fn receiving(path: &str, secret: &str) -> Value {
-    json!({"path": path, "receive": {"provider": "gitlab", "secrets": [secret]}})
+    json!({"path": path, "receive": {"provider": "telegram", "secrets": [secret]}})
 }
 
 async fn harmful_gate_is_refused(site: &GateCluster) {
@@ -43,6 +44,7 @@ async fn harmful_gate_is_refused(site: &GateCluster) {
         json!({"path": "/a", "limits": [{"policy": "sold", "key": "{account}", "plan": "{header.x-plan}"}]});
     for (spec, words) in [
         (json!({"account": "{header.authorization|hash}", "routes": [route]}), "|credential|hash"),
+        (json!({"account": "{header.x-api-key}", "routes": [route]}), "{header.x-api-key|hash}"),
         (json!({"key_header": "X-Key", "routes": [route]}), "protects no request"),
         (json!({"routes": [exempt("/**"), route]}), "never counts"),
         (json!({"routes": [keyed("/a"), route]}), "give that one methods"),
@@ -57,6 +59,15 @@ async fn harmful_gate_is_refused(site: &GateCluster) {
         assert!(status != 0 && said.contains(words), "{words}: {said}");
     }
     gate.api.get("/v1/gates/harmful").await.expect_status(404);
+}
+
+async fn stored_hazard_stops_no_edit_and_no_route_loses_its_limits_by_default(site: &GateCluster) {
+    let (gate, rest) = (site.draft("widened").await, limited_by_part("/**", "many", "{header.x-api-key}"));
+    let spec = |orders: Value| json!({"routes": [merged(keyed("/orders/**"), orders), rest]});
+    let narrow = gate.full_spec(spec(json!({"methods": ["POST", "PATCH"]})));
+    gate.api.put_until_in_force("/v1/gates/widened?force=true", &narrow).await;
+    assert!(gate.put(spec(json!({}))).await.expect_status(409).body.contains("takes GET, PUT and DELETE"));
+    gate.settle(spec(json!({"limits": rest["limits"]}))).await;
 }
 
 async fn harmful_pair_is_refused_whichever_is_written_last(site: &GateCluster) {
@@ -115,11 +126,11 @@ async fn policy_write_takes_nothing_from_its_keys_unless_forced(site: &GateClust
 }
 
 async fn removing_the_route_of_waiting_events_is_refused(site: &GateCluster) {
-    const TOKEN: &str = "a token of enough letters";
+    const TOKEN: &str = "a_token_of_enough_letters";
     let gate = site.gate("stranded", json!({"routes": [receiving("/a", TOKEN), receiving("/b", TOKEN)]})).await;
     gate.upstream.answer("/a", super::wire::response(503, &[], ""));
-    let headers = [&format!("x-gitlab-token: {TOKEN}"), "x-gitlab-event: Push Hook", "x-gitlab-event-uuid: 1"];
-    assert!(gate.send("POST /a", &headers, "{}").await.status() < 300);
+    let headers = [&format!("x-telegram-bot-api-secret-token: {TOKEN}"), "content-type: application/json"];
+    assert!(gate.send("POST /a", &headers, r#"{"update_id": 1}"#).await.status() < 300);
     gate.put(json!({"routes": [receiving("/a", TOKEN)]})).await.expect_status(200);
     assert!(gate.put(json!({})).await.expect_status(409).body.contains("events wait"));
     let forced = gate.api.try_json("PUT", "/v1/gates/stranded?force=true", &gate.full_spec(json!({}))).await;

@@ -42,7 +42,7 @@ async fn replay_has_the_same_header_bytes(site: &GateCluster) {
 async fn header_with_an_underscore_is_forwarded_unless_it_could_spoof_another(site: &GateCluster) {
     site.policy("underscores", fixed(1)).await;
     let routes = [
-        limited_by_part("/counted", "underscores", "{header.api_key}"),
+        limited_by_part("/counted", "underscores", "{header.api_key|hash}"),
         limited_by_part("/tenant", "many", "{header.x-tenant}"),
         keyed("/pay"),
         exempt("/**"),

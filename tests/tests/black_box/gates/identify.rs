@@ -210,7 +210,6 @@ async fn plan_upgrade_lifts_a_refusal_at_once(site: &GateCluster) {
 async fn invalid_identify_settings_are_rejected(site: &GateCluster) {
     let gate = identifying_gate(site, "wrong", json!({})).await;
     assert_eq!(gate.stored().await["identify"]["cache_ms"], 60_000);
-    assert!(gate.stored().await["warnings"].to_string().contains("lets clients call /who"));
     for (spec, words) in [
         (spec(&gate, json!({"url": "http://127.0.0.2:9/who"})), "gates.upstreams"),
         (spec(&gate, json!({"url": "/who"})), "must be a URL"),

@@ -48,10 +48,12 @@ async fn gates_own_503_refunds_the_quota_even_over_a_stalled_peer_link() {
     let gate = site.gate("held", json!({"upstream": gone, "routes": routes})).await;
     let leader = site.cluster.leader_of_shard(1).await;
     let (follower, api) = (leader % 3 + 1, site.cluster.api(leader));
-    let has_used = async |count: u64| usage(&api, "calls").await.is_ok_and(|usage| usage["used"] == count);
+    let has_reserved = async |count: u64| {
+        usage(&api, "calls").await.is_ok_and(|usage| [&usage["used"], &usage["reserved"]] == [0, count])
+    };
 
     let mut wire = gate.open(follower.into(), "GET /?user=ann", &[], "").await;
-    until("the request is charged", WAIT_MAX, async || has_used(1).await).await;
+    until("the request has its unit", WAIT_MAX, async || has_reserved(1).await).await;
     // Neither the link to the leader nor a relay through the third node gets the refund through.
     let others = [leader, follower % 3 + 1].map(|to| (Flow::between_nodes(follower, to), LinkCondition::hold()));
     site.cluster.network().set(&others);
@@ -60,5 +62,5 @@ async fn gates_own_503_refunds_the_quota_even_over_a_stalled_peer_link() {
     // By now, the refund is later than the deadline of any API call.
     tokio::time::sleep(Duration::from_secs(1)).await;
     site.cluster.network().heal();
-    until("the request is refunded", WAIT_MAX, async || has_used(0).await).await;
+    until("the request is refunded", WAIT_MAX, async || has_reserved(0).await).await;
 }

@@ -21,7 +21,7 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &G
     let (api, signer) = (site.cluster.api(1), Signer::new("plans"));
     api.put_policy_until_in_force("by-plan", quota()).await;
     api.put_until_in_force("/v1/limits/by-plan/bob", &json!({"plan": "team"})).await;
-    let route = |path: &str, key: &str, plan: &str| json!({"path": path, "limits": [{"policy": "by-plan", "key": key, "plan": plan}]});
+    let route = |path: &str, key: &str, plan: &str| json!({"path": path, "anonymous": key == "{client}", "limits": [{"policy": "by-plan", "key": key, "plan": plan}]});
     let routes = [
         route("/claim", "{account}", "{claim.plan}"),
         route("/anybody", "{client}", "{claim.plan}"),
@@ -29,7 +29,9 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &G
         route("/fixed", "{client}", "team"),
     ];
     let gate = site.draft("plans").await;
-    gate.settle(merged(by_token(json!({"jwks": {"keys": [signer.jwk(json!({}))]}})), json!({"routes": routes}))).await;
+    let spec = merged(by_token(json!({"jwks": {"keys": [signer.jwk(json!({}))]}})), json!({"routes": routes}));
+    // The nodes trust no proxy, so the plan from a header takes force.
+    api.put_until_in_force("/v1/gates/plans?force=true", &gate.full_spec(spec)).await;
     let bearer = |signer: &Signer, claims| format!("authorization: Bearer {}", signer.token(claims));
     let requests = [
         ("/claim", bearer(&signer, json!({"plan": "pro"})), "500"),
@@ -38,7 +40,7 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &G
         ("/claim", bearer(&signer, json!({"sub": "bob", "plan": "unknown"})), "50"),
         ("/claim", bearer(&signer, json!({"sub": "bob"})), "50"),
         ("/anybody", bearer(&signer, json!({"plan": "pro"})), "500"),
-        ("/anybody", bearer(&Signer::new("plans"), json!({"plan": "pro"})), "5"),
+        ("/anybody", "x-plan: pro".to_owned(), "5"),
         ("/header", "x-plan: pro".to_owned(), "5"),
         ("/fixed", "x-plan: pro".to_owned(), "50"),
     ];
@@ -46,6 +48,7 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &G
         let told = async || gate.send(&format!("GET {path}"), &[&header], "").await.header("ratelimit-limit");
         attempt(path, &site.cluster.apis(), async |_| same(told().await.as_str(), limit)).await;
     }
+    gate.send("GET /anybody", &[&bearer(&Signer::new("plans"), json!({"plan": "pro"}))], "").await.expect_status(401);
 }
 
 async fn invalid_limit_options_are_rejected(site: &GateCluster) {

@@ -141,7 +141,8 @@ async fn method_override_passes_if_both_methods_match_the_same_route(site: &Gate
     let only = |method: &str, path| merged(limited(path, "many", "{account}"), json!({"methods": [method]}));
     let (patch, put) = ("x-http-method-override: PATCH", "x-http-method-override: PUT");
     for paths in ["any", "exact"] {
-        let routes = [keyed("/pay"), only("PATCH", "/admin"), exempt("/**")];
+        let pay = merged(keyed("/pay"), json!({"methods": ["POST", "PATCH"]}));
+        let routes = [pay, only("PATCH", "/admin"), exempt("/**")];
         let gate = site.gate(&format!("override-{paths}"), json!({"paths": paths, "routes": routes})).await;
         gate.send("POST /free", &[patch], "").await.expect_status(200);
         gate.upstream.last("/free").expect_header("x-http-method-override", "PATCH");

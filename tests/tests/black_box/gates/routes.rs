@@ -70,10 +70,15 @@ async fn suspicious_gate_configuration_is_stored_with_warnings(site: &GateCluste
     let gate = site.gate("warned", json!({})).await;
     let on = |method: &str, route: Value| merged(route, json!({"methods": [method]}));
     let counted = |path: &str| limited(path, "many", "{client}");
+    for routes in [
+        json!([counted("/**"), keyed("/pay")]),
+        json!([counted("/users/{id}"), counted("/users/me")]),
+        json!([on("POST", counted("/a")), on("POST", counted("/a"))]),
+    ] {
+        gate.refuses(json!({"routes": routes}), &["routes[1] never counts"]).await;
+    }
     for (routes, word) in [
-        (json!([counted("/**"), keyed("/pay")]), Some("never")),
-        (json!([counted("/users/{id}"), counted("/users/me")]), Some("never")),
-        (json!([on("POST", counted("/a")), on("POST", counted("/a"))]), Some("never")),
+        (json!([counted("/**"), exempt("/health")]), Some("never")),
         (json!([keyed_with("/pay", json!({"frees": [401]}))]), Some("429")),
         (json!([keyed("/pay"), counted("/**")]), None),
         (json!([counted("/users/me"), counted("/users/{id}")]), None),

@@ -91,8 +91,8 @@ impl TestGate {
         format!("{}.test", self.name)
     }
 
-    /// Sends a PUT of the gate. `spec` overrides the defaults, which are its own host and upstream, accounts by API
-    /// key, and one exempt route.
+    /// Sends a PUT of the gate. `spec` overrides the defaults, which are its own host and upstream, one exempt
+    /// route, and accounts by API key if a route reads them.
     pub async fn put(&self, spec: Value) -> ApiResponse {
         self.put_exactly(&self.full_spec(spec)).await
     }
@@ -103,8 +103,10 @@ impl TestGate {
     }
 
     pub fn full_spec(&self, spec: Value) -> Value {
-        let mut whole =
-            json!({"hosts": [self.host()], "account": "{header.x-api-key|hash}", "routes": [exempt("/**")]});
+        let mut whole = json!({"hosts": [self.host()], "routes": [exempt("/**")]});
+        if ["{account", "idempotency"].iter().any(|word| spec["routes"].to_string().contains(word)) {
+            whole["account"] = "{header.x-api-key|hash}".into();
+        }
         if spec.get("upstreams").is_none() {
             whole["upstream"] = self.upstream.url.clone().into();
         }

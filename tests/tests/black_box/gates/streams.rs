@@ -131,7 +131,9 @@ async fn streams_status_decides_whether_its_key_is_completed_or_freed(site: &Gat
 }
 
 async fn streamed_response_publishes_its_event(site: &GateCluster) {
-    let gate = site.gate("announcing", json!({"routes": [keyed_with("/**", json!({"events": ["paid"]}))]})).await;
+    let gate = site
+        .gate("announcing", json!({"routes": [keyed_with("/**", json!({"required": true, "events": ["paid"]}))]}))
+        .await;
     let headers = ["x-api-key: announcing", &gate.key("k")];
     let said = gate.explain(json!({"method": "POST", "path": "/k", "headers": {"x-api-key": "announcing"}})).await;
     let account = said["account"].as_str().unwrap();

@@ -20,7 +20,7 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         only_a_client_that_evades_the_usage_report_pays_its_maximum_estimate,
         call_that_is_not_read_to_its_end_pays_its_maximum_estimate,
         error_response_body_is_not_billed_as_output,
-        a_billed_quota_charges_no_replay,
+        a_quota_charges_no_replay,
         every_spelling_of_a_credential_maps_to_the_same_account,
         a_plan_below_the_estimate_gets_a_warning,
     ]
@@ -136,7 +136,6 @@ async fn only_a_client_that_evades_the_usage_report_pays_its_maximum_estimate(si
     attempt("ceilings", &site.cluster.apis(), async |number| {
         let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
         let paid = MeteredGate::new(site, format!("ceiling-{number}"), limit, json!({"read_on_ms": 0})).await;
-        assert!(paid.gate.stored().await["warnings"].to_string().contains("lacks background"));
         let mut bill = 0;
         for (words, leaves, cost) in [(1, false, ESTIMATE), (300, false, 300), (1, true, 9_000)] {
             let (mut client, mut api) = paid.stream(1, &["x-max: 9000"]).await?;
@@ -167,15 +166,15 @@ async fn error_response_body_is_not_billed_as_output(site: &GateCluster) {
         let paid = MeteredGate::new(site, format!("echo-{number}"), json!({}), json!({})).await;
         let echo = json!({"detail": [{"input": {"content": "word".repeat(5_000)}}]}).to_string();
         same(paid.call(1, &[], response(422, &[], &echo)).await.status(), 422)?;
-        paid.settles(ESTIMATE).await
+        paid.settles(0).await
     })
     .await;
 }
 
-async fn a_billed_quota_charges_no_replay(site: &GateCluster) {
+async fn a_quota_charges_no_replay(site: &GateCluster) {
     attempt("replays", &site.cluster.apis(), async |number| {
         let gate = site.draft(&format!("replayed-{number}")).await;
-        let quota = json!({"algorithm": "calendar", "rate": "9/month", "keep_periods": 1});
+        let quota = json!({"algorithm": "calendar", "rate": "9/month"});
         gate.api.put_policy_until_in_force(&gate.name, strict(quota)).await;
         let route = merged(keyed("/**"), json!({"limits": [{"policy": gate.name, "key": "ann"}]}));
         gate.settle(json!({"routes": [route]})).await;
@@ -217,9 +216,10 @@ async fn every_spelling_of_a_credential_maps_to_the_same_account(site: &GateClus
         gate.explain(json!({"method": "POST", "path": "/", "headers": {"authorization": value}})).await["account"]
             .take()
     };
-    gate.settle(by("{header.authorization|hash}")).await;
-    let usual = account("Bearer sk-ann").await;
-    assert!(usual.is_string() && gate.stored().await["warnings"].to_string().contains("|credential|hash"));
+    // Without the filter `credential`, the account is the hash of the whole value, as that of any other header.
+    gate.settle(by("{header.x-api-key|hash}")).await;
+    let usual = gate.explain(json!({"method": "POST", "path": "/", "headers": {"x-api-key": "Bearer sk-ann"}})).await["account"].take();
+    assert!(usual.is_string());
     gate.settle(by("{header.authorization|credential|hash}")).await;
     for spelling in ["Bearer sk-ann", "bearer sk-ann", "Bearer  sk-ann", "BEARER\tsk-ann ", "sk-ann"] {
         assert_eq!(account(spelling).await, usual, "{spelling}");

@@ -83,7 +83,7 @@ async fn gate_warns_of_options_that_it_never_uses(site: &GateCluster) {
         |policy, plan| json!({"path": "/a", "limits": [{"policy": policy, "key": "{account}", "plan": plan}]});
     let jwt = json!({"jwks_url": format!("{}/keys", gate.upstream.url), "audience": "shop"});
     for (spec, words) in [
-        (json!({"routes": [limited("/a", "many", "{client}")]}), "account is never read"),
+        (json!({"account": "{header.x-api-key|hash}"}), "account is never read"),
         (json!({"jwt": jwt, "routes": [merged(route.clone(), json!({"anonymous": true}))]}), "jwt verifies no token"),
         (json!({"routes": [merged(route.clone(), json!({"read_on_ms": 500}))]}), "read_on_ms has no effect"),
         (json!({"routes": [limited_by_part("/a", "hasty", "{account}")]}), "waits only for the 250"),

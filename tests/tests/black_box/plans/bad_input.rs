@@ -117,7 +117,7 @@ async fn invalid_credit_and_period_requests_are_rejected_with_a_hint_and_change_
         (policy, quota("overage", json!("20%")), 400, "unlimited"),
         (policy, json!({ "rate": "9/s", "keep_periods": 1 }), 400, "only for the algorithm calendar"),
         (policy, json!({ "rate": "0/s" }), 400, "rate"),
-        (policy, quota("overage", json!("unlimited")), 201, "set keep_periods"),
+        (policy, quota("overage", json!("unlimited")), 201, "\"keep_periods\":13"),
         (("PUT", "/v1/policies/kept"), json!({ "rate": "9/s" }), 409, "keeps periods"),
         (credits, json!({ "id": "a", "amount": 5 }), 201, "5"),
         (credits, json!({ "id": "a", "amount": 6 }), 422, "another amount"),

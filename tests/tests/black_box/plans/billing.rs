@@ -169,7 +169,7 @@ async fn deleted_policy_is_restored_with_all_its_data_after_a_kill_of_all_nodes(
     says("policy delete tokens", "onceward policy restore tokens");
     restart(&mut cluster).await;
     check(&api, json!([item("tokens", "ann", 1)])).await.expect_status(404);
-    api.put_policy_until_in_force("tokens", tokens(5)).await;
+    api.put_policy_until_in_force("tokens?force=true", tokens(5)).await;
     check(&api, json!([item("tokens", "ann", 3)])).await.expect_status(200);
     assert_eq!(usage(&api, "tokens", "ann", &["plan", "used"]).await, json!([null, 3]));
     says("policy restore tokens", "not merged");
@@ -202,7 +202,11 @@ async fn export_is_final_only_if_it_has_every_charge_made_under_the_policys_name
     api.put_policy_until_in_force("tokens", tokens(1_000)).await;
     assign(&api, "tokens", "ann", json!({ "plan": "pro" })).await;
     reserve(&api, "r", 600_000, json!([item("tokens", "ann", 900)])).await.expect_status(200);
-    api.put_policy_until_in_force("tokens", strict(json!({ "algorithm": "calendar", "rate": "10/month" }))).await;
+    api.put_policy_until_in_force(
+        "tokens?force=true",
+        strict(json!({ "algorithm": "calendar", "rate": "10/month", "keep_periods": 0 })),
+    )
+    .await;
     api.put_policy_until_in_force("tokens", tokens(1_000)).await;
     assert!(run(&api, "policy delete tokens").0);
     restart(&mut cluster).await;
@@ -215,7 +219,7 @@ async fn export_is_final_only_if_it_has_every_charge_made_under_the_policys_name
     let of_deleted = commands(&run(&api, january).1).remove(0);
     until("January is final", WAIT_MAX, async || run(&api, &of_deleted).0).await;
 
-    api.put_policy_until_in_force("tokens", tokens(1_000)).await;
+    api.put_policy_until_in_force("tokens?force=true", tokens(1_000)).await;
     restart(&mut cluster).await;
     let (succeeds, said) = run(&api, january);
     let parts: Vec<_> = commands(&said).iter().map(|command| run(&api, command)).collect();
@@ -311,7 +315,7 @@ async fn deleted_policys_reservations_settle_even_if_its_replacement_is_sharded_
         call(&api, "POST", "/v1/limits/check", check).await.expect_status(200);
     }
     assert!(run(&api, "policy delete tokens").0);
-    api.put_policy_until_in_force("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens?force=true", tokens(100)).await;
     for key in keys {
         let refund = json!({ "policy": "tokens", "key": key, "cost": 3, "request_id": "refunded" });
         call(&api, "POST", "/v1/limits/refund", refund).await.expect_status(200);

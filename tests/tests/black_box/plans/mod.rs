@@ -116,7 +116,7 @@ async fn assigned_plan_applies_immediately_keeps_earlier_usage_and_survives_a_cr
 
     call(&api, "DELETE", "/v1/limits/api/ann", json!({})).await.expect_status(204);
     assert_eq!(state("ann").await, json!(["pro", 100, 0, 100, 0]));
-    api.put_policy_until_in_force("api", policy(json!({ "team": slow(50) }))).await;
+    api.put_policy_until_in_force("api?force=true", policy(json!({ "team": slow(50) }))).await;
     assert_eq!(state("ann").await, json!([null, 10, 0, 10, 0]));
     let named = check(&api, json!([{ "policy": "api", "key": "cy", "plan": "pro" }])).await;
     assert_eq!(named.expect_status(200).result().limit, 10, "a deleted plan means the default");

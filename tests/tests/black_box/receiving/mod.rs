@@ -55,9 +55,10 @@ async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResp
     known.unwrap()
 }
 
+/// Writes a gate, even if that leaves waiting events without a route.
 async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) {
     until("all nodes have the gate", WAIT_MAX, async || {
-        let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}"), gate).await;
+        let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}?force=true"), gate).await;
         answer.is_ok_and(|answer| {
             assert!(!(400..500).contains(&answer.status), "{answer:?}");
             matches!(answer.status, 200 | 201)
@@ -209,7 +210,9 @@ async fn events_of_a_deleted_route_fail_visibly_and_resume_when_a_route_has_thei
     put_routes(&cluster, &app, json!([route("/old", json!({}))])).await.expect_status(201);
     app.stop().await;
     send(gate, "/old", SECRET, event("evt_1")).await.expect_status(200);
-    let moved = put_routes(&cluster, &app, json!([route("/new", json!({}))])).await.expect_status(200);
+    put_routes(&cluster, &app, json!([route("/new", json!({}))])).await.expect_status(409);
+    let moved = json!({ "upstream": app.url(""), "routes": [route("/new", json!({}))] });
+    let moved = cluster.api(1).try_json("PUT", "/v1/gates/api?force=true", &moved).await.unwrap().expect_status(200);
     assert!(moved.body.contains("no route has the inbox old any more"), "{moved:?}");
     app.listen().await;
     let left = inbox(&cluster.api(1), "old").await;

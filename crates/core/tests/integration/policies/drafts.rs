@@ -15,7 +15,7 @@ fn faulty_fields(draft: PolicyDraft) -> Vec<String> {
 #[test]
 fn policy_defaults_match_the_api_contract() {
     let spec = draft("100/min").validate().expect("valid");
-    assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 250));
+    assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 2_000));
     assert_eq!((spec.on_unavailable, spec.escrow), (OnUnavailable::Local, Escrow::Auto));
 }
 

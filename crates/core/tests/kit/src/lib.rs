@@ -358,16 +358,21 @@ pub fn items_of(items: &[(&str, &str, u64)]) -> Vec<CheckItem> {
 }
 
 pub fn token_bucket(rate: &str, burst: u64) -> PolicySpec {
-    PolicyDraft { rate: Some(rate.into()), burst: Some(burst), ..PolicyDraft::default() }.validate().expect("valid")
+    PolicyDraft { rate: Some(rate.into()), burst: Some(burst), ..base_draft() }.validate().expect("valid")
 }
 
 pub fn sliding_window(rate: &str) -> PolicySpec {
     let algorithm = Some("sliding_window".into());
-    PolicyDraft { algorithm, rate: Some(rate.into()), ..PolicyDraft::default() }.validate().expect("valid")
+    PolicyDraft { algorithm, rate: Some(rate.into()), ..base_draft() }.validate().expect("valid")
 }
 
 /// Returns `spec` with a `deny` override for the key.
 pub fn denying(mut spec: PolicySpec, key: &str) -> PolicySpec {
     spec.overrides.insert(key.into(), Override::Deny);
     spec
+}
+
+/// Returns a draft with the `timeout_ms` that the policies in the golden files have.
+fn base_draft() -> PolicyDraft {
+    PolicyDraft { timeout_ms: Some(250), ..PolicyDraft::default() }
 }

@@ -36,7 +36,7 @@ pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDr
         }
     };
     let plans = plans.iter().map(|&(name, text)| (name.to_owned(), given(text))).collect();
-    let draft = PolicyDraft { algorithm: Some(algorithm.into()), plans, ..PolicyDraft::default() };
+    let draft = PolicyDraft { algorithm: Some(algorithm.into()), plans, ..crate::base_draft() };
     match given(default) {
         OverrideDraft::Text(word) => PolicyDraft { default: Some(word), ..draft },
         OverrideDraft::Limit { rate, burst, overage } => PolicyDraft { rate, burst, overage, ..draft },

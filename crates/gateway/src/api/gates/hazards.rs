@@ -18,9 +18,10 @@ pub async fn of_gate_write(
     after: &Gate,
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
-    let mut hazards =
-        added(&before.map(|spec| of_spec(gateway, spec)).unwrap_or_default(), of_spec(gateway, &after.spec));
+    let lasting = |spec: &GateSpec| [spec.credential_hazards(), of_spec(gateway, spec)].concat();
+    let mut hazards = added(&before.map(lasting).unwrap_or_default(), lasting(&after.spec));
     if let Some(before) = before {
+        hazards.extend(after.spec.widened_route_hazards(before));
         hazards.extend(of_stranded_events(gateway, before, after, deadline).await?);
     }
     Ok(hazards)

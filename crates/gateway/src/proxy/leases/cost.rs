@@ -10,7 +10,10 @@ use onceward_core::{
 use onceward_http::{REPLAYED, metrics::Metrics};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::proxy::usage::reader::{ReportedCost, UsageReader};
+use crate::proxy::usage::{
+    FieldFinder,
+    reader::{ReportedCost, UsageReader},
+};
 
 const COST: HeaderName = HeaderName::from_static("onceward-cost");
 
@@ -37,6 +40,8 @@ pub struct CallProgress {
     is_replay: bool,
     header: ReportedCost,
     pub body: UsageReader,
+    /// The fields of a request whose body is streamed.
+    pub request: Option<FieldFinder>,
 }
 
 impl CostTracker {
@@ -127,6 +132,11 @@ impl CallProgress {
                 (self.body.total_cost(source), 0, self.is_complete)
             }
             Some(source) => (self.body.total_cost(source), self.body.unreported_tokens(), self.is_complete),
+        };
+        // A streamed request may have reserved the maximum, only because its own estimate came late.
+        let estimate = match (&self.request, options.estimate_from_body()) {
+            (Some(request), Some(rule)) => rule.in_fields(&request.found).unwrap_or(limit.cost).min(estimate),
+            _ => estimate,
         };
         // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
         // estimate, or a client could avoid them by disconnecting.

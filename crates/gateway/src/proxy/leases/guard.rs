@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use onceward_core::gates::RouteMatch;
 use onceward_http::problem::Problem;
 use tokio::{sync::oneshot, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -25,7 +26,7 @@ use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
     proxy::{
         upstreams::UpstreamError,
-        usage::{BackgroundDetector, IncludeUsageInjector},
+        usage::{BackgroundDetector, FieldFinder, IncludeUsageInjector},
     },
 };
 
@@ -53,17 +54,20 @@ impl LeaseGuard {
         self.report.reads_body()
     }
 
-    /// Wraps a streamed request body, so that it breaks off before the upstream can read `"background": true` as part
-    /// of a whole request. The call then costs nothing, and the returned function says that it has happened.
-    pub fn refuse_background_mode(&self, body: Body) -> (Body, impl Fn() -> bool + use<>) {
-        let (mut detector, report, observed) =
-            (BackgroundDetector::default(), self.report.clone(), self.report.clone());
-        let chunks = body.into_data_stream().map(move |chunk| match chunk? {
-            chunk if detector.push(&chunk) => {
-                report.progress().is_refused = true;
-                Err(axum::Error::new("the request asks for background mode"))
-            }
-            chunk => Ok(chunk),
+    /// Wraps a request body that is streamed, to find the estimates that come late in it.
+    ///
+    /// If the route refuses background calls, the body also breaks off before the upstream can read
+    /// `"background": true` as part of a whole request. The call then costs nothing, and the returned function says
+    /// that it has happened.
+    pub fn watch_request(&self, matched: &RouteMatch<'_, '_>, body: Body) -> (Body, impl Fn() -> bool + use<>) {
+        let (report, observed) = (self.report.clone(), self.report.clone());
+        report.progress().request = Some(FieldFinder::new(matched.estimate_field_names()));
+        let mut detector = matched.refuses_background_requests().then(BackgroundDetector::default);
+        let chunks = body.into_data_stream().map(move |chunk| {
+            let (chunk, mut progress) = (chunk?, report.progress());
+            progress.request.iter_mut().for_each(|finder| finder.push(&chunk));
+            progress.is_refused = detector.as_mut().is_some_and(|detector| detector.push(&chunk));
+            if progress.is_refused { Err(axum::Error::new("the request asks for background mode")) } else { Ok(chunk) }
         });
         (Body::from_stream(chunks), move || observed.progress().is_refused)
     }

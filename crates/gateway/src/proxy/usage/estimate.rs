@@ -1,21 +1,39 @@
-//! Finds the fields for an estimate in the start of a JSON request that is too long to buffer.
+//! Finds the fields for an estimate in a JSON request that is too long to buffer.
 
 use super::scanner::{JsonScanner, ScanEvent, ScannedValue};
 
-/// Returns the last value of each field with one of these dotted `names` that is complete in `start`.
-pub fn early_fields(start: &[u8], names: &[&str]) -> Vec<(String, String)> {
-    let (mut scanner, mut found) = (JsonScanner::default(), Vec::<(String, String)>::new());
-    if names.is_empty() || !start.trim_ascii_start().starts_with(b"{") {
-        return found;
+#[derive(Default)]
+pub struct FieldFinder {
+    scanner: JsonScanner,
+    names: Vec<String>,
+    /// Whether the body is a JSON object, once its first letter has come.
+    is_object: Option<bool>,
+    /// The last value of each field so far, with its name.
+    pub found: Vec<(String, String)>,
+}
+
+impl FieldFinder {
+    /// Creates a finder for the fields with these dotted names.
+    pub fn new<'n>(names: impl Iterator<Item = &'n str>) -> FieldFinder {
+        FieldFinder { names: names.map(str::to_owned).collect(), ..FieldFinder::default() }
     }
-    let mut record = |event: ScanEvent<'_>| {
-        let ScanEvent::Member(path, ScannedValue::Word(value) | ScannedValue::Text(value)) = event else { return };
-        let path = path.join(&b'.');
-        if let Some(name) = names.iter().find(|name| value != b"null" && name.as_bytes().eq_ignore_ascii_case(&path)) {
-            found.retain(|(known, _)| known != name);
-            found.push(((*name).to_owned(), String::from_utf8_lossy(value).into_owned()));
+
+    pub fn push(&mut self, chunk: &[u8]) {
+        let FieldFinder { scanner, names, is_object, found } = self;
+        *is_object = is_object.or_else(|| chunk.trim_ascii_start().first().map(|letter| *letter == b'{'));
+        if names.is_empty() || *is_object != Some(true) {
+            return;
         }
-    };
-    start.iter().for_each(|byte| scanner.push_byte(*byte, &mut record));
-    found
+        let mut record = |event: ScanEvent<'_>| {
+            let ScanEvent::Member(path, ScannedValue::Word(value) | ScannedValue::Text(value)) = event else { return };
+            let path = path.join(&b'.');
+            if let Some(name) =
+                names.iter().find(|name| value != b"null" && name.as_bytes().eq_ignore_ascii_case(&path))
+            {
+                found.retain(|(known, _)| known != name);
+                found.push((name.clone(), String::from_utf8_lossy(value).into_owned()));
+            }
+        };
+        chunk.iter().for_each(|byte| scanner.push_byte(*byte, &mut record));
+    }
 }

@@ -3,7 +3,7 @@
 //! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response reports usage
 //! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
 //! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
-//! [`estimate`] reads the start of a long request.
+//! [`estimate`] reads the estimate of a long request.
 
 mod edited_body;
 mod estimate;
@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use axum::{body::Body, http::header, response::Response};
 use bytes::Bytes;
 use edited_body::{BodyEditor, EditedBody};
-pub use estimate::early_fields;
+pub use estimate::FieldFinder;
 use events::UsageEventFilter;
 pub use request::BackgroundDetector;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
