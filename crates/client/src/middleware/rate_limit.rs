@@ -1,6 +1,7 @@
 //! The layer that checks limits before a request reaches its handler.
 
 use std::{
+    borrow::Cow,
     net::SocketAddr,
     panic::Location,
     sync::{Arc, Once},
@@ -30,14 +31,18 @@ use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline
 const KEY_BYTES_MAX: usize = 512;
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
+/// The default scope of the inline rates of a layer with `resets`. It keeps a login from clearing the buckets of a layer
+/// without `resets`, even in another process.
+const RESETS_SCOPE: &str = "resets";
 
 /// A function that builds the response to a denied request.
 type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
 
 /// A layer that responds with 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
-/// Invalid options cause a panic, at the latest when the layer is applied to a service. So does a second layer of the
-/// same client with an equal rate and no [`scope`](RateLimit::scope). An unchanged clone is no second layer.
+/// Invalid options cause a panic, at the latest when the layer is applied to a service. So does a second layer for the
+/// same nodes with an equal rate and no [`scope`](RateLimit::scope), unless only one of the two has
+/// [`resets`](RateLimit::resets). An unchanged clone is no second layer.
 #[derive(Clone)]
 pub struct RateLimit {
     pub(super) checker: Arc<LimitChecker>,
@@ -77,7 +82,7 @@ impl RateLimit {
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
             checker: Arc::new(LimitChecker::new(onceward)),
-            identity: onceward.rate_claims.new_identity(Location::caller()),
+            identity: LayerIdentity::new(onceward, Location::caller()),
             policies: Vec::new(),
             key: None,
             cost: None,
@@ -162,6 +167,7 @@ impl RateLimit {
 
     /// Makes each request reserve an estimated cost under this policy. Its handler takes `Extension<Cost>`, and sets
     /// the real cost. If it sets none, a response with 2xx or 101 costs the estimate, and any other costs nothing.
+    /// A body that fails before its first byte counts as a 500.
     #[track_caller]
     pub fn reserve(
         mut self,
@@ -181,7 +187,8 @@ impl RateLimit {
     /// Resets the key after a response with one of these statuses, such as a successful login. All other statuses
     /// count.
     ///
-    /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota.
+    /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota. Without a
+    /// [`scope`](RateLimit::scope), the layer's inline rates have the scope `resets`.
     pub fn resets(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
         RateLimit { resets: Some(statuses.into_iter().collect()), ..self.changed() }
     }
@@ -193,7 +200,7 @@ impl RateLimit {
 
     /// Makes this a layer of its own, which has other options than the clones that it has had.
     fn changed(self) -> RateLimit {
-        RateLimit { identity: self.checker.onceward.rate_claims.new_identity(self.identity.created_at), ..self }
+        RateLimit { identity: LayerIdentity::new(&self.checker.onceward, self.identity.created_at), ..self }
     }
 
     pub(super) fn assert_valid_config(&self) {
@@ -228,7 +235,7 @@ impl RateLimit {
             assert!(has_leases, "lease needs slots, reserve or counts");
         }
         if self.scope.is_none() {
-            self.checker.onceward.rate_claims.claim(&self.identity, &names);
+            self.checker.onceward.rate_claims.claim(&self.identity, &names, self.resets.is_some());
         }
         if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_inline_rate(name)) {
             self.warning.call_once(|| {
@@ -262,7 +269,7 @@ impl RateLimit {
             }
         };
         let resets = self.resets.as_ref().filter(|_| decision.is_some());
-        let resettable = resets.and_then(|_| self.custom_key(&head)).and_then(|_| self.request_key(&head).ok());
+        let resettable = resets.and_then(|_| self.custom_key(&head));
         let mut response = match charges {
             None => call_inner(next, Request::from_parts(head, body)).await,
             Some(charges) => {
@@ -272,7 +279,9 @@ impl RateLimit {
         };
         if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
             if let Some(key) = resettable {
-                self.checker.reset(&self.policies, &key, self.timeout).await;
+                for policy in &self.policies {
+                    self.checker.reset(policy, &self.bucket_key(policy, &key), self.timeout).await;
+                }
             } else {
                 self.reset_warning.call_once(|| {
                     warn!(
@@ -310,10 +319,11 @@ impl RateLimit {
         }
         let key = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
+        let keys: Vec<_> = costs.iter().map(|(policy, ..)| self.bucket_key(policy, &key)).collect();
         let mut limits = Vec::with_capacity(costs.len());
-        for (policy, cost, reserve) in costs {
+        for ((policy, cost, reserve), key) in costs.into_iter().zip(&keys) {
             let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
-            limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
+            limits.push(Limit::new(policy, key).cost(cost).plan(plan).reserve(reserve));
         }
         let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
         self.checker.check(&limits, lease, self.timeout, self.fail_open).await
@@ -328,13 +338,19 @@ impl RateLimit {
             let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
             Some(key_of_address(real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0))?.ip()))
         };
-        let key = self.custom_key(head).or_else(client).ok_or_else(|| {
+        self.custom_key(head).or_else(client).ok_or_else(|| {
             self.checker.report_misconfigured(
                 "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()",
             )
-        })?;
-        let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
-        Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
+        })
+    }
+
+    /// Returns the key by which the nodes know a request's bucket under one policy.
+    fn bucket_key<'a>(&self, policy: &str, key: &'a str) -> Cow<'a, str> {
+        let default_scope = (self.resets.is_some() && is_inline_rate(policy)).then_some(RESETS_SCOPE);
+        let scope = self.scope.as_deref().or(default_scope);
+        let key = scope.map_or(Cow::Borrowed(key), |scope| format!("{scope}:{key}").into());
+        if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]).into() } else { key }
     }
 }
 
