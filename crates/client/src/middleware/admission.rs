@@ -37,6 +37,17 @@ pub(super) struct Admission {
     status: OnceLock<StatusCode>,
     /// Whether an inner layer has responded instead of the handler.
     is_waived: AtomicBool,
+    has_failed_before_body: AtomicBool,
+}
+
+/// How a request has ended.
+#[derive(Clone, Copy)]
+struct Ending {
+    /// It is `None` if the client has disconnected before it.
+    status: Option<StatusCode>,
+    is_waived: bool,
+    /// Whether the response's body has failed before its first byte.
+    has_failed_before_body: bool,
 }
 
 /// A request extension with the admissions of the outer rate-limit layers.
@@ -56,7 +67,7 @@ pub(super) fn waive_charges(admissions: &[Arc<Admission>]) {
 impl Admission {
     pub(super) fn new(limit: Arc<RateLimit>, charges: Charges, cost: Cost) -> Arc<Admission> {
         let (charges, status, is_waived) = (Mutex::new(Some(charges)), OnceLock::new(), AtomicBool::new(false));
-        Arc::new(Admission { limit, charges, cost, status, is_waived })
+        Arc::new(Admission { limit, charges, cost, status, is_waived, has_failed_before_body: AtomicBool::new(false) })
     }
 
     /// Runs the handler. With a lease, the response body keeps the admission alive.
@@ -86,37 +97,50 @@ impl Admission {
     }
 
     fn settle_at_end_of_body(self: Arc<Self>, body: Body, length: Option<u64>) -> Body {
-        let frames = stream::unfold((self, body, length), |(admission, mut body, mut left)| async move {
-            let frame = body.frame().await;
-            let is_last = match &frame {
-                Some(Ok(frame)) => frame.data_ref().is_none_or(|data| {
-                    left = left.map(|left| left.saturating_sub(data.len() as u64));
-                    left == Some(0)
-                }),
-                Some(Err(_)) | None => true,
-            };
-            if is_last {
-                let _ = admission.settle().await;
-            }
-            Some((frame?, (admission, body, left)))
-        });
+        let frames =
+            stream::unfold((self, body, length, false), |(admission, mut body, mut left, mut has_begun)| async move {
+                let polled = AssertUnwindSafe(body.frame()).catch_unwind().await;
+                if !has_begun && matches!(polled, Err(_) | Ok(Some(Err(_)))) {
+                    admission.has_failed_before_body.store(true, Relaxed);
+                }
+                let frame = polled.unwrap_or_else(|panic| resume_unwind(panic));
+                let is_last = match &frame {
+                    Some(Ok(frame)) => frame.data_ref().is_none_or(|data| {
+                        has_begun |= !data.is_empty();
+                        left = left.map(|left| left.saturating_sub(data.len() as u64));
+                        left == Some(0)
+                    }),
+                    Some(Err(_)) | None => true,
+                };
+                if is_last {
+                    let _ = admission.settle().await;
+                }
+                Some((frame?, (admission, body, left, has_begun)))
+            });
         Body::new(StreamBody::new(frames.fuse()))
     }
 
     /// Settles the charges, and logs a failure.
     async fn settle(&self) -> Result<(), Error> {
         let Some(charges) = lock(&self.charges).take() else { return Ok(()) };
-        start_settlement(charges, &self.limit, &self.cost, self.status.get().copied(), self.is_waived.load(Relaxed))
-            .await
+        start_settlement(charges, &self.limit, &self.cost, self.ending()).await
+    }
+
+    fn ending(&self) -> Ending {
+        Ending {
+            status: self.status.get().copied(),
+            is_waived: self.is_waived.load(Relaxed),
+            has_failed_before_body: self.has_failed_before_body.load(Relaxed),
+        }
     }
 }
 
 impl Drop for Admission {
     fn drop(&mut self) {
         let Some(charges) = lock(&self.charges).take() else { return };
-        let (status, is_waived) = (self.status.get().copied(), self.is_waived.load(Relaxed));
-        if self.limit.reserves.is_empty() || is_waived || !self.cost.is_pending() {
-            return drop(start_settlement(charges, &self.limit, &self.cost, status, is_waived));
+        let ending = self.ending();
+        if self.limit.reserves.is_empty() || ending.is_waived || !self.cost.is_pending() {
+            return drop(start_settlement(charges, &self.limit, &self.cost, ending));
         }
         // A client may hang up at a stream's last event, just before the task that wrote it sets the cost.
         let (limit, cost, began) = (self.limit.clone(), std::mem::take(&mut self.cost), Instant::now());
@@ -124,23 +148,26 @@ impl Drop for Admission {
             while cost.is_pending() && began.elapsed() < limit.timeout {
                 tokio::time::sleep(COST_POLL_INTERVAL).await;
             }
-            drop(start_settlement(charges, &limit, &cost, status, is_waived));
+            drop(start_settlement(charges, &limit, &cost, ending));
         });
     }
 }
 
-/// Decides what a request pays, and starts the settlement. `status` is `None` if the client has disconnected before it.
+/// Decides what a request pays, and starts the settlement.
 fn start_settlement(
     mut charges: Charges,
     limit: &RateLimit,
     cost: &Cost,
-    status: Option<StatusCode>,
-    is_waived: bool,
+    Ending { status, is_waived, has_failed_before_body }: Ending,
 ) -> impl Future<Output = Result<(), Error>> + use<> {
     let RateLimit { slots, reserves, counts, timeout, .. } = limit;
     // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
     let is_counted = counts.as_ref().zip(status).is_none_or(|(counts, status)| counts.contains(&status.as_u16()));
-    let is_success = status.is_none_or(|status| status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS);
+    let outcome = if has_failed_before_body { Some(StatusCode::INTERNAL_SERVER_ERROR) } else { status };
+    let pays_estimate = outcome.is_none_or(|status| match counts {
+        Some(counts) => counts.contains(&status.as_u16()),
+        None => status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS,
+    });
     let cost_of = |policy: &str, estimate: u64| {
         if !is_counted || slots.iter().any(|name| name == policy) {
             return 0;
@@ -151,7 +178,7 @@ fn start_settlement(
         match cost.settle(policy) {
             _ if is_waived => 0,
             Some(cost) => cost,
-            None if is_success || counts.is_some() => estimate,
+            None if pays_estimate => estimate,
             None => 0,
         }
     };

@@ -153,6 +153,40 @@ async fn without_a_cost_only_a_success_or_a_counted_status_costs_the_estimate() 
 }
 
 #[tokio::test]
+async fn without_a_cost_a_stream_that_fails_before_its_first_byte_costs_nothing() {
+    let (cluster, onceward) = start().await;
+    for (chunks, cost, counts, charged) in [
+        (&["error"][..], None, &[][..], 0),
+        (&["panic"], None, &[], 0),
+        (&["", "error"], None, &[], 0),
+        (&["error"], None, &[200], 0),
+        (&["error"], None, &[200, 500], 4_000),
+        (&["error"], Some(10), &[], 10),
+        (&["error"], Some(10), &[200], 10),
+        (&["data", "error"], None, &[], 4_000),
+        (&["data", "panic"], None, &[], 4_000),
+        (&[], None, &[], 4_000),
+    ] {
+        cluster.reset();
+        let handler = async move |Extension(handle): Extension<Cost>| {
+            cost.inspect(|cost| handle.set(*cost).unwrap());
+            Body::from_stream(stream::iter(chunks).map(|chunk| match *chunk {
+                "error" => Err("the model is down"),
+                "panic" => std::panic::resume_unwind(Box::new(())),
+                data => Ok(data),
+            }))
+        };
+        let layer = of_ann(RateLimit::empty(&onceward).reserve("monthly", |_| 4_000));
+        let layer = if counts.is_empty() { layer } else { layer.counts(counts.to_vec()) };
+        let response = send(&Router::new().fallback(handler).layer(layer), "/", None).await;
+        let read = tokio::spawn(axum::body::to_bytes(response.into_body(), 1_000)).await;
+        assert_eq!(read.is_err(), chunks.contains(&"panic"));
+        onceward.shutdown().await;
+        assert_eq!(spent(&onceward, "monthly").await, charged, "{chunks:?} {cost:?} {counts:?}");
+    }
+}
+
+#[tokio::test]
 async fn after_a_hang_up_the_cost_stands_even_if_a_task_sets_it_late() {
     let (cluster, onceward) = start().await;
     for (path, charged) in [("/early", 10), ("/late", 10), ("/never", 4_000)] {
