@@ -139,6 +139,55 @@ func TestWithoutACostOnlyASuccessOrACountedStatusCostsTheEstimate(t *testing.T) 
 	}
 }
 
+func TestWithoutACostAStreamThatFailsBeforeItsFirstByteCostsNothing(t *testing.T) {
+	for _, story := range []struct {
+		steps   string
+		counts  []int
+		charged int
+	}{
+		{"flush panic", nil, 0}, {"status panic", nil, 0}, {"empty flush panic", nil, 0}, {"flush deadline", nil, 0},
+		{"flush panic", []int{200}, 0}, {"flush panic", []int{200, 500}, 4000},
+		{"cost flush panic", nil, 10}, {"cost flush panic", []int{200}, 10},
+		{"data flush panic", nil, 4000}, {"data flush deadline", nil, 4000}, {"flush hang-up panic", nil, 4000},
+		{"flush", nil, 4000}, {"deadline status", nil, 4000}, {"upgrade panic", nil, 4000},
+	} {
+		quota := newQuota()
+		request := &endableContext{Context: ctx}
+		options := onceward.RateLimitOptions{Reserve: estimating(quota, 4000), Counts: story.counts, Key: ann, Timeout: 30 * time.Second}
+		app := newClient().RateLimit(options)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			steps := map[string]func(){
+				"status":   func() { w.WriteHeader(http.StatusOK) },
+				"upgrade":  func() { w.WriteHeader(http.StatusSwitchingProtocols) },
+				"flush":    w.(http.Flusher).Flush,
+				"empty":    func() { must(w.Write(nil)) },
+				"data":     func() { fmt.Fprint(w, "data") },
+				"cost":     func() { must(0, onceward.SetCost(r.Context(), 10)) },
+				"deadline": func() { request.err.Store(&context.DeadlineExceeded) },
+				"hang-up":  func() { request.err.Store(&context.Canceled) },
+				"panic":    func() { panic(http.ErrAbortHandler) },
+			}
+			for _, step := range strings.Fields(story.steps) {
+				steps[step]()
+			}
+		}))
+		panicOf(func() { app.ServeHTTP(httptest.NewRecorder(), post("/", "").WithContext(request)) })
+		same(t, []any{story.steps, story.counts, story.charged}, story.steps, story.counts, spent(quota))
+	}
+}
+
+// An endableContext lets a handler choose when its deadline passes or its client leaves.
+type endableContext struct {
+	context.Context
+	err atomic.Pointer[error]
+}
+
+func (c *endableContext) Err() error {
+	if err := c.err.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 func TestAfterAHangUpTheCostStandsEvenIfItIsSetLate(t *testing.T) {
 	for when, charged := range map[string]int{"early": 10, "late": 10, "never": 4000} {
 		quota, ended := newQuota(), make(chan struct{})

@@ -14,7 +14,7 @@ const costMax = 1_000_000_000_000
 // handler returns. If it names policies, it sets only theirs.
 //
 // The cost stands even if the client hangs up or the handler panics. Without one, a response with 2xx or 101 costs the
-// estimate, and any other costs nothing.
+// estimate, and any other costs nothing. A stream that panics or passes its deadline before its first byte counts as a 500.
 func SetCost(ctx context.Context, cost int64, policies ...string) error {
 	costs, _ := ctx.Value(costsKey{}).(*costs)
 	if costs == nil {

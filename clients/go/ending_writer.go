@@ -28,17 +28,21 @@ type endingWriter struct {
 	hasEnded  bool
 	// hasLeftEarly says that the client had left before the status.
 	hasLeftEarly bool
+	// hasBody is true after the first byte of the body, and once the connection is the handler's own.
+	hasBody, hasFlushed bool
 }
 
 // serveAndSettle runs a handler, and calls settle even if it panics.
-func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int)) {
+func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
+	hasFailed := false
 	ending := &endingWriter{ResponseWriter: w, request: r}
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
 			status = 0
 		}
-		settle(status)
+		// A handler may fail because its client has left.
+		settle(status, hasFailed && !ending.hasBody && status != 0 && status != http.StatusSwitchingProtocols && !hasLeft(r))
 	}
 	hasReturned := false
 	defer func() {
@@ -48,6 +52,8 @@ func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next htt
 		} else if ending.status == 0 && !c.mayHaveFailed(w, r) {
 			ending.noteStatus(http.StatusOK)
 		}
+		// A stream that ends at its deadline was cut off by the server.
+		hasFailed = !hasReturned || (ending.hasFlushed && isLate(r.Context()))
 		ending.end()
 	}()
 	next.ServeHTTP(ending, r)
@@ -89,6 +95,7 @@ func (w *endingWriter) Write(data []byte) (int, error) {
 	if len(w.lastByte) > 0 && len(data) > 0 {
 		return 0, http.ErrContentLength
 	}
+	w.hasBody = w.hasBody || len(data) > 0
 	passed := data
 	if !w.hasEnded && len(data) > 0 && int64(len(data)) == w.remaining {
 		passed, w.lastByte = data[:len(data)-1], []byte{data[len(data)-1]}
@@ -118,6 +125,7 @@ func (w *endingWriter) end() {
 
 // FlushError is the method that [http.ResponseController] prefers.
 func (w *endingWriter) FlushError() error {
+	w.hasFlushed = true
 	if w.noteStatus(http.StatusOK); w.remaining == 0 {
 		w.end()
 	}
@@ -131,6 +139,7 @@ func (w *endingWriter) Flush() {
 func (w *endingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffers, err := http.NewResponseController(w.ResponseWriter).Hijack()
 	if err == nil {
+		w.hasBody = true
 		w.noteStatus(http.StatusSwitchingProtocols)
 	}
 	return conn, buffers, err

@@ -22,8 +22,8 @@ type RateLimitOptions struct {
 	Cost func(*http.Request) int64
 	// When selects the requests that are limited. The default is all.
 	When func(*http.Request) bool
-	// Scope is a prefix for keys. Equal rates, keys and scopes share a bucket, even across apps. Only one limiter of a client
-	// may have a given rate without a Scope.
+	// Scope is a prefix for keys. Equal rates, keys and scopes share a bucket, even across apps. Only one limiter for the same
+	// nodes may have a given rate without a Scope. With Resets, the default for rates, but not for stored policies, is "resets".
 	Scope string
 	// Refusal writes the body of a 429, and may add headers. The status, Retry-After and the RateLimit headers stay.
 	Refusal func(http.ResponseWriter, *http.Request, Decision)
