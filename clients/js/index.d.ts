@@ -93,7 +93,7 @@ export interface Decision extends LimitResult {
   results: LimitResult[];
 }
 
-/** What the work has really cost. If it isn't set, a success costs the estimate, and a failure nothing. */
+/** What the work has really cost. If it isn't set, the estimate counts. In the middleware, an error status or a failure before the body's first byte then costs nothing. */
 export interface Cost {
   /** Sets the cost under one policy, or under all reserved ones that have none of their own. The last call counts. */
   set(cost: number, policy?: string): void;
@@ -344,7 +344,7 @@ export interface LimitOptions<R> {
   cost?: number | OfRequest<R, number>;
   /** Chooses the requests that are limited. */
   when?: OfRequest<R, unknown>;
-  /** Stands before each key. Two limiters of a client with the same rate each need one, and share their buckets if it is the same, also "". */
+  /** Stands before each key. Two limiters with the same rate each need one, and share their buckets if it is the same, also "". Default for rates with `resets`: "resets". */
   scope?: string;
   /** Whether requests pass when all nodes are down. Default: yes, unless the last result of one of the policies had `on_unavailable: deny`. */
   failOpen?: boolean;

@@ -603,8 +603,8 @@ var Pool = class {
     return this.#isTls ? import_node_tls.default.connect({ ...target, servername: import_node_net2.default.isIP(this.#name) ? void 0 : this.#name.replace(/\.$/, "") }) : import_node_net2.default.connect(target);
   }
   /** @param {Connection} connection */
-  #isUsable({ isClosed, address, usedAt }) {
-    return !isClosed && address === this.addresses.known[0] && Math.abs(Date.now() - usedAt) < IDLE_MAX_MS;
+  #isUsable({ isClosed: isClosed2, address, usedAt }) {
+    return !isClosed2 && address === this.addresses.known[0] && Math.abs(Date.now() - usedAt) < IDLE_MAX_MS;
   }
   #sweep() {
     while (this.#idle.length > 0 && !this.#isUsable(this.#idle[0])) this.#idle.shift()?.close();
@@ -1520,12 +1520,11 @@ var KnownPolicies = class _KnownPolicies {
   /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
   #byName = /* @__PURE__ */ new Map();
   /**
-   * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
-   * @param {string[]} urls
+   * Returns what all clients of a cluster share, so that one which is made for each request knows it too.
+   * @param {string} cluster
    * @returns {KnownPolicies}
    */
-  static of(urls) {
-    const cluster = [...urls].sort().join(" ");
+  static of(cluster) {
     return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new _KnownPolicies());
   }
   /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */
@@ -1722,6 +1721,8 @@ var Nodes = class {
   doubts = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closings = 0;
+  /** How many requests the limiters of this client have got. */
+  requests = 0;
   /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
@@ -1741,7 +1742,8 @@ var Nodes = class {
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
-    this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
+    this.cluster = this.all.map(({ url }) => url).sort().join(" ");
+    this.policies = KnownPolicies.of(this.cluster);
     this.deadlineMs = deadlineMs;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
@@ -2578,7 +2580,7 @@ var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: fa
 var { jobs } = sweeper;
 var logFailure = rareLog("warn");
 function keepSwept(nodes, database, table) {
-  if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return;
+  if (!sharesIo || mayBeFake(nodes)) return;
   const name = table === void 0 ? database : `${nodes.all[0].url} ${table}`;
   const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
   jobs.delete(name);
@@ -2591,6 +2593,7 @@ function noteFake() {
   sweeper.hasFake = true;
 }
 __name(noteFake, "noteFake");
+var mayBeFake = /* @__PURE__ */ __name((nodes) => sweeper.hasFake && nodes.hasOwnFetch, "mayBeFake");
 function stopSweeping(nodes) {
   for (const [name, job] of jobs) if (job.nodes === nodes) jobs.delete(name);
 }
@@ -2779,7 +2782,13 @@ function checkCall(limits, requestId, leaseMs) {
   return call("check", items, requestId, leaseMs);
 }
 __name(checkCall, "checkCall");
-var newCheckId = /* @__PURE__ */ __name(() => `${import_node_crypto2.webcrypto.randomUUID()}.${Date.now() % 1e9}`, "newCheckId");
+var ids = { at: NaN, prefix: "", count: 0 };
+function newCheckId() {
+  const now = Date.now();
+  if (now !== ids.at) Object.assign(ids, { at: now, prefix: [import_node_crypto2.webcrypto.randomUUID(), now % 1e9, ""].join("."), count: 0 });
+  return ids.prefix + (ids.count++).toString(36);
+}
+__name(newCheckId, "newCheckId");
 function withRetryId(call2) {
   if (!call2.namesPolicy) return call2;
   call2.checkId = newCheckId();
@@ -2883,10 +2892,12 @@ function expectDone(answer2) {
 __name(expectDone, "expectDone");
 
 // src/refunds.js
+var mayBeCharged = /* @__PURE__ */ __name(({ period, degraded }) => period || degraded, "mayBeCharged");
 function refundOf(nodes, limits, { call: call2, outcome, closings }) {
   if (call2.checkId === void 0) return void 0;
   const answer2 = outcome instanceof Answer ? outcome : void 0;
   const isAdmitted = answer2?.status === 200;
+  if (isAdmitted && !answer2.json.results?.some(mayBeCharged)) return void 0;
   const charged = [];
   const doubtful = [];
   for (let at = 0; at < limits.length; at++) {
@@ -3051,15 +3062,10 @@ async function reserve(nodes, limits, work, leaseMs) {
   const decision2 = decisionOf(answer2);
   if (decision2 === void 0) throw refusal(answer2);
   if (!decision2.allowed) throw new RateLimited({ ...answer2.json, status: answer2.status }, decision2);
-  let hasFailed = false;
   try {
     return await work({ decision: decision2, cost });
-  } catch (error) {
-    hasFailed = /** @type {Error | undefined} */
-    error?.name !== "AbortError";
-    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs);
+    await lease.settle((estimate) => cost.settle(estimate.policy) ?? estimate.cost, nodes.deadlineMs);
   }
 }
 __name(reserve, "reserve");
@@ -3110,6 +3116,7 @@ function lengthOf2(method, status, contentLength) {
   return /^\d+$/.test(String(contentLength)) ? Number(contentLength) : Infinity;
 }
 __name(lengthOf2, "lengthOf");
+var asFailure = /* @__PURE__ */ __name((status) => status < 300 ? 500 : status, "asFailure");
 var Admission = class {
   static {
     __name(this, "Admission");
@@ -3876,22 +3883,36 @@ __name(setLimitHeaders, "setLimitHeaders");
 // src/middleware/node-admission.js
 function watch(request, response, admission) {
   if (!admission.isOpen) return true;
-  const leave = /* @__PURE__ */ __name(async () => {
-    await pendingAttempts.get(request);
-    admission.leave(response.headersSent ? response.statusCode : void 0);
-  }, "leave");
-  const hasLeft = response.destroyed || Reflect.get(response, "stream")?.destroyed;
+  const hasLeft = isClosed(response);
   if (hasLeft && !pendingAttempts.has(request)) {
     void waive(request);
-    void leave();
+    admission.leave(void 0);
     return false;
   }
+  const isBroken = watchBreak(response);
+  const bytesWritten = delayLastBytes(response, admission);
+  const leave = /* @__PURE__ */ __name(async () => {
+    await pendingAttempts.get(request);
+    if (isBroken() && bytesWritten() === 0) admission.leave(asFailure(response.statusCode));
+    else admission.leave(response.headersSent ? response.statusCode : void 0);
+  }, "leave");
   if (hasLeft) void leave();
   else response.once("close", leave);
-  delayLastBytes(response, admission);
   return true;
 }
 __name(watch, "watch");
+var isClosed = /* @__PURE__ */ __name((response) => response.destroyed || Boolean(Reflect.get(response, "stream")?.destroyed), "isClosed");
+function watchBreak(response) {
+  const { destroy, socket } = response;
+  let isDestroyed = false;
+  response.destroy = (error) => {
+    isDestroyed ||= !isClosed(response) && socket?.writable !== false;
+    return destroy.call(response, error);
+  };
+  const isSocketTelling = response.req?.httpVersionMajor === 1 && !process.versions.bun && !process.versions.deno;
+  return () => isDestroyed || Boolean(isSocketTelling && socket?.destroyed && !socket.readableEnded && !socket.errored);
+}
+__name(watchBreak, "watchBreak");
 function delayLastBytes(response, admission) {
   const original = { write: response.write, end: response.end };
   let waiting;
@@ -3929,6 +3950,7 @@ function delayLastBytes(response, admission) {
   for (const name of Object.keys(watched2)) {
     Reflect.set(response, name, (...args) => (isSettled ? original : watched2)[name].apply(response, args));
   }
+  return () => written;
 }
 __name(delayLastBytes, "delayLastBytes");
 
@@ -4341,7 +4363,8 @@ function limitOptions(limit, given) {
   if (options.scope && options.key === void 0 && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  return { ...options, policies, slots, reserves, timeoutMs };
+  const scopeOfRates = resets === void 0 || (options.scope ?? void 0) !== void 0 ? void 0 : "resets";
+  return { ...options, policies, slots, reserves, timeoutMs, scopeOfRates };
 }
 __name(limitOptions, "limitOptions");
 function namesOf(given) {
@@ -4356,33 +4379,38 @@ var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" |
 // src/middleware/rate-claims.js
 var RATES_MAX = 1e3;
 var FRAMES_MAX = 10;
-var claimsOfClients = /* @__PURE__ */ new WeakMap();
-function claimRates(nodes, { policies, reserves, scope, resets }, maker) {
+var LIBRARY = /^node:|[\\/]node_modules[\\/]/;
+var claimsOfClusters = /* @__PURE__ */ new Map();
+var claimsOfFakes = /* @__PURE__ */ new WeakMap();
+function claimRates(nodes, { policies, reserves, scope, scopeOfRates = "", resets }, maker) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
-  if (rates.length === 0) return () => {
-  };
-  const claims = claimsOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
-  claimsOfClients.set(nodes, claims);
-  const claim = { origin: originOfCall(maker), hasScope: scope === "", resets: resets !== void 0, isFresh: true };
+  if (rates.length === 0) return;
+  if (mayBeFake(nodes) && !claimsOfFakes.has(nodes)) claimsOfFakes.set(nodes, /* @__PURE__ */ new Map());
+  const claims = claimsOfFakes.get(nodes) ?? claimsOfClusters;
+  const { closings, requests } = nodes;
+  const claim = { origin: originOfCall(maker), hasScope: scope === "", resets: resets !== void 0, isThisTurn: true, nodes, closings, requests };
+  const nameOf4 = /* @__PURE__ */ __name((rate) => `${nodes.cluster} ${scopeOfRates} ${nameOfRate(rate)}`, "nameOf");
   for (const rate of rates) {
-    const first = claims.get(nameOfRate(rate));
+    const first = claims.get(nameOf4(rate));
     if (first === void 0 || first.hasScope && claim.hasScope || isMadeAgain(first, claim)) continue;
     throw new RangeError(
       `another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: give each its own scope, like { scope: "login" }, or the same scope if they should share`
     );
   }
   if (claims.size >= RATES_MAX) claims.clear();
-  for (const rate of rates) claims.set(nameOfRate(rate), claim);
-  const age = /* @__PURE__ */ __name(() => void (claim.isFresh = false), "age");
-  void Promise.resolve().then(age);
-  return age;
+  for (const rate of rates) claims.set(nameOf4(rate), claim);
+  void Promise.resolve().then(() => claim.isThisTurn = false);
 }
 __name(claimRates, "claimRates");
-function isMadeAgain({ origin: earlier, resets, isFresh }, { origin, ...second }) {
+function isMadeAgain(first, second) {
+  const [earlier, { origin, resets }] = [first.origin, second];
+  if (first.nodes !== second.nodes && first.nodes.closings > first.closings) return true;
+  const isUnused = first.nodes.requests === first.requests;
+  if (isUnused && first.isThisTurn) return origin.stack === earlier.stack && !first.resets && !resets;
   const isEdited = origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
-  const isReloaded = !isFresh && (isEdited || origin.isEval);
-  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
-  return isReloaded || isSameCall && resets === second.resets;
+  if (isEdited || origin.isEval) return true;
+  const isSetUp = resets && isUnused && first.nodes === second.nodes;
+  return first.resets === resets && (isSetUp ? origin.stack === earlier.stack : origin.line === earlier.line);
 }
 __name(isMadeAgain, "isMadeAgain");
 function originOfCall(maker) {
@@ -4396,8 +4424,9 @@ function originOfCall(maker) {
   Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   const fileOf = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
   const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
+  const stack = lines.filter((line, at) => at === 0 || !LIBRARY.test(line)).join();
   const [caller] = frames;
-  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
+  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack };
 }
 __name(originOfCall, "originOfCall");
 
@@ -4414,7 +4443,6 @@ var Limiter = class {
   #nodes;
   #options;
   #terms;
-  #onUse;
   #refusals = new Refusals();
   #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
   /**
@@ -4426,7 +4454,7 @@ var Limiter = class {
   constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options, maker);
+    claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
@@ -4437,8 +4465,8 @@ var Limiter = class {
    * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
-    this.#onUse();
     const nodes = this.#nodes;
+    nodes.requests++;
     const { closings } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
@@ -4482,7 +4510,7 @@ var Limiter = class {
    * @returns {Promise<Limit[]>}
    */
   async #limits(request, admission, address) {
-    const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
+    const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, scopeOfRates, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
     const limits = [];
@@ -4500,12 +4528,13 @@ var Limiter = class {
     const own = chosen ?? addressKey(address);
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
+    const keyOfRates = scopeOfRates ? await bucketOf(`${scopeOfRates}:${own}`) : key;
     if (this.#options.resets) {
-      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key)));
+      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(limits.map(({ policy, key: key2 }) => this.#reset(policy, key2)));
     }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
-      limit.key = key;
+      limit.key = scopeOfRates && isRate(limit.policy) ? keyOfRates : key;
       if (plan !== void 0 && !isRate(limit.policy)) limit.plan = plan;
     }
     return limits;
@@ -4673,15 +4702,17 @@ async function settling(request, admission, handle) {
       await admission.end(status);
       return response;
     }
-    return new Response(watched(response.body.getReader(), length, signal, admission, status), response);
+    return new Response(watched(response.body.getReader(), { status, length, isStream: isStream(response) }, signal, admission), response);
   } catch (error) {
     await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
     throw error;
   }
 }
 __name(settling, "settling");
-function watched(reader, length, signal, admission, status) {
-  let left = length;
+var isStream = /* @__PURE__ */ __name(({ headers }) => headers.has("transfer-encoding") || Boolean(headers.get("content-type")?.startsWith("text/event-stream")), "isStream");
+function watched(reader, { status, length, isStream: isStream2 }, signal, admission) {
+  let read2 = 0;
+  const end = /* @__PURE__ */ __name((mayHaveFailed) => admission.end(status !== void 0 && mayHaveFailed && read2 === 0 ? asFailure(status) : status), "end");
   let isCancelled = false;
   async function cancel(reason) {
     if (isCancelled) return;
@@ -4696,11 +4727,11 @@ function watched(reader, length, signal, admission, status) {
   else signal.addEventListener("abort", () => cancel(signal.reason), { once: true });
   async function pull(stream) {
     const { done, value } = await reader.read().catch(async (error) => {
-      await admission.end(status);
+      await end(true);
       throw error;
     });
-    left -= value?.length ?? 0;
-    if ((done || left <= 0) && !isCancelled) await admission.end(status);
+    read2 += value?.length ?? 0;
+    if ((done || read2 >= length) && !isCancelled) await end(isStream2);
     if (done) stream.close();
     else stream.enqueue(value);
   }

@@ -164,14 +164,9 @@ export async function reserve(nodes, limits, work, leaseMs) {
   const decision = decisionOf(answer);
   if (decision === undefined) throw refusal(answer);
   if (!decision.allowed) throw new RateLimited({ ...answer.json, status: answer.status }, decision);
-  let hasFailed = false;
   try {
     return await work({ decision, cost });
-  } catch (error) {
-    // Work that is aborted pays the estimate, like a request whose client hangs up.
-    hasFailed = /** @type {Error | undefined} */ (error)?.name !== "AbortError";
-    throw error;
   } finally {
-    await lease.settle((estimate) => cost.settle(estimate.policy) ?? (hasFailed ? 0 : estimate.cost), nodes.deadlineMs);
+    await lease.settle((estimate) => cost.settle(estimate.policy) ?? estimate.cost, nodes.deadlineMs);
   }
 }

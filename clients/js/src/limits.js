@@ -26,8 +26,18 @@ export function checkCall(limits, requestId, leaseMs) {
   return call("check", items, requestId, leaseMs);
 }
 
-/** @returns {string} It includes the time, because the restored snapshots of a process may draw the same random numbers. */
-export const newCheckId = () => `${crypto.randomUUID()}.${Date.now() % 1e9}`;
+const ids = { at: NaN, prefix: "", count: 0 };
+
+/**
+ * The ids of one millisecond share a random prefix, because drawing one costs more than the rest of a check's body.
+ * @returns {string} It includes the time, because the restored snapshots of a process may draw the same random numbers.
+ */
+export function newCheckId() {
+  const now = Date.now();
+  // `join` makes a flat string. V8 would walk the many parts of a UUID again for each body.
+  if (now !== ids.at) Object.assign(ids, { at: now, prefix: [crypto.randomUUID(), now % 1e9, ""].join("."), count: 0 });
+  return ids.prefix + (ids.count++).toString(36);
+}
 
 /**
  * Gives a check that names a stored policy an id, so that its retries charge a quota once. Nodes ignore it for rates.

@@ -11,6 +11,9 @@ import { sendInDoubt, sendSettlements } from "./settlements.js";
 
 /** @typedef {(deadlineMs: number) => Promise<void>} Refund It waits for the quotas that were charged for certain, and never fails. */
 
+/** @type {(result: { period?: unknown, degraded?: unknown }) => unknown} */
+const mayBeCharged = ({ period, degraded }) => period || degraded;
+
 /**
  * Returns the refund of a check, or `undefined` if the check can't have charged a quota.
  * @param {Nodes} nodes
@@ -22,6 +25,7 @@ export function refundOf(nodes, limits, { call, outcome, closings }) {
   if (call.checkId === undefined) return undefined;
   const answer = outcome instanceof Answer ? outcome : undefined;
   const isAdmitted = answer?.status === 200;
+  if (isAdmitted && !answer.json.results?.some(mayBeCharged)) return undefined;
   /** @type {Limit[]} */
   const charged = [];
   /** @type {Limit[]} */

@@ -2,12 +2,20 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { createServer } from "node:http";
+import { once } from "node:events";
+import { createServer, get } from "node:http";
+import { PassThrough } from "node:stream";
+import { pipeline } from "node:stream/promises";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { createAdaptorServer } from "@hono/node-server";
 import express from "express";
+import { Hono } from "hono";
+import { streamSSE } from "hono/streaming";
 import { Onceward, Unavailable } from "onceward-client";
 import * as forExpress from "onceward-client/express";
+import * as forFetch from "onceward-client/fetch";
+import * as forHono from "onceward-client/hono";
 import { FakeCluster } from "onceward-client/testing";
 import OpenAI from "openai";
 import { limited, listen, logged, nodes, PATIENT, tally, waitUntil } from "./kit.mjs";
@@ -177,6 +185,9 @@ for (const [name, stack] of Object.entries(STACKS)) {
       [(costOf) => (costOf().set(10), { status: 503 }), 10],
       [(costOf) => (costOf().set(10), assert.fail()), 10],
       [(costOf) => (costOf().set(10), { events: broken }), 10],
+      [() => ({ events: broken }), 4_000],
+      [() => ({ events: () => broken(() => {}) }), 0],
+      [(costOf) => (costOf().set(10), { events: () => broken(() => {}) }), 10],
     ]) {
       const [url, bill] = await reserving(t, handle, more);
       await post(url).catch(() => {});
@@ -236,12 +247,62 @@ test("a handler of Express may set the cost right after the end, and loses its s
   assert.equal(await settled("bill-tokens", key), 30);
 });
 
-test("work that fails without a cost pays nothing, unless it was aborted", async () => {
-  for (const [error, expected] of [[new Error("503"), 0], [AbortSignal.abort().reason, 4_000]]) {
+test("work without a cost pays the estimate, whatever it throws", async () => {
+  for (const error of [new Error("Premature close"), AbortSignal.abort().reason]) {
     const key = randomUUID();
     await assert.rejects(onceward.reserve([{ policy: "bill-tokens", key, cost: 4_000 }], () => Promise.reject(error)));
-    assert.equal(await used("bill-tokens", key), expected);
+    assert.equal(await used("bill-tokens", key), 4_000);
   }
+});
+
+test("the frameworks' own streams cost nothing if they fail before their first byte", { concurrency: true }, async (t) => {
+  logged(t);
+  const reserve = { "bill-tokens": 4_000 };
+  const inExpress = (send) => (options, events) =>
+    createServer(express().set("env", "test").use(forExpress.rateLimit(onceward, [], options), (_, response, next) => send(events, response).catch(next)));
+  const servers = {
+    pipeline: inExpress((events, response) => pipeline(events, response).catch(() => {})),
+    flushHeaders: inExpress(async (events, response) => {
+      response.flushHeaders();
+      for await (const event of events) response.write(event);
+    }),
+    streamSSE(options, events) {
+      const send = async (stream) => {
+        for await (const event of events) await stream.write(event);
+      };
+      return createAdaptorServer(new Hono().all("*", forHono.rateLimit(onceward, [], options), (context) => streamSSE(context, send)));
+    },
+  };
+  async function* failing(chunks) {
+    yield* chunks;
+    await sleep(20);
+    throw new Error("the upstream has failed");
+  }
+  const stories = Object.entries(servers).flatMap(([name, serverOf]) => [[name, serverOf, [], 0], [name, serverOf, ["data: 1\n\n"], 4_000]]);
+  await Promise.all(stories.map(([name, serverOf, chunks, expected]) => t.test(`${name}, ${chunks.length} chunks`, async (t) => {
+    const key = randomUUID();
+    const url = await listen(t, await serverOf({ ...PATIENT, key: () => key, reserve }, failing(chunks)));
+    await fetch(url).then((response) => response.text()).catch(() => {});
+    assert.equal(await settled("bill-tokens", key), expected);
+  })));
+});
+
+test("a client that closes or resets its connection before the first byte of a pipeline pays the estimate", async (t) => {
+  await Promise.all(["destroy", "resetAndDestroy"].map(async (leave) => {
+    const key = randomUUID();
+    const app = express().use(forExpress.rateLimit(onceward, [], { ...PATIENT, key: () => key, reserve: { "bill-tokens": 4_000 } }));
+    app.use((_, response) => (response.flushHeaders(), pipeline(new PassThrough(), response).catch(() => {})));
+    const [{ socket }] = await once(get(await listen(t, createServer(app))), "response");
+    socket[leave]();
+    assert.equal(await settled("bill-tokens", key), 4_000, leave);
+  }));
+});
+
+test("an empty text is a success", async () => {
+  const key = randomUUID();
+  const handler = forFetch.rateLimit(onceward, [], { ...PATIENT, key: () => key, reserve: { "bill-tokens": 4_000 } })(() => new Response(""));
+  await (await handler(new Request("http://app"))).text();
+  assert.equal(await settled("bill-tokens", key), 4_000);
 });
 
 test("the fake refunds a replay too, and a rate needs no further call", async (t) => {

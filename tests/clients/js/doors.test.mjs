@@ -6,16 +6,23 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { setImmediate as later } from "node:timers/promises";
+import Fastify from "fastify";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
 import * as forFetch from "onceward-client/fetch";
 import * as forHono from "onceward-client/hono";
 import { FakeCluster } from "onceward-client/testing";
-import { ADMITTED, limited, logged, mockNode, nodes, PATIENT, waitUntil } from "./kit.mjs";
+import { ADMITTED, DEAD, limited, logged, mockNode, nodes, PATIENT, waitUntil } from "./kit.mjs";
 
 const fake = () => new Onceward("http://fake", { fetch: new FakeCluster().fetch });
 const key = () => "ann";
+
+/** Returns a function from the handler's status to the response's. */
+function routeOf(onceward, limit, options) {
+  const handler = forFetch.rateLimit(onceward, limit, { key, ...options })((_, status) => new Response(null, { status }));
+  return async (status = 200) => (await handler(new Request("http://app"), status)).status;
+}
 
 test("while all nodes are down, a request follows the last result of its policies, unless failOpen is set", async (t) => {
   const lines = logged(t);
@@ -74,7 +81,9 @@ test("with one URL, a check that a failed leader has left undecided is sent once
 for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, forHono, forFetch })) {
   test(`a second limiter ${name} with the same rate needs a scope`, async () => {
     for (const [first, second, isRefused] of [
-      [["5/15min", { resets: [302] }], ["5/15min"], true],
+      [["5/15min", { resets: [302] }], ["5/15min", { resets: [200] }], true],
+      [["5/15min", { resets: [302], scope: "" }], ["5/15min"], true],
+      [["5/15min", { resets: [302] }], ["5/15min"], false],
       [["5/15min"], ["100/day; 5 per 15 minutes"], true],
       [["5/15min"], [["api", "5/15min"]], true],
       [["5/15min"], [[], { reserve: { "5/15min": 1 } }], true],
@@ -99,19 +108,54 @@ for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, for
   });
 }
 
-test("a function that makes the limiters of two routes is refused too", async () => {
-  const onceward = fake();
-  const limit = (options) => forExpress.rateLimit(onceward, "5/15min", { key, ...options });
-  assert.throws(() => [limit(), limit()], /scope/);
-  await later();
-  assert.throws(() => limit({ resets: [302] }), /scope/);
+test("two clients of the same nodes need a scope too, unless the first is closed or they are fakes", () => {
+  const [first, second] = [new Onceward(nodes), new Onceward([...nodes].reverse())];
+  forExpress.rateLimit(first, "7/15min");
+  const setUp = () => forExpress.rateLimit(second, "7/15min");
+  assert.throws(setUp, /scope/);
+  forExpress.rateLimit(new Onceward(DEAD), "7/15min");
+  first.close();
+  setUp();
+  forExpress.rateLimit(fake(), "7/15min");
+  forExpress.rateLimit(fake(), "7/15min");
 });
 
-test("a login resets only its own buckets", async () => {
-  const onceward = fake();
-  const handlers = [{ scope: "login", resets: [200] }, {}].map((options) => forFetch.rateLimit(onceward, "2/15min", { key, ...options })(() => new Response()));
-  const [login, code] = handlers.map((handler) => async () => (await handler(new Request("http://app"))).status);
-  assert.deepEqual([await code(), await code(), await login(), await code()], [200, 200, 200, 429]);
+test("a function that makes the limiters of two routes is refused too", async () => {
+  const limit = (onceward, options) => forFastify.rateLimit(onceward, "5/15min", { key, ...options });
+  const [plain, looped, plugged] = [fake(), fake(), fake()];
+  assert.throws(() => [limit(plain), limit(plain)], /scope/);
+  assert.throws(() => ["/login", "/otp"].map(() => limit(looped, { resets: [200] })), /scope/);
+  const app = Fastify();
+  app.register(async (plugin) => void plugin.post("/login", { preHandler: limit(plugged, { resets: [200] }) }, key));
+  app.register(async (plugin) => void plugin.post("/otp", { preHandler: limit(plugged, { resets: [200] }) }, key));
+  await assert.rejects(app.ready(), /scope/);
+});
+
+test("a login resets only its own buckets, also in another process", async () => {
+  for (const scope of [undefined, "login"]) {
+    const { fetch } = new FakeCluster();
+    const route = (options) => routeOf(new Onceward("http://fake", { fetch }), "2/15min", options);
+    const [login, code] = [route({ scope, resets: [200] }), route()];
+    assert.deepEqual([await code(), await code(), await login(), await login(), await login(), await code()], [200, 200, 200, 200, 200, 429]);
+  }
+});
+
+test("a stored policy beside a rate with resets gets the key as it is", async () => {
+  const [onceward, user] = [new Onceward(nodes, { deadlineMs: 60_000 }), randomUUID()];
+  const login = routeOf(onceward, ["3/year", "login"], { ...PATIENT, key: () => user, resets: [200] });
+  const state = async () => [(await onceward.usage("login", user)).used, (await onceward.check("3/year", `resets:${user}`)).remaining];
+  assert.deepEqual([await login(401).then(state), await login(200).then(state)], [[1, 1], [0, 2]]);
+});
+
+test("each test may build its app again, with the same client or a new one", async () => {
+  const build = (onceward) => [limited(onceward, { ...PATIENT, resets: [200] }, "8/15min"), limited(onceward, PATIENT, "9/15min")];
+  build(new Onceward(nodes));
+  await later();
+  const onceward = new Onceward(nodes);
+  for (const hook of [build, build]) await later(hook(onceward));
+  const other = new Onceward(nodes);
+  assert.equal(await build(other)[1](), 200);
+  build(other);
 });
 
 test("a limiter that a factory or each request makes again keeps its buckets", async () => {

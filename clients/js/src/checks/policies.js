@@ -14,12 +14,11 @@ export class KnownPolicies {
   #byName = new Map();
 
   /**
-   * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
-   * @param {string[]} urls
+   * Returns what all clients of a cluster share, so that one which is made for each request knows it too.
+   * @param {string} cluster
    * @returns {KnownPolicies}
    */
-  static of(urls) {
-    const cluster = [...urls].sort().join(" ");
+  static of(cluster) {
     return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new KnownPolicies());
   }
 

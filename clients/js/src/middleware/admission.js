@@ -62,6 +62,9 @@ export function lengthOf(method, status, contentLength) {
   return /^\d+$/.test(String(contentLength)) ? Number(contentLength) : Infinity;
 }
 
+/** @type {(status: number) => number} The status that counts for a response that fails before the first byte of its body. */
+export const asFailure = (status) => (status < 300 ? 500 : status);
+
 export class Admission {
   /** @type {Record<string, string>} The headers for the handler's response. */
   headers = {};

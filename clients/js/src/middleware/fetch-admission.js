@@ -1,6 +1,6 @@
 // Ends an admission with the Response of a `fetch` handler.
 
-import { lengthOf, waive } from "./admission.js";
+import { asFailure, lengthOf, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitHeadersOf, mergeLimitHeaders } from "./limit-headers.js";
 import { refuseProxy } from "./next-proxy.js";
@@ -52,23 +52,27 @@ async function settling(request, admission, handle) {
       await admission.end(status);
       return response;
     }
-    return new Response(watched(response.body.getReader(), length, signal, admission, status), response);
+    return new Response(watched(response.body.getReader(), { status, length, isStream: isStream(response) }, signal, admission), response);
   } catch (error) {
     await admission.end(unlessLeft(error instanceof Response ? error.status : 500));
     throw error;
   }
 }
 
+/** @type {(response: Response) => boolean} */
+const isStream = ({ headers }) => headers.has("transfer-encoding") || Boolean(headers.get("content-type")?.startsWith("text/event-stream"));
+
 /**
  * @param {ReadableStreamDefaultReader<Uint8Array>} reader
- * @param {number} length
+ * @param {{ status: number | undefined, length: number, isStream: boolean }} head
  * @param {AbortSignal} signal
  * @param {Admission} admission
- * @param {number | undefined} status
  * @returns {ReadableStream<Uint8Array>}
  */
-function watched(reader, length, signal, admission, status) {
-  let left = length;
+function watched(reader, { status, length, isStream }, signal, admission) {
+  let read = 0;
+  /** @type {(mayHaveFailed: boolean) => Promise<void>} */
+  const end = (mayHaveFailed) => admission.end(status !== undefined && mayHaveFailed && read === 0 ? asFailure(status) : status);
   let isCancelled = false;
   /** @type {(reason: unknown) => Promise<void>} */
   async function cancel(reason) {
@@ -85,11 +89,12 @@ function watched(reader, length, signal, admission, status) {
   /** @type {(stream: ReadableStreamDefaultController<Uint8Array>) => Promise<void>} */
   async function pull(stream) {
     const { done, value } = await reader.read().catch(async (error) => {
-      await admission.end(status);
+      await end(true);
       throw error;
     });
-    left -= value?.length ?? 0;
-    if ((done || left <= 0) && !isCancelled) await admission.end(status);
+    read += value?.length ?? 0;
+    // Hono's `streamSSE` and `streamText` catch an exception, and only end the stream.
+    if ((done || read >= length) && !isCancelled) await end(isStream);
     if (done) stream.close();
     else stream.enqueue(value);
   }

@@ -9,7 +9,7 @@ import { checkScope, expectType, isStatusList, withDefaults } from "./options.js
 /**
  * @typedef {"key" | "when" | "scope" | "failOpen" | "timeoutMs" | "plan" | "counts" | "resets" | "leaseMs" | "refusal"} Optional
  * @typedef {Required<Omit<LimitOptions<any>, Optional>> & Pick<LimitOptions<any>, Optional>} Given
- * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[], timeoutMs: number }} Checked
+ * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[], timeoutMs: number, scopeOfRates?: string }} Checked
  */
 
 const CHECKS_MAX = 16;
@@ -81,7 +81,9 @@ export function limitOptions(limit, given) {
   if (options.scope && options.key === undefined && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  return { ...options, policies, slots, reserves, timeoutMs };
+  // A limiter must not clear the buckets of another, which may run in another process.
+  const scopeOfRates = resets === undefined || (options.scope ?? undefined) !== undefined ? undefined : "resets";
+  return { ...options, policies, slots, reserves, timeoutMs, scopeOfRates };
 }
 
 /**

@@ -1,6 +1,6 @@
 // Ends an admission with a response of Node's HTTP server, for Express and Fastify.
 
-import { lengthOf, waive } from "./admission.js";
+import { asFailure, lengthOf, waive } from "./admission.js";
 import { pendingAttempts } from "./attempt.js";
 
 /** @import { ServerResponse } from "node:http" */
@@ -16,28 +16,50 @@ import { pendingAttempts } from "./attempt.js";
  */
 export function watch(request, response, admission) {
   if (!admission.isOpen) return true;
+  const hasLeft = isClosed(response);
+  if (hasLeft && !pendingAttempts.has(request)) {
+    void waive(request);
+    admission.leave(undefined);
+    return false;
+  }
+  const isBroken = watchBreak(response);
+  const bytesWritten = delayLastBytes(response, admission);
   const leave = async () => {
     // A handler with an idempotency key goes on, and keeps its slot.
     await pendingAttempts.get(request);
-    admission.leave(response.headersSent ? response.statusCode : undefined);
+    if (isBroken() && bytesWritten() === 0) admission.leave(asFailure(response.statusCode));
+    else admission.leave(response.headersSent ? response.statusCode : undefined);
   };
-  // A response of HTTP/2 has only its stream to tell.
-  const hasLeft = response.destroyed || Reflect.get(response, "stream")?.destroyed;
-  if (hasLeft && !pendingAttempts.has(request)) {
-    void waive(request);
-    void leave();
-    return false;
-  }
   if (hasLeft) void leave();
   else response.once("close", leave);
-  delayLastBytes(response, admission);
   return true;
+}
+
+/** @type {(response: ServerResponse) => boolean} A response of HTTP/2 has only its stream to tell. */
+const isClosed = (response) => response.destroyed || Boolean(Reflect.get(response, "stream")?.destroyed);
+
+/**
+ * Returns a function that tells whether the application has closed the connection, and not the client.
+ * @param {ServerResponse} response
+ * @returns {() => boolean}
+ */
+function watchBreak(response) {
+  const { destroy, socket } = response;
+  let isDestroyed = false;
+  response.destroy = (error) => {
+    isDestroyed ||= !isClosed(response) && socket?.writable !== false;
+    return destroy.call(response, error);
+  };
+  // After an exception, Express destroys the socket itself. In Node.js, one that the client has closed has an end or an error.
+  const isSocketTelling = response.req?.httpVersionMajor === 1 && !process.versions.bun && !process.versions.deno;
+  return () => isDestroyed || Boolean(isSocketTelling && socket?.destroyed && !socket.readableEnded && !socket.errored);
 }
 
 /**
  * The call that completes the response, and all that follow it, wait until the admission has ended.
  * @param {ServerResponse} response
  * @param {Admission} admission
+ * @returns {() => number} It tells how many bytes `write` has got.
  */
 function delayLastBytes(response, admission) {
   /** @type {Record<string, Function>} */
@@ -80,4 +102,5 @@ function delayLastBytes(response, admission) {
   for (const name of Object.keys(watched)) {
     Reflect.set(response, name, (/** @type {unknown[]} */ ...args) => (isSettled ? original : watched)[name].apply(response, args));
   }
+  return () => written;
 }
