@@ -3,11 +3,10 @@
 import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/fetch";
 import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
 
-export function guarded(handler) {
-  const limits = LIMITS.map(([limit, options]) => rateLimit(onceward, limit, { key: () => undefined, ...options }));
-  const layers = [...limits, idempotency(onceward, IDEMPOTENCY), rateLimit(onceward, ...OUTER)];
-  return layers.reduce((inner, layer) => layer(inner), handler);
-}
+const limits = LIMITS.map(([limit, options]) => rateLimit(onceward, limit, { key: () => undefined, ...options }));
+const layers = [...limits, idempotency(onceward, IDEMPOTENCY), rateLimit(onceward, ...OUTER)];
+
+export const guarded = (handler) => layers.reduce((inner, layer) => layer(inner), handler);
 
 export async function payment(request) {
   const { pathname, searchParams } = new URL(request.url);
