@@ -1,6 +1,7 @@
 """What a request costs, in each adapter and with only the required options. The nodes' usage must equal the handler's books."""
 
 import asyncio
+import itertools
 import os
 import threading
 import time
@@ -15,6 +16,9 @@ import pytest
 import sites
 from mock_node import decision, wait_until
 from sites import ASYNC, Layer, Wire
+from starlette.middleware import Middleware
+from starlette.middleware.base import BaseHTTPMiddleware
+from starlette.requests import ClientDisconnect
 from werkzeug.serving import make_server
 
 from onceward_client import AsyncOnceward, Limit, Onceward, Unavailable, wsgi
@@ -123,6 +127,42 @@ def test_a_check_that_raises_is_refunded_unless_its_caller_can_retry_it(
     with Onceward(nodes[0], transport=Unanswered(httpx.HTTPTransport()), deadline=100) as client, pytest.raises(Unavailable):
         client.check_all([("bill", account, 2), ("bill", account, 3)], request_id=request_id)
     assert onceward.usage("bill", account).used == used
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_refunds_wait_for_their_turn_if_many_outcomes_are_unknown(is_async: bool) -> None:
+    may_refund = threading.Event()
+
+    class Stalled(Unanswered):
+        def handle_request(self, request: httpx.Request) -> httpx.Response:
+            assert not request.url.path.endswith("/refund") or may_refund.wait(100)
+            return super().handle_request(request)
+
+        async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+            while request.url.path.endswith("/refund") and not may_refund.is_set():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            return self.handle_request(request)
+
+    cluster = FakeCluster()
+    books, options = Onceward("http://fake", transport=cluster), {"transport": Stalled(cluster), "deadline": 100}
+    books.put_policy("monthly", **MONTHLY)
+
+    async def check() -> None:
+        async with AsyncOnceward("http://fake", **options) as client:
+            for _ in range(250):
+                with pytest.raises(Unavailable):
+                    await client.check("monthly", "ann")
+            may_refund.set()
+
+    if is_async:
+        asyncio.run(check())
+    else:
+        with Onceward("http://fake", **options) as client:
+            for _ in range(250):
+                with pytest.raises(Unavailable):
+                    client.check("monthly", "ann")
+            may_refund.set()
+    assert books.usage("monthly", "ann").used == 0
 
 
 @every_adapter
@@ -250,23 +290,107 @@ def test_a_failure_costs_what_was_set_or_nothing(shop: Any, options: Layer, cost
         assert shop.used("bill-tokens") == spent, query
 
 
-@pytest.mark.parametrize("kind", ["wsgi", "flask", "django-wsgi"])
-@pytest.mark.parametrize(("chunks", "cost"), [([], 0), ([b"a"], 4_000)])
-def test_a_stream_that_fails_before_its_first_byte_is_a_500_in_wsgi(shop: Any, chunks: list[bytes], cost: int) -> None:
-    def stream() -> Iterator[bytes]:
-        yield from chunks
+def add_http_middleware(app: Any, where: str) -> None:
+    """Adds what `@app.middleware("http")` does. It passes a response on through a queue, and ends it properly after an error."""
+    layer = Middleware(BaseHTTPMiddleware, dispatch=lambda request, call_next: call_next(request))
+    if where:
+        app.user_middleware.insert(0 if where == "outside" else -1, layer)
+        app.middleware_stack = app.build_middleware_stack()
+
+
+WITH_HTTP_MIDDLEWARE = [("asgi", "inside"), ("asgi", "outside"), ("fastapi", "outside")]
+
+
+@pytest.mark.parametrize(("kind", "where"), [*((kind, "") for kind in sites.MIDDLEWARE + sites.OF_ROUTES), *WITH_HTTP_MIDDLEWARE])
+def test_a_stream_that_fails_before_its_first_byte_costs_nothing(shop: Any, kind: str, where: str) -> None:
+    def stream(query: Any, cost: Any) -> Iterator[bytes]:
+        if "cost" in query:
+            cost.set(int(query["cost"]))
+        if "chunk" in query:
+            yield query["chunk"].encode()
         raise RuntimeError("the upstream has failed")
 
-    with pytest.raises(RuntimeError):
-        shop.start({"reserve": {"bill-tokens": 4_000}}, handler=lambda *_: (200, stream()))("/")
-    assert shop.used("bill-tokens") == cost
+    post, spent = shop.start({"reserve": {"bill-tokens": 4_000}}, handler=lambda *call: (200, stream(*call))), 0
+    add_http_middleware(shop.app, where)
+    for query, cost in {"": 0, "chunk=": 0, "cost=7": 7, "chunk=a": 4_000}.items():
+        with suppress(RuntimeError):
+            post(f"/?{query}")
+        spent += cost
+        assert shop.used("bill-tokens") == spent, query
 
 
-@pytest.mark.parametrize(("error", "cost"), [(KeyError, 0), (KeyboardInterrupt, 4_000)])
-def test_a_block_that_fails_without_a_cost_pays_nothing(onceward: Onceward, account: str, error: Any, cost: int) -> None:
-    with pytest.raises(error), onceward.reserve([Limit("bill-tokens", account, 4_000)]):
-        raise error
-    assert onceward.usage("bill-tokens", account).used == cost
+def call_asgi(app: Any, send: Any, has_left: asyncio.Event, version: str = "2.3") -> None:
+    """Plays a server. From version 2.4 of ASGI on, its `send` raises `OSError` after a hang-up."""
+    scope = {"type": "http", "asgi": {"spec_version": version}, "method": "POST", "path": "/", "query_string": b"", "headers": []}
+    messages = [{"type": "http.request"}]
+
+    async def receive() -> Any:
+        return messages.pop() if messages else await has_left.wait() and {"type": "http.disconnect"}
+
+    with suppress(ClientDisconnect, OSError):
+        asyncio.run(app(scope, receive, send))
+
+
+@pytest.mark.parametrize("kind", ["asgi", "fastapi"])
+def test_a_hang_up_before_the_first_byte_costs_the_estimate(shop: Any) -> None:
+    async def send(_: object) -> None:
+        raise OSError("the client has left")
+
+    shop.start({"reserve": {"bill-tokens": 4_000}}, handler=lambda *_: (200, iter([b"a"])))
+    call_asgi(shop.app, send, asyncio.Event(), "2.4")
+    assert shop.used("bill-tokens") == 4_000
+
+
+@pytest.mark.parametrize(("kind", "where"), [("asgi", ""), ("fastapi", ""), *WITH_HTTP_MIDDLEWARE])
+@pytest.mark.parametrize("shape", ["async", "nested", "blocking"])
+def test_a_stream_that_a_hang_up_finds_at_its_yield_sets_its_cost_in_its_cleanup(
+    shop: Any, where: str, shape: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("onceward_client._middleware.hang_ups.GRACE", 0)
+    has_left = asyncio.Event()
+
+    def blocking(cost: Any) -> Iterator[bytes]:
+        try:
+            yield from itertools.repeat(b"a")
+        finally:
+            cost.set(10)
+
+    async def endless(cost: Any) -> AsyncIterator[bytes]:
+        try:
+            while True:
+                yield b"a"
+        finally:
+            cost.set(10)
+
+    async def send(message: Any) -> None:
+        if message.get("body"):
+            has_left.set()
+        await asyncio.sleep(0)
+
+    stream = {"async": endless, "nested": lambda cost: (chunk async for chunk in endless(cost)), "blocking": blocking}[shape]
+    shop.start({"reserve": {"bill-tokens": 4_000}}, handler=lambda _, cost: (200, stream(cost)))
+    add_http_middleware(shop.app, where)
+    call_asgi(shop.app, send, has_left)
+    assert shop.used("bill-tokens") == 10
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_block_that_fails_without_a_cost_pays_the_estimate(
+    nodes: list[str], onceward: Onceward, account: str, is_async: bool
+) -> None:
+    limits = [Limit("bill-tokens", account, 4_000)]
+
+    async def fail() -> None:
+        async with AsyncOnceward(nodes, deadline=100) as client, client.reserve(limits):
+            raise BrokenPipeError
+
+    if is_async:
+        with pytest.raises(BrokenPipeError):
+            asyncio.run(fail())
+    else:
+        with pytest.raises(BrokenPipeError), onceward.reserve(limits):
+            raise BrokenPipeError
+    assert onceward.usage("bill-tokens", account).used == 4_000
 
 
 EVENTS = [b'data: {"choices":[{"delta":{"content":"Hi"}}]}\n\n', b"data: [DONE]\n\n"]
@@ -325,10 +449,7 @@ def test_a_cost_stands_when_a_client_hangs_up_at_the_last_event(
         url = f"http://127.0.0.1:{server.server_port}"
     ending.callback(may_end.set)
     # When the cost is set, how long the stream may go on for it, and what the request costs.
-    stories = [("before", 3_600, 10), ("after", 3_600, 10), ("never", 0.05, 4_000)]
-    # Starlette leaves it to the garbage collector to close a blocking generator.
-    if stream is events_async or kind not in ("asgi", "fastapi"):
-        stories.append(("finally", 0.05, 10))
+    stories = [("before", 3_600, 10), ("after", 3_600, 10), ("never", 0.05, 4_000), ("finally", 0.05, 10)]
     spent = 0
     for calls, (moment, grace, cost) in enumerate(stories, 1):
         monkeypatch.setattr("onceward_client._middleware.hang_ups.GRACE", grace)

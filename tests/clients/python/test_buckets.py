@@ -55,7 +55,7 @@ def site(kind: str, cluster: FakeCluster, ending: ExitStack) -> Any:
 )
 def test_a_second_limiter_with_an_equal_rate_is_refused_at_setup(site: Any, second: Layer) -> None:
     with refused():
-        site(a=[{"limit": "5/15min", "key": ann, "resets": [200]}, second])
+        site(a=[{"limit": "5/15min", "key": ann}, second])
 
 
 @every_adapter
@@ -111,8 +111,79 @@ def test_a_factory_makes_the_same_limiters_again(fake: Onceward, fake_async: Asy
             assert (answer.status_code, answer.headers["ratelimit-remaining"]) == (200, left)
 
 
+@pytest.mark.parametrize("kind", sites.MIDDLEWARE)
+def test_a_login_clears_no_limiter_without_resets_in_another_process(
+    kind: str, cluster: FakeCluster, fake: Onceward, ending: ExitStack
+) -> None:
+    cluster.limit("api", 100)
+    layers = [{"limit": ["2/day", "api"], "key": ann, "resets": [200]}]
+    app = sites.application(kind, {"nodes": ["http://fake"], "transport": cluster}, {"": layers}, lambda *_: (200, b""), ending)
+    log_in = sites.caller(kind, app, ending)
+    guesses = [(fake.check("2/day", "ann").allowed, log_in("/").status_code) for _ in range(3)]
+    assert guesses == [(True, 200), (True, 200), (False, 200)]
+    assert (fake.check("api", "ann").allowed, log_in("/").status_code, fake.usage("api", "ann").used) == (True, 200, 0)
+
+
+@every_adapter
+def test_two_limiters_with_resets_are_refused(site: Any) -> None:
+    with refused():
+        site(a=[{"limit": "5/15min", "key": ann, "resets": [200]}] * 2)
+
+
+@pytest.fixture
+def url(account: str) -> str:
+    """The URL of a cluster that no other test names. Nothing calls it."""
+    return f"http://{account}.invalid"
+
+
+def test_two_clients_of_the_same_nodes_are_one_unless_they_are_fakes(url: str) -> None:
+    apps = [wsgi.RateLimit(Flask("shop"), Onceward(url), "9/h")]
+    with refused():
+        wsgi.RateLimit(Flask("admin"), Onceward(url), "9/h")
+    with refused(), override_settings(ONCEWARD={"nodes": [url]}, ONCEWARD_LIMITS=[{"limit": "9/h"}]):
+        django.RateLimit(lambda _: HttpResponse())
+    apps.append(wsgi.RateLimit(Flask("admin"), Onceward(f"{url}:1"), "9/h"))
+    apps.append(wsgi.RateLimit(Flask("shop"), Onceward(url, transport=FakeCluster()), "9/h"))
+    apps.append(wsgi.RateLimit(Flask("admin"), Onceward(url, transport=FakeCluster()), "9/h"))
+
+
+def protect(app: Flask, url: str) -> Flask:
+    app.wsgi_app = wsgi.RateLimit(app.wsgi_app, Onceward(url), "5/15min", key=ann, resets=[200], when=lambda _: False)
+    return app
+
+
+def test_a_helper_with_resets_is_refused_at_its_second_place(url: str) -> None:
+    _login = protect(Flask("login"), url)
+    with refused():
+        protect(Flask("otp"), url)
+
+
+def test_each_test_may_build_its_application_and_its_client_again(url: str) -> None:
+    def create_app() -> Flask:
+        return protect(Flask("app"), url)
+
+    protect(Flask("dropped"), url)
+    kept = protect(Flask("kept"), url)
+    kept.test_client().get("/")
+    _of_module = create_app()
+    _of_test = create_app()
+
+
+def test_two_routes_of_starlette_with_resets_from_one_helper_are_refused(fake_async: AsyncOnceward) -> None:
+    def guard() -> list[Middleware]:
+        return [Middleware(asgi.RateLimit, fake_async, "2/h", key=ann, resets=(200,))]
+
+    def statuses(*layers: list[Middleware]) -> list[int]:
+        routes = [Route(f"/{index}", lambda _: Response(), middleware=own) for index, own in enumerate(layers)]
+        return [TestClient(app).get(route.path).status_code for app in [Starlette(routes=routes)] for route in routes]
+
+    with refused():
+        statuses(guard(), guard())
+    assert statuses(both := guard(), both) == [200, 200]
+
+
 def test_two_applications_of_one_client_are_refused(fake: Onceward) -> None:
-    wsgi.RateLimit(Flask("shop"), fake, "9/h")
+    _shop = wsgi.RateLimit(Flask("shop"), fake, "9/h")
     with refused():
         wsgi.RateLimit(Flask("admin"), fake, "9/h")
 

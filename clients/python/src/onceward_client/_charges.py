@@ -90,7 +90,7 @@ class Charge:
         if self._stop_renewing is not None:
             self._stop_renewing()
         if doubtful := self._calls(self._doubtful, cost_of, is_waived):
-            self._nodes.start(self._send_doubtful(doubtful))
+            _queue_doubtful(self._nodes, doubtful)
         calls = self._calls(self._held, cost_of, is_waived)
         try:
             yield from self._send(calls, deadline)
@@ -116,7 +116,7 @@ class Charge:
 
     def _give_back(self) -> None:
         if self.call.unclear and (calls := self._calls(self._unconfirmed(self._limits), lambda *_: 0, is_waived=True)):
-            self._nodes.start(self._send_doubtful(calls))
+            _queue_doubtful(self._nodes, calls)
 
     def _renew(self, buckets: list[tuple[str, str]], lease: float, renew_for: float) -> Steps[None]:
         """Renews the lease three times in its length. It goes on after a refusal, because each bucket is renewed by itself."""
@@ -146,22 +146,33 @@ class Charge:
         except Unavailable as error:
             log.error(_NOT_SETTLED, error)
 
-    def _send_doubtful(self, calls: list[Call]) -> Steps[None]:
-        if not self._nodes.doubts.acquire(blocking=False):
-            return
+
+def _queue_doubtful(nodes: Nodes, calls: list[Call]) -> None:
+    nodes.queued_doubts.append((calls, monotonic() + BACKGROUND_MAX))
+    nodes.start(_drain_doubts(nodes))
+
+
+def _drain_doubts(nodes: Nodes) -> Steps[None]:
+    """Without a permit, it leaves the queue to those that have one."""
+    while nodes.queued_doubts and nodes.doubts.acquire(blocking=False):
         try:
-            with suppress(Unavailable):
-                unknown = []
-                for call in calls:
-                    if (yield from self._nodes.ask(call, BACKGROUND_MAX)).status_code == 404:
-                        unknown.append(call)
-                if unknown:
-                    # The check may still be on its way.
-                    yield Pause(TRY_MAX)
-                for call in unknown:
-                    yield from self._nodes.ask(call, BACKGROUND_MAX)
+            # Another thread may have emptied the queue.
+            with suppress(Unavailable, IndexError):
+                yield from _send_doubtful(nodes, *nodes.queued_doubts.popleft())
         finally:
-            self._nodes.doubts.release()
+            nodes.doubts.release()
+
+
+def _send_doubtful(nodes: Nodes, calls: list[Call], expires_at: float) -> Steps[None]:
+    unknown = []
+    for call in calls:
+        if (left := expires_at - monotonic()) > 0 and (yield from nodes.ask(call, left)).status_code == 404:
+            unknown.append(call)
+    if unknown:
+        # The check may still be on its way.
+        yield Pause(TRY_MAX)
+    for call in unknown:
+        yield from nodes.ask(call, BACKGROUND_MAX)
 
 
 def _amounts(limits: Iterable[Fields]) -> Amounts:

@@ -102,9 +102,6 @@ class Onceward(_Calls):
         reservation = self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
-        except Exception:
-            reservation._has_failed = True
-            raise
         finally:
             self._connections.run(reservation._settle(self._nodes.deadline))
 
@@ -246,9 +243,6 @@ class AsyncOnceward(_Calls):
         reservation = await self._connections.run(reserve(self._nodes, limits, lease))
         try:
             yield reservation
-        except Exception:
-            reservation._has_failed = True
-            raise
         finally:
             await self._connections.run(reservation._settle(self._nodes.deadline))
 

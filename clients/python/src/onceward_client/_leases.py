@@ -24,7 +24,7 @@ class RateLimited(Refused):
 
 
 class Cost:
-    """What the work has really cost. If it isn't set, work costs its estimate, and a failure costs nothing."""
+    """What the work has really cost. If it isn't set, the estimates count."""
 
     def __init__(self, policies: Iterable[str] = ()) -> None:
         self._policies = set(policies)
@@ -57,17 +57,13 @@ def check_length(lease: float) -> None:
 class Reservation:
     """The slots and estimates that a `with` block holds."""
 
-    def __init__(self, charge: Charge, decision: Decision, cost: Cost) -> None:
+    def __init__(self, lease: Charge, decision: Decision, cost: Cost) -> None:
         self.decision = decision
         self.cost = cost
-        self._charge = charge
-        self._has_failed = False
+        self._lease = lease
 
     def _settle(self, deadline: float) -> Steps[None]:
-        return self._charge.settle(self._cost_of, deadline)
-
-    def _cost_of(self, policy: str, estimate: int) -> int:
-        return self.cost._settle(policy, 0 if self._has_failed else estimate)
+        return self._lease.settle(self.cost._settle, deadline)
 
 
 def reserve(nodes: Nodes, limits: Limits, length: float) -> Steps[Reservation]:

@@ -6,6 +6,7 @@ import json
 import math
 import re
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from json.encoder import encode_basestring
 from typing import Any
@@ -26,8 +27,9 @@ from ._warnings import Warnings
 TRY_MAX = 2.5
 # The longest backoff. A cluster has new leaders within seconds.
 BACKOFF_MAX = 2.0
-# How many checks with an unknown outcome are given back at once.
+# How many checks with an unknown outcome are given back at once, and how many more may wait for that.
 DOUBTS_MAX = 100
+DOUBTS_QUEUED_MAX = 10_000
 # For this long, other nodes are asked before one that has failed.
 AVOID = 1.0
 # The same holds for a node that has let a call that can be batched wait for this long without a sign of life.
@@ -107,6 +109,8 @@ class Nodes:
         #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
         self.raw_refused_until = -math.inf
         self.doubts = threading.Semaphore(DOUBTS_MAX)
+        #: The calls that give back each such check, and the time when they expire. A full queue drops its oldest entry.
+        self.queued_doubts: deque[tuple[list[Call], float]] = deque(maxlen=DOUBTS_QUEUED_MAX)
         self._leaders = Leaders(len(self.all))
         count = len(self.all)
         self._rotations = [[(first + step) % count for step in range(count)] for first in range(count)]

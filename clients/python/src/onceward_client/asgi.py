@@ -12,7 +12,9 @@ from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.asgi_startup import deferring_errors, fail_startup
 from ._middleware.buckets import Buckets, check_middleware
+from ._middleware.callers import variable_of_caller
 from ._middleware.cors import layers
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
@@ -32,6 +34,9 @@ class RateLimit:
     With `reserve`, the `Cost` of a request is `request.state.onceward_cost`.
     """
 
+    _setup_error: Exception | None = None
+
+    @deferring_errors
     def __init__(
         self, app: App, onceward: AsyncOnceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
@@ -40,16 +45,22 @@ class RateLimit:
         self._options = {"limit": limit, **options}
         self._limiter = Limiter.of(onceward._nodes, self._options, partial(_cors_of, app))
         self._has_claimed = False
+        # Two of Starlette's `Middleware` objects with `resets` are two limiters, even if their options are equal.
+        self._declaration = variable_of_caller("starlette.routing", "kwargs") if self._limiter.resets else None
         check_middleware(self._limiter, app)
+        if self._limiter.has_leases:
+            watch_responses(app)
 
     def _claim_buckets(self, scope: Scope) -> None:
         """Only a request shows which application this one is mounted in. Starlette makes an object for each route of a layer."""
         app = scope.get("app")
         if (root := scope.get("router") or getattr(app, "router", None)) is not None:
-            Buckets.of(root).claim(self._limiter, "", (id(app), self._options))
+            Buckets.of(root).claim(self._limiter, "", (id(app), id(self._declaration), self._options))
         self._has_claimed = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._setup_error is not None:
+            return await fail_startup(self._setup_error, scope, receive, send)
         if scope["type"] not in ("http", "websocket"):
             return await self.app(scope, receive, send)
         if not self._has_claimed:
@@ -69,6 +80,9 @@ class RateLimit:
 class Idempotency:
     """Runs the handler once for each `Idempotency-Key` of an account. Its `Attempt` is `request.state.onceward`."""
 
+    _setup_error: Exception | None = None
+
+    @deferring_errors
     def __init__(
         self,
         app: App,
@@ -84,6 +98,8 @@ class Idempotency:
         watch_responses(app)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._setup_error is not None:
+            return await fail_startup(self._setup_error, scope, receive, send)
         self._keeper.start_sweep()
         if scope["type"] != "http":
             return await self.app(scope, storing_at_shutdown(receive), send)

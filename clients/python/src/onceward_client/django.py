@@ -22,7 +22,7 @@ from django.utils.module_loading import import_string
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
 from ._middleware.admission import ATTEMPT, note_exception, state_of
-from ._middleware.buckets import Buckets, call_site, keep_apart, stacked
+from ._middleware.buckets import Buckets, call_site, claim_in_process, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
@@ -86,6 +86,8 @@ class RateLimit(_Middleware):
             raise ImproperlyConfigured('ONCEWARD_LIMITS must be a list like [{"limit": "100/minute"}]')
         self._limiters = [Limiter.of(self._onceward._nodes, _adapted(self._onceward, limit), self._layer) for limit in limits]
         keep_apart(self._limiters)
+        for limiter in self._limiters:
+            claim_in_process(limiter, "ONCEWARD_LIMITS")
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         # Each limit stands around those that follow it.

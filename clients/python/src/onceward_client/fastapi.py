@@ -20,6 +20,7 @@ from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.asgi_startup import deferring_errors, fail_startup
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets
 from ._middleware.fingerprint import BODY_IS_GONE
@@ -200,11 +201,16 @@ class _Hooks:
 
 
 class _Hooked:
+    _setup_error: Exception | None = None
+
+    @deferring_errors
     def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
         _check_buckets(routes)
         self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._setup_error is not None:
+            return await fail_startup(self._setup_error, scope, receive, send)
         for keeper in self._with_receipts:
             keeper.start_sweep()
         if scope["type"] != "http":

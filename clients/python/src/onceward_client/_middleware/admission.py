@@ -30,6 +30,8 @@ class Handling:
 
     #: Whether middleware keeps the request from its handler.
     is_waived: bool = False
+    #: Whether the response has failed before its body, which middleware in between may hide.
+    has_failed: bool = False
     #: The task of a handler that goes on although its request is cancelled.
     task: asyncio.Future[Any] | None = None
 
@@ -56,7 +58,7 @@ def waive(request: Request, is_waived: bool = True) -> None:
 def handling_of(request: Request) -> Handling:
     """For a request that a limit has just admitted. A sub-request finds the object of its parent."""
     handling: Handling = _shared_by_layers(request).setdefault(HANDLING, Handling())
-    handling.is_waived = False
+    handling.is_waived = handling.has_failed = False
     return handling
 
 
@@ -82,6 +84,8 @@ class Admission:
     handling: Handling | None = None
     #: By status, the steps that clear the key.
     resets: Mapping[int, Callable[[], Steps[None]]] | None = None
+    #: Whether the client is known to have hung up.
+    has_left: bool = False
     _status: int | None = None
     _bytes_left: int | None = None
     _has_sent_bytes: bool = False
@@ -123,6 +127,8 @@ class Admission:
 
     def end(self) -> Steps[None]:
         """Settles or refunds the charge, and clears the key. Only the first call has an effect."""
+        if self.handling is not None and self.handling.has_failed:
+            self._note_failure()
         charge, self.charge = self.charge, None
         if charge is not None:
             yield from charge.settle(self._cost_of, self.timeout, self._is_waived)
@@ -141,11 +147,15 @@ class Admission:
         cost = self.cost._settle(policy, 0 if has_failed else estimate)
         return 0 if self._is_waived else cost
 
-    def fail(self, has_sent_head: bool = False) -> Steps[None]:
-        """Ends a request whose handler has raised an exception. The server answers 500, unless the response has begun."""
-        if not (has_sent_head or self._has_sent_bytes):
-            self._status = 500
+    def fail(self) -> Steps[None]:
+        """Ends a request whose handler or stream has raised an exception."""
+        self._note_failure()
         return self.end()
+
+    def _note_failure(self) -> None:
+        """A failure before the first byte of the body counts as a 500. A hang-up is no failure, and a WebSocket has no body."""
+        if self._status is None or not (self._has_sent_bytes or self.has_left or self._status == 101):
+            self._status = 500
 
 
 class WatchedBody:

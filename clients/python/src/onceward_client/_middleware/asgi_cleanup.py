@@ -9,10 +9,11 @@ from functools import partial
 from traceback import walk_tb
 from typing import Any
 
-from .admission import ATTEMPT
+from .admission import ATTEMPT, COST, HANDLING
 from .asgi_messages import App, Message, Receive, Scope, Send
 from .callers import variable_of_caller
 from .cors import layers
+from .hang_ups import Stream
 
 # The scope has the route's own response under this name, if middleware has turned that into a stream.
 _RESPONSE = "onceward.response"
@@ -25,7 +26,7 @@ class Sequel:
     """What follows the message that the application is sending."""
 
     def __init__(self, scope: Scope, message: Message) -> None:
-        responses = [one for one in (scope.get(_RESPONSE), _response_of_caller()) if one is not None]
+        responses = [one for one in (scope.get(_RESPONSE), response_of_caller()) if one is not None]
         self._with_tasks = [one for one in responses if getattr(one.background, "tasks", one.background)]
         #: Whether the route's response is at hand. If not, it may have background tasks.
         self.is_known = any(type(one).__name__ != "_StreamingResponse" for one in responses)
@@ -87,10 +88,10 @@ def check_cleanup(scope: Scope) -> None:
 
 
 def watch_responses(app: Any) -> None:
-    """`BaseHTTPMiddleware` passes a response on without its background tasks, so this looks behind each one."""
+    """`BaseHTTPMiddleware` hides the background tasks, the generator and the failure of a response, so this looks behind it."""
     for layer in list(layers(app)):
         if any(kind.__name__ == "BaseHTTPMiddleware" for kind in type(layer).__mro__):
-            layer.app = _Watched(layer.app)
+            layer.app = layer.app if isinstance(layer.app, _Watched) else _Watched(layer.app)
         elif getattr(layer, "middleware_stack", True) is None:
             layer.build_middleware_stack = partial(_built_and_watched, layer.build_middleware_stack)
         elif any(kind.__module__ == "starlette.routing" and kind.__name__ == "Router" for kind in type(layer).__mro__):
@@ -109,21 +110,37 @@ class _Watched:
         self.app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        has_attempt, has_cost = bool(scope.get(ATTEMPT)), COST in scope
+        if not (has_attempt or has_cost):
+            return await self.app(scope, receive, send)
+        stream: Stream | None = None
+        lacks_body = False
+
         def send_watched(message: Message) -> Awaitable[None]:
-            if message["type"] == "http.response.start" and _RESPONSE not in scope:
-                check_cleanup(scope)
-                scope[_RESPONSE] = _response_of_caller()
+            nonlocal stream, lacks_body
+            if message["type"] == "http.response.start":
+                response, lacks_body = response_of_caller(), True
+                stream = Stream(response) if has_cost else None
+                if has_attempt and _RESPONSE not in scope:
+                    check_cleanup(scope)
+                    scope[_RESPONSE] = response
+            elif message.get("body") or not message.get("more_body"):
+                lacks_body = False
+                stream = stream if message.get("more_body") else None
             return send(message)
 
-        if not scope.get(ATTEMPT):
-            return await self.app(scope, receive, send)
         try:
             await self.app(scope, receive, send_watched)
         except Exception:
-            if _RESPONSE not in scope:
+            if has_attempt and _RESPONSE not in scope:
                 check_cleanup(scope)
+            if lacks_body and (handling := scope.get(HANDLING)):
+                handling.has_failed = True
             raise
+        finally:
+            if stream is not None:
+                await stream.close()
 
 
-def _response_of_caller() -> Any:
+def response_of_caller() -> Any:
     return variable_of_caller("starlette.responses", "self") or variable_of_caller("starlette.middleware.base", "self")

@@ -12,9 +12,10 @@ from .._client import AsyncOnceward
 from .._commits import Commits
 from .._connections import log
 from .admission import ATTEMPT, HANDLING, Admission
-from .asgi_cleanup import Sequel, check_cleanup
+from .asgi_cleanup import Sequel, check_cleanup, response_of_caller
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
+from .hang_ups import Stream
 from .idempotency import Keeper
 from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
@@ -54,16 +55,18 @@ def with_headers(send: Send, of_limit: Headers) -> Send:
 @asynccontextmanager
 async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, send: Send) -> AsyncIterator[Send]:
     """Gives the application a `send` that ends the admission before the last bytes leave, or else ends it with the block."""
-    run, has_head = onceward._connections.run, False
+    run, has_head, stream = onceward._connections.run, False, None
 
     async def send_watched(message: Message) -> None:
-        nonlocal has_head
+        nonlocal has_head, stream
         kind, is_last = message["type"], False
         if kind in _HEADS:
             admission.start(scope.get("method", "GET"), message.get("status", 101), text(message.get("headers") or ()))
             has_head, is_last = True, admission.is_completed_by(b"")
+            if admission.lacks_cost:
+                stream = Stream(response_of_caller())
         elif kind in _BODIES:
-            is_last = not message.get("more_body") or admission.is_completed_by(message.get("body", b""))
+            is_last = admission.is_completed_by(message.get("body", b"")) or not message.get("more_body")
         elif kind == "websocket.close":
             is_last = True
             if not has_head:
@@ -71,14 +74,22 @@ async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, se
                 admission.start("GET", 403, [])
         if is_last and admission.is_open:
             await run(admission.end())
-        await send(message)
+        try:
+            await send(message)
+        except OSError:
+            admission.has_left = True
+            raise
 
     if admission.needs_body:
         remove_bypasses(scope)
     try:
-        yield send_watched
+        try:
+            yield send_watched
+        finally:
+            if stream is not None and admission.lacks_cost and not (admission.handling and admission.handling.task):
+                await stream.close()
     except Exception:
-        await run(admission.fail(has_head))
+        await run(admission.fail())
         raise
     finally:
         if (task := admission.handling and admission.handling.task) and not task.done():

@@ -155,6 +155,9 @@ class _WatchedAsyncBody:
                 if self._admission.is_completed_by(chunk):
                     await self._run(self._admission.end())
                 yield chunk
+        except Exception:
+            await self._run(self._admission.fail())
+            raise
         finally:
             await self._run(self._admission.end())
 

@@ -7,16 +7,20 @@ missing, a stream learns of the hang-up a moment later.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+import inspect
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from contextlib import aclosing
 
 from .._clock import monotonic
+from .._connections import log
 from .admission import Admission
 from .asgi_messages import Message, Receive
 
 # How long a stream may go on without its client, and how often its cost is looked at meanwhile.
 GRACE = 1.0
 POLL = 0.005
+# The event loop closes a generator that another one has dropped within two of its turns. This allows for five nested ones.
+CLOSING_TURNS = 10
 
 
 async def _wait_for_cost(admission: Admission, until: float, has_ended: Callable[[], bool] = lambda: False) -> None:
@@ -34,11 +38,36 @@ def with_late_disconnect(receive: Receive, admission: Admission) -> Receive:
             message = await receive()
             if message["type"] != "http.disconnect":
                 return message
-            disconnect = message, monotonic() + GRACE
+            disconnect, admission.has_left = (message, monotonic() + GRACE), True
         await _wait_for_cost(admission, disconnect[1])
         return disconnect[0]
 
     return receive_late if admission.reserves else receive
+
+
+class Stream:
+    """The generator of a response of Starlette, if it has one. Its clean-up may set the cost.
+
+    If a hang-up finds it at a `yield`, Starlette leaves it to the garbage collector, which comes after the settlement.
+    """
+
+    def __init__(self, response: object) -> None:
+        chunks = self._chunks = getattr(response, "body_iterator", None)
+        frame = chunks.ag_frame if inspect.isasyncgen(chunks) else None
+        self._blocking = frame.f_locals.get("iterator") if frame and frame.f_code.co_name == "iterate_in_threadpool" else None
+
+    async def close(self) -> None:
+        """For when the application has returned."""
+        if not inspect.isasyncgen(self._chunks):
+            return
+        try:
+            await self._chunks.aclose()
+            if isinstance(self._blocking, Generator):
+                await asyncio.to_thread(self._blocking.close)
+        except Exception:
+            log.exception("the clean-up of a stream has failed")
+        for _ in range(CLOSING_TURNS):
+            await asyncio.sleep(0)
 
 
 async def with_late_cancellation(chunks: AsyncGenerator[bytes, None], admission: Admission) -> AsyncIterator[bytes]:

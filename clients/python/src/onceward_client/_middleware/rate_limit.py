@@ -100,6 +100,7 @@ class Limiter:
         self._policies, self._slots = limits_of(self.limit), limits_of(self.slots)
         #: Whether a request gets a `Cost`.
         self.has_leases = bool(self._slots or self.reserve or self.counts)
+        self.has_served = False
         self._check_policies()
         self._check_functions()
         self._check_options()
@@ -159,9 +160,13 @@ class Limiter:
             if not self.has_leases:
                 raise ValueError("lease needs slots, reserve or counts")
 
+    def scope_of_rates(self, route: str) -> str:
+        """By default, a limiter with `resets` has buckets apart from all those without it, also in other processes."""
+        return self.scope if self.scope is not None else route or ("resets" if self.resets else "")
+
     def admit(self, request: Request, attempt: Attempt | None, route: str = "") -> Steps[Admission | Reply]:
         """An admission must be ended. A refusal frees the key of `attempt`. `route` is the default scope of rates."""
-        admission = Admission()
+        admission, self.has_served = Admission(), True
         if self.has_leases:
             cost = state_of(request).setdefault(COST, Cost())
             cost._policies.update(self.reserve)
@@ -201,7 +206,7 @@ class Limiter:
                 self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
-        key_of_rates = _bucket(route, name) if route and self.scope is None else key
+        key_of_rates = _bucket(self.scope_of_rates(route), name) if self.rates else key
         plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
         limits = []
         for policy, amount, reserve in costs:
