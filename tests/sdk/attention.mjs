@@ -49,15 +49,15 @@ async function everyOverrideCanBeFoundAndSurvivesAChange() {
 async function aGateShowsItsUpstreamsAndWarnings() {
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" }).publicKey.export({ format: "jwk" });
   const routes = [
-    { path: "/orders", limits: ["{client}", "{header.x-plan}"].map((key) => ({ policy: "api", key })) },
-    { path: "/login", limits: [{ policy: "api", key: "{client}", counts: [401, 403] }] },
+    { path: "/orders", anonymous: true, limits: ["{client}", "{header.x-plan}"].map((key) => ({ policy: "api", key })) },
+    { path: "/login", anonymous: true, limits: [{ policy: "api", key: "{client}", counts: [401, 403] }] },
   ];
   const upstreams = ["http://127.0.0.1:9", "http://127.0.0.1:10"];
   const gate = { upstreams, hosts: ["api.example.com"], jwt: { jwks: { keys: [key] } }, routes };
-  const { warnings } = await (await done("PUT", "/v1/gates/open", gate)).json();
+  const { warnings } = await (await done("PUT", "/v1/gates/open?force=true", gate)).json();
   assert.match(warnings[0], /audience/);
   const byToken = { path: "/me", limits: [{ policy: "api", key: "{claim.sub}" }] };
-  await done("PUT", "/v1/gates/strict", { ...gate, routes: [...routes, byToken], hosts: ["b.example.com"], jwt: { ...gate.jwt, audience: "shop" } });
+  await done("PUT", "/v1/gates/strict?force=true", { ...gate, routes: [...routes, byToken], hosts: ["b.example.com"], jwt: { ...gate.jwt, audience: "shop" } });
   await page.goto(`${urls[0]}/console/gates`);
   const warned = (title) => page.locator("section", { has: page.getByRole("heading", { name: title }) }).locator(".warning").allTextContents();
   const expected = warnings.map((text) => `Warning: ${text}`);

@@ -68,7 +68,8 @@ pub struct PolicyBody {
     #[schema(value_type = u64, minimum = 0, maximum = 1_000_000_000_000_u64, required = false)]
     notify_below: Field<u64>,
     /// Only for a calendar: each key's count is kept for this many periods after its own has ended. Default:
-    /// thirteen months, or what the policy keeps already if that is more. With an overage, it can't be 0.
+    /// thirteen months, or what the policy keeps already if that is more. It can't be 0 with an overage,
+    /// `notify_below` or an allowance of 0.
     #[schema(value_type = u64, minimum = 0, maximum = 1000, required = false)]
     keep_periods: Field<u64>,
     /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or
@@ -251,15 +252,15 @@ pub fn parse(
     };
     let keeps_by_default = draft.keep_periods.is_none() && format.supports(Capability::Billing);
     let mut spec = validator.finish(Some(draft))?.validate().map_err(Problem::invalid_fields)?;
-    if let PolicyKind::Quota(calendar) = &mut spec.kind {
-        let billing = &mut calendar.billing;
-        if keeps_by_default {
-            billing.keep_periods =
-                calendar.unit.periods_kept_by_default().max(stored.map_or(0, PolicySpec::keep_periods));
-        } else if billing.keep_periods == 0 && billing.has_overage() && format.supports(Capability::Billing) {
-            let message = "can't be 0 with an overage, which could not be invoiced; leave it out".to_owned();
-            return Err(Problem::invalid_fields(vec![FieldError { field: "keep_periods".to_owned(), message }]));
-        }
+    if let PolicyKind::Quota(calendar) = &mut spec.kind
+        && keeps_by_default
+    {
+        let kept = stored.map_or(0, PolicySpec::keep_periods);
+        calendar.billing.keep_periods = calendar.unit.periods_kept_by_default().max(kept);
+    }
+    if spec.keep_periods() == 0 && spec.uses_billing() && format.supports(Capability::Billing) {
+        let message = "can't be 0 with an overage or credits, which could not be invoiced; leave it out".to_owned();
+        return Err(Problem::invalid_fields(vec![FieldError { field: "keep_periods".to_owned(), message }]));
     }
     Ok(spec)
 }
@@ -465,8 +466,8 @@ pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
         notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
         notify_below: Some(billing.notify_below).filter(|credits| *credits > 0),
-        // An earlier release may have stored 0 with an overage. Without the field, the response can be sent back.
-        keep_periods: calendar.map(|_| billing.keep_periods).filter(|periods| *periods > 0 || !billing.has_overage()),
+        // An earlier release may have stored 0 with an overage or credits. Without the field, the response can be sent back.
+        keep_periods: calendar.map(|_| billing.keep_periods).filter(|periods| *periods > 0 || !spec.uses_billing()),
         overage: own.overage,
         plans: by_name(&spec.plans, &billing.overage_of_plans),
         on_unavailable: match spec.on_unavailable {

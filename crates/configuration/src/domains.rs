@@ -26,9 +26,9 @@ pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String
         let read =
             check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::parse_domain_config(app, &name, &text));
         let Some(domain) = report.ok_or_record_errors(&at, read)? else { continue };
-        match stored(&name).is_some_and(|stored| stored.text == text) {
-            true => report.warn(&at, domain.warnings),
-            false => report.record_hazards(&at, domain.warnings),
+        match domains::adds_idle_parts(app, &domain) {
+            true => report.record_hazards(&at, domain.warnings),
+            false => report.warn(&at, domain.warnings),
         }
         let fields = stored(&name).map(|stored| changed_fields(&lines_as_json(&stored.text), &lines_as_json(&text)));
         report.writes.extend(Change::create_or_update(SECTION, &name, fields));

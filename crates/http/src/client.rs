@@ -43,7 +43,7 @@ pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers
              there is none"
         }
         Some(trusted) if is_trusted_proxy(&trusted.0, peer) && !headers.contains_key(believed_header(settings)) => {
-            "its proxy doesn't write the header that the node's http.forwarded_header names"
+            "let its proxy write the header in the node's http.forwarded_header, which is X-Forwarded-For by default"
         }
         _ => return None,
     };

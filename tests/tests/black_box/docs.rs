@@ -213,7 +213,8 @@ fn the_quickstart_and_the_first_year_guide_work_in_sequence() {
     let recipe = pages["docs/recipes.md"].split("\n## ").find(|section| section.starts_with("A login")).unwrap();
     let is_rate = |word: &&str| word.split_once('/').is_some_and(|(amount, _)| amount.parse::<u32>().is_ok());
     for rate in recipe.split([' ', '"']).filter(is_rate) {
-        assert!(pages[FIRST_YEAR].contains(&format!("{{rate: {rate},")), "the gate's login lacks the recipe's {rate}");
+        let has_rate = [',', '}'].iter().any(|end| pages[FIRST_YEAR].contains(&format!("{{rate: {rate}{end}")));
+        assert!(has_rate, "the gate's login lacks the recipe's {rate}");
     }
     let Some(shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
     let both = format!("{}{}", pages["docs/quickstart.md"], pages[FIRST_YEAR]);

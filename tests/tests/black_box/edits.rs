@@ -102,7 +102,7 @@ async fn policy_commands_and_forms_work_before_the_upgrade_is_finished() {
         );
     }
     for (gate, status) in [(gate(false, "a"), 409), (gate(true, "{path.id|stem}"), 409), (gate(true, "a"), 201)] {
-        api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(status);
+        api.try_json("PUT", "/v1/gates/api?force=true", &gate).await.unwrap().expect_status(status);
     }
 }
 

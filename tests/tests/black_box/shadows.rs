@@ -143,7 +143,7 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
 
     // A proxy's auth request has no body and no upstream response. The shadow limit that needs neither still counts.
     for path in ["/body", "/counted"] {
-        let asked = [("x-forwarded-method", "GET"), ("x-forwarded-uri", path), ("x-forwarded-for", "127.0.0.1")];
+        let asked = [("x-forwarded-method", "GET"), ("x-forwarded-uri", path)];
         api.send("GET", "/v1/gates/shop/auth/caddy", &asked, Vec::new()).await.unwrap().expect_status(200);
     }
     wait_verdicts(&api, 2.0, 7.0).await;

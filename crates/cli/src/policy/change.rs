@@ -156,10 +156,12 @@ impl PolicyChange {
         {
             policy.remove("keep_periods");
         }
-        // An overage can't be invoiced without periods, so it brings their default.
+        // An overage or credits can't be invoiced without periods, so they bring their default.
         let mut limits = self.plans.iter().chain(&self.overrides);
         if policy.get("keep_periods").is_some_and(|periods| periods == 0)
-            && (self.overage.is_some() || limits.any(|(_, limit)| limit.get("overage").is_some()))
+            && (self.overage.is_some()
+                || self.notify_below.is_some()
+                || limits.any(|(_, limit)| limit.get("overage").is_some()))
         {
             policy.remove("keep_periods");
         }

@@ -39,12 +39,15 @@ impl GateSpec {
         let hazard = |(at, route): (usize, &RouteSpec)| {
             let was_narrower =
                 before.routes.iter().filter(|it| it.path == route.path).map(|it| !it.methods.is_empty()).min()?;
-            let loses_limits = |later: &&RouteSpec| {
-                (later.path.covers(&route.path) || route.path.covers(&later.path))
-                    && later.limits.iter().any(|limit| !route.limits.contains(limit))
-            };
             let is_widened = was_narrower && route.methods.is_empty() && route.idempotency.is_some();
-            let later = self.routes[at + 1..].iter().find(loses_limits).filter(|_| is_widened)?;
+            let rest = if is_widened { &self.routes[at + 1..] } else { &[] };
+            // The requests with other methods went no further than to the first route that takes them all.
+            let last = rest.iter().position(|it| it.methods.is_empty() && it.path.covers(&route.path));
+            let later = rest.iter().take(last.map_or(rest.len(), |last| last + 1)).find(|later| {
+                (later.methods.is_empty() || later.methods.iter().any(|it| it != "POST" && it != "PATCH"))
+                    && later.path.overlaps(&route.path)
+                    && later.limits.iter().any(|limit| !route.limits.contains(limit))
+            })?;
             Some(format!(
                 "the route {} has no methods, so it takes GET, PUT and DELETE from the limits of {}; give it methods: \
                  [POST, PATCH], or those limits",

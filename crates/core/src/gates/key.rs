@@ -280,11 +280,15 @@ impl KeyPlaceholder {
 
     /// Returns whether the name of the header, query parameter or cookie suggests that it carries a secret.
     pub(super) fn is_secret(&self) -> bool {
-        let is_secret = |name: &str| {
-            let endings = ["authorization", "key", "secret", "session", "token"];
-            name != "idempotency-key" && endings.iter().any(|it| name.to_lowercase().ends_with(it))
+        const ENDINGS: [&str; 10] =
+            ["authorization", "cookie", "key", "password", "secret", "sessid", "session", "sessionid", ".sid", "token"];
+        let name = match &self.part {
+            KeyPart::Header(name) | KeyPart::Query(name) | KeyPart::Cookie(name) => name.to_lowercase(),
+            // There, `key` alone usually names an object.
+            KeyPart::Body(name) | KeyPart::Path(name) if name != "key" => name.to_lowercase(),
+            _ => return false,
         };
-        matches!(&self.part, KeyPart::Header(name) | KeyPart::Query(name) | KeyPart::Cookie(name) if is_secret(name))
+        !name.contains("idempotency") && ENDINGS.iter().any(|ending| name.ends_with(ending))
     }
 
     pub(super) fn is_hashed(&self) -> bool {

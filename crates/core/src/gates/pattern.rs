@@ -204,6 +204,14 @@ impl PathPattern {
             && (0..own).all(|at| self.literal_at(at).is_none_or(|literal| other.literal_at(at) == Some(literal)))
     }
 
+    /// Returns whether some path matches both patterns, regardless of its spelling.
+    pub(super) fn overlaps(&self, other: &PathPattern) -> bool {
+        let (own, others) = (self.segments.len(), other.segments.len());
+        (own >= others || self.is_open)
+            && (others >= own || other.is_open)
+            && (0..own).all(|at| self.literal_at(at).zip(other.literal_at(at)).is_none_or(|(own, other)| own == other))
+    }
+
     /// Returns whether this pattern matches a strict subset of the paths that `other` matches.
     pub fn is_strict_subset_of(&self, other: &PathPattern) -> bool {
         other.covers(self) && !self.covers(other)

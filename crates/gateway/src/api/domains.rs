@@ -71,6 +71,15 @@ pub fn parse_domain_config(app: &App, domain: &str, text: &str) -> Result<Domain
     Ok(read)
 }
 
+/// Returns whether a configuration has more parts without effect than the stored one of its domain. Their warnings
+/// can't be compared, because they name lines.
+pub fn adds_idle_parts(app: &App, config: &DomainConfig) -> bool {
+    let gates = app.service.local_gates();
+    let stored = gates.iter().flat_map(|gates| &gates.domains).find(|domain| domain.name == config.name);
+    let stored = stored.and_then(|domain| DomainConfig::parse(&domain.text).ok());
+    config.warnings.len() > stored.map_or(0, |stored| stored.warnings.len())
+}
+
 /// Creates or replaces the limits of a domain for Envoy's rate limit service.
 ///
 /// The body is a configuration of envoyproxy/ratelimit, in YAML. Each Envoy call that begins after the 200 or 201 uses
@@ -101,7 +110,7 @@ pub async fn put_domain(
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
     let read = parse_domain_config(&app, &domain, &text)?;
-    if !is_forced {
+    if !is_forced && adds_idle_parts(&app, &read) {
         hazards::refuse(read.warnings.clone())?;
     }
     match app.service.put_domain(domain.clone(), text, deadline).await? {

@@ -200,16 +200,17 @@ impl<'v> RequestContext<'v> {
         Ok(())
     }
 
-    /// Lowers each maximum that stands for a late estimate to what the key has left, so that the guess alone refuses
-    /// no request.
+    /// Replaces each maximum that stands for a late estimate by the limit's `cost`, if it would take more than half of
+    /// what the key has left. The guess would otherwise refuse this request, or the key's others while it runs.
     async fn fit_late_estimates(&self, early_fields: &[(String, String)], plan: &mut RequestPlan<'_>) {
         for (check, limit) in plan.checks.iter_mut().zip(&plan.limits) {
-            let is_late = |estimate: &&CostEstimate| estimate.in_fields(early_fields).is_none();
+            let is_late =
+                |estimate: &&CostEstimate| check.cost == estimate.max && estimate.in_fields(early_fields).is_none();
             let Some(estimate) = limit.options.estimate_from_body().filter(is_late) else { continue };
             let peeked =
                 check_limits(self.gateway, CheckMode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
-            for result in peeked.iter().flat_map(|answer| &answer.decision.results).filter(|result| !result.exempt) {
-                check.cost = check.cost.min(result.remaining.max(estimate.min));
+            if peeked.iter().flat_map(|answer| &answer.decision.results).any(|it| it.remaining / 2 < estimate.max) {
+                check.cost = check.cost.min(limit.cost);
             }
         }
     }

@@ -265,7 +265,7 @@ async fn policies_are_created_replaced_read_and_deleted() {
     api.fake.set(|script| (script.exists, script.limit_reached) = (false, true));
     api.call("GET", "/v1/policies/api", "").await.assert_problem(404, "not_found");
     api.call("DELETE", "/v1/policies/api", "").await.assert_problem(404, "not_found");
-    api.call("PUT", "/v1/policies/api", body).await.assert_problem(413, "too_large");
+    api.call("PUT", "/v1/policies/api?force=true", body).await.assert_problem(413, "too_large");
 }
 
 #[tokio::test]

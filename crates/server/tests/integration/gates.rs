@@ -595,7 +595,7 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
         (json!({"routes": [{"path": "/a"}]}), "routes[0].exempt"),
         (json!({"routes": [{"path": "/a", "exempt": true, "methods": ["get post"]}]}), "routes[0].methods[0]"),
         (
-            json!({"routes": [{"path": "/a", "limits": [{"policy": "none", "key": "{client}"}]}]}),
+            json!({"account": null, "routes": [{"path": "/a", "limits": [{"policy": "none", "key": "{client}"}]}]}),
             "routes[0].limits[0].policy",
         ),
         (

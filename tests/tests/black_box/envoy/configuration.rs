@@ -45,8 +45,10 @@ async fn envoy_config_unreadable_by_the_previous_release_is_stored_only_after_th
     cluster.wait_ready(1).await;
     until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (text, warning) in newer() {
+        put_domain(&cluster, "d", "domain: d").await.expect_status(200);
         put_domain(&cluster, "d", text).await.expect_status(if warning.is_empty() { 200 } else { 409 });
-        let stored = put_domain(&cluster, "d?force=true", text).await.expect_status(200).json();
+        put_domain(&cluster, "d?force=true", text).await.expect_status(200);
+        let stored = put_domain(&cluster, "d", text).await.expect_status(200).json();
         let told = stored["warnings"][0].as_str().unwrap_or_default();
         assert!(told.contains(warning) && told.is_empty() == warning.is_empty(), "{text}: {stored}");
     }

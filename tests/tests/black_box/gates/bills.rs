@@ -109,13 +109,17 @@ async fn long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum(site: 
 
 async fn late_estimate_neither_refuses_a_call_nor_raises_its_bill(site: &GateCluster) {
     let gate = billed_gate(site, "late", by_usage(), json!({"read_on_ms": 0})).await;
-    gate.api.put_policy_until_in_force("late", quota("100000/month")).await;
     gate.upstream.hold("/call");
-    let client = gate.open(1, "POST /call", &[], &long_prompt("", r#", "max_tokens": 50"#)).await;
-    let _api = gate.upstream.held().await;
-    assert_eq!(usage(&gate).await["reserved"], 100_000);
-    drop(client);
-    assert_eq!(bill(&gate).await, 50);
+    for (allowance, reserved, total) in [("1000000/month", 128_000, 50), ("100000/month", 4000, 100)] {
+        gate.api.put_policy_until_in_force("late", quota(allowance)).await;
+        let client = gate.open(1, "POST /call", &[], &long_prompt("", r#", "max_tokens": 50"#)).await;
+        let _api = gate.upstream.held().await;
+        assert_eq!(usage(&gate).await["reserved"], reserved);
+        gate.upstream.answer("/other", response(200, &[], &used(0)));
+        gate.send("POST /other", &[], "{}").await.expect_status(200);
+        drop(client);
+        assert_eq!(bill(&gate).await, total);
+    }
 }
 
 async fn background_call_is_refused_at_any_length(site: &GateCluster) {
@@ -149,7 +153,11 @@ async fn quota_keeps_thirteen_months_and_never_fewer_by_omission(site: &GateClus
         assert_eq!(command(&site.cluster, 1, &["policy", "set", "kept", change]).0, 0);
         assert_eq!(api.get("/v1/policies/kept").await.json()["keep_periods"], kept, "{change}");
     }
-    api.put_policy("kept", merged(quota("5/day"), json!({"overage": 1, "keep_periods": 0}))).await.expect_status(400);
+    for billed in [json!({"overage": 1}), json!({"notify_below": 1}), json!({"rate": "0/day"})] {
+        api.put_policy("kept", merged(merged(quota("5/day"), json!({"keep_periods": 0})), billed))
+            .await
+            .expect_status(400);
+    }
 }
 
 async fn retry_id_counts_only_under_a_quota(site: &GateCluster) {

@@ -48,7 +48,12 @@ async fn post(gate: &ApiClient, path: &str, key: &str, body: &str) -> Result<Api
 async fn limit_is_shared_by_all_gates_and_refused_requests_never_reach_the_upstream() {
     let (cluster, api) = (cluster().start().await, Receiver::start().await);
     cluster.api(1).put_policy("login", fixed(5)).await.expect_status(201);
-    put_gate(&cluster, &api, json!([{"path": "/login", "limits": [{"policy": "login", "key": "{client}"}]}])).await;
+    put_gate(
+        &cluster,
+        &api,
+        json!([{"path": "/login", "anonymous": true, "limits": [{"policy": "login", "key": "{client}"}]}]),
+    )
+    .await;
     let mut statuses = BTreeMap::new();
     for gate in cluster.gates().iter().cycle().take(12) {
         let answer = gate.send("POST", "/login", &[], Vec::new()).await.unwrap();

@@ -45,6 +45,8 @@ async fn harmful_gate_is_refused(site: &GateCluster) {
     for (spec, words) in [
         (json!({"account": "{header.authorization|hash}", "routes": [route]}), "|credential|hash"),
         (json!({"account": "{header.x-api-key}", "routes": [route]}), "{header.x-api-key|hash}"),
+        (json!({"routes": [limited_by_part("/a", "many", "{cookie.sessionid}")]}), "{cookie.sessionid|hash}"),
+        (json!({"routes": [limited_by_part("/a", "many", "{body.refresh_token}")]}), "{body.refresh_token|hash}"),
         (json!({"key_header": "X-Key", "routes": [route]}), "protects no request"),
         (json!({"routes": [exempt("/**"), route]}), "never counts"),
         (json!({"routes": [keyed("/a"), route]}), "give that one methods"),
@@ -68,6 +70,17 @@ async fn stored_hazard_stops_no_edit_and_no_route_loses_its_limits_by_default(si
     gate.api.put_until_in_force("/v1/gates/widened?force=true", &narrow).await;
     assert!(gate.put(spec(json!({}))).await.expect_status(409).body.contains("takes GET, PUT and DELETE"));
     gate.settle(spec(json!({"limits": rest["limits"]}))).await;
+
+    let later = |path| limited(path, "many", "{client}");
+    for (later, status) in [
+        (vec![later("/{resource}/{id}")], 409),
+        (vec![later("/users/**")], 200),
+        (vec![merged(later("/**"), json!({"methods": ["POST"]}))], 200),
+    ] {
+        let spec = |methods| json!({"routes": ([&[merged(keyed("/orders/**"), json!({"methods": methods}))], &later[..]].concat())});
+        gate.settle(spec(json!(["POST", "PATCH"]))).await;
+        assert_eq!(gate.put(spec(Value::Null)).await.status, status, "{later:?}");
+    }
 }
 
 async fn harmful_pair_is_refused_whichever_is_written_last(site: &GateCluster) {

@@ -128,6 +128,7 @@ async fn invalid_credit_and_period_requests_are_rejected_with_a_hint_and_change_
         (credits, json!({ "id": "b", "amount": 5, "expires_at": "2020-01-31" }), 400, "in the future"),
         (credits, json!({ "id": "b", "amount": 5, "expires": "2099-01-31" }), 400, "expires_at"),
         (("POST", "/v1/limits/rate/k/credits"), json!({ "id": "b", "amount": 5 }), 409, "calendar"),
+        (policy, quota("keep_periods", json!(0)), 200, "keep_periods"),
         (get("/v1/limits/p/k/periods"), Value::Null, 409, "keep_periods"),
         (get("/v1/policies/none/periods?period=2026-01"), Value::Null, 404, "no policy"),
         (get("/v1/policies/kept/periods"), Value::Null, 400, "a month like 2026-01"),

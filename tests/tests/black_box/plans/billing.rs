@@ -182,7 +182,7 @@ async fn deleted_policy_is_restored_with_all_its_data_after_a_kill_of_all_nodes(
     cluster.assert_equal_data().await;
 
     says("policy delete tokens --purge", "deleted");
-    says("policy set tokens 1/s", "starts empty");
+    says("policy set tokens 1/s --force", "starts empty");
     says("policy delete tokens --purge", "deleted");
     let (succeeds, said) = run("policy delete tokens --purge");
     assert!(!succeeds && said.contains("--id"), "a second run reaches no earlier policy: {said}");

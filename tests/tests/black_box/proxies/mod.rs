@@ -93,11 +93,11 @@ async fn start_cluster() -> Cluster {
 fn gate_with(field: &str, value: Value) -> Value {
     let limit = |policy: &str, key: &str| json!({ "policy": policy, "key": key });
     json!({ "upstream": format!("http://{}", upstream::ADDRESS), field: value, "cors_origins": [ORIGIN], "routes": [
-        { "path": "/login", "methods": ["POST"], "limits": [limit("once", "{client}")] },
-        { "path": "/once", "limits": [limit("once", "{header.x-api-key}"), limit("plenty", "{client}")] },
+        { "path": "/login", "methods": ["POST"], "anonymous": true, "limits": [limit("once", "{client}")] },
+        { "path": "/once", "anonymous": true, "limits": [limit("once", "{header.x-api-key|hash}"), limit("plenty", "{client}")] },
         { "path": "/orders", "methods": ["PUT"], "limits": [limit("plenty", "{account}")] },
-        { "path": "/own-cors", "limits": [limit("plenty", "{client}")] },
-        { "path": "/files/**", "limits": [limit("plenty", "{client}")], "timeout_ms": 3_600_000 },
+        { "path": "/own-cors", "anonymous": true, "limits": [limit("plenty", "{client}")] },
+        { "path": "/files/**", "anonymous": true, "limits": [limit("plenty", "{client}")], "timeout_ms": 3_600_000 },
     ]})
 }
 

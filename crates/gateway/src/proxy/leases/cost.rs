@@ -135,7 +135,9 @@ impl CallProgress {
         };
         // A streamed request may have reserved the maximum, only because its own estimate came late.
         let estimate = match (&self.request, options.estimate_from_body()) {
-            (Some(request), Some(rule)) => rule.in_fields(&request.found).unwrap_or(limit.cost).min(estimate),
+            (Some(request), Some(rule)) if estimate == rule.max || estimate == limit.cost => {
+                rule.in_fields(&request.found).unwrap_or(limit.cost).min(estimate)
+            }
             _ => estimate,
         };
         // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
