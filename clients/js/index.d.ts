@@ -344,7 +344,7 @@ export interface LimitOptions<R> {
   cost?: number | OfRequest<R, number>;
   /** Chooses the requests that are limited. */
   when?: OfRequest<R, unknown>;
-  /** Stands before each key. Two limiters with the same rate each need one, and share their buckets if it is the same, also "". Default for rates with `resets`: "resets". */
+  /** Stands before each key, also those of stored policies. Two limiters of a client with the same rate each need one, and share their buckets if it is the same, also "". */
   scope?: string;
   /** Whether requests pass when all nodes are down. Default: yes, unless the last result of one of the policies had `on_unavailable: deny`. */
   failOpen?: boolean;
@@ -358,7 +358,7 @@ export interface LimitOptions<R> {
   reserve?: Record<string, number | OfRequest<R, number>>;
   /** Only responses with these statuses cost tokens. Each request takes them first, and the others give them back. */
   counts?: number[];
-  /** A response with one of these statuses clears the `key`, as after a login. All other statuses count. */
+  /** A response with one of these statuses clears the `key`, as after a login. All other statuses count. With a rate, it needs a `scope`. */
   resets?: number[];
   /** How long slots and estimates stay held after this process dies. Default: 30000. */
   leaseMs?: number;

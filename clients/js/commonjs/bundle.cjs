@@ -1520,11 +1520,12 @@ var KnownPolicies = class _KnownPolicies {
   /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
   #byName = /* @__PURE__ */ new Map();
   /**
-   * Returns what all clients of a cluster share, so that one which is made for each request knows it too.
-   * @param {string} cluster
+   * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
+   * @param {string[]} urls
    * @returns {KnownPolicies}
    */
-  static of(cluster) {
+  static of(urls) {
+    const cluster = [...urls].sort().join(" ");
     return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new _KnownPolicies());
   }
   /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */
@@ -1721,8 +1722,6 @@ var Nodes = class {
   doubts = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closings = 0;
-  /** How many requests the limiters of this client have got. */
-  requests = 0;
   /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
@@ -1742,8 +1741,7 @@ var Nodes = class {
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
-    this.cluster = this.all.map(({ url }) => url).sort().join(" ");
-    this.policies = KnownPolicies.of(this.cluster);
+    this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
@@ -2580,7 +2578,7 @@ var sweeper = shared("sweeper", { jobs: /* @__PURE__ */ new Map(), isLooping: fa
 var { jobs } = sweeper;
 var logFailure = rareLog("warn");
 function keepSwept(nodes, database, table) {
-  if (!sharesIo || mayBeFake(nodes)) return;
+  if (!sharesIo || sweeper.hasFake && nodes.hasOwnFetch) return;
   const name = table === void 0 ? database : `${nodes.all[0].url} ${table}`;
   const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
   jobs.delete(name);
@@ -2593,7 +2591,6 @@ function noteFake() {
   sweeper.hasFake = true;
 }
 __name(noteFake, "noteFake");
-var mayBeFake = /* @__PURE__ */ __name((nodes) => sweeper.hasFake && nodes.hasOwnFetch, "mayBeFake");
 function stopSweeping(nodes) {
   for (const [name, job] of jobs) if (job.nodes === nodes) jobs.delete(name);
 }
@@ -4307,6 +4304,7 @@ var CHECKS_MAX2 = 16;
 var TIMEOUT_MS = 1e3;
 var POLICY_TIMEOUT_MS = 2500;
 var NO_LIMIT = 'a limit is the name of a policy, a rate like "100/minute", or a list of them';
+var MOVE_RATE = "move the rate into a limiter of its own with a scope";
 var DEFAULTS2 = {
   key: void 0,
   cost: 1,
@@ -4355,6 +4353,11 @@ function limitOptions(limit, given) {
   if (resets !== void 0) {
     if (!isStatusList(resets) || resets.length === 0) throw new TypeError("resets must be a list of statuses, like [302]");
     if (options.key === void 0 || hasLeases) throw new RangeError("resets needs a key that names the user, and no counts, slots or reserve");
+    const rate = policies.find(isRate);
+    if (rate !== void 0 && !options.scope && options.scope !== "") {
+      const remedy = policies.every(isRate) ? 'resets needs a scope, like { scope: "login" }' : MOVE_RATE;
+      throw new RangeError(`resets would also clear every other limiter with the rate ${rate}: ${remedy}`);
+    }
   }
   if (leaseMs !== void 0) {
     checkLength(leaseMs);
@@ -4363,8 +4366,7 @@ function limitOptions(limit, given) {
   if (options.scope && options.key === void 0 && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  const scopeOfRates = resets === void 0 || (options.scope ?? void 0) !== void 0 ? void 0 : "resets";
-  return { ...options, policies, slots, reserves, timeoutMs, scopeOfRates };
+  return { ...options, policies, slots, reserves, timeoutMs };
 }
 __name(limitOptions, "limitOptions");
 function namesOf(given) {
@@ -4379,38 +4381,32 @@ var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" |
 // src/middleware/rate-claims.js
 var RATES_MAX = 1e3;
 var FRAMES_MAX = 10;
-var LIBRARY = /^node:|[\\/]node_modules[\\/]/;
-var claimsOfClusters = /* @__PURE__ */ new Map();
-var claimsOfFakes = /* @__PURE__ */ new WeakMap();
-function claimRates(nodes, { policies, reserves, scope, scopeOfRates = "", resets }, maker) {
+var claimsOfClients = /* @__PURE__ */ new WeakMap();
+function claimRates(nodes, { policies, slots, reserves, scope }, maker) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
-  if (rates.length === 0) return;
-  if (mayBeFake(nodes) && !claimsOfFakes.has(nodes)) claimsOfFakes.set(nodes, /* @__PURE__ */ new Map());
-  const claims = claimsOfFakes.get(nodes) ?? claimsOfClusters;
-  const { closings, requests } = nodes;
-  const claim = { origin: originOfCall(maker), hasScope: scope === "", resets: resets !== void 0, isThisTurn: true, nodes, closings, requests };
-  const nameOf4 = /* @__PURE__ */ __name((rate) => `${nodes.cluster} ${scopeOfRates} ${nameOfRate(rate)}`, "nameOf");
+  if (rates.length === 0) return () => {
+  };
+  const claims = claimsOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
+  claimsOfClients.set(nodes, claims);
+  const claim = { origin: originOfCall(maker), hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
   for (const rate of rates) {
-    const first = claims.get(nameOf4(rate));
+    const first = claims.get(nameOfRate(rate));
     if (first === void 0 || first.hasScope && claim.hasScope || isMadeAgain(first, claim)) continue;
-    throw new RangeError(
-      `another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: give each its own scope, like { scope: "login" }, or the same scope if they should share`
-    );
+    const remedy = first.hasPolicy || claim.hasPolicy ? `${MOVE_RATE}, or use one limiter in both places` : 'give each its own scope, like { scope: "login" }, or the same scope if they should share';
+    throw new RangeError(`another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: ${remedy}`);
   }
   if (claims.size >= RATES_MAX) claims.clear();
-  for (const rate of rates) claims.set(nameOf4(rate), claim);
-  void Promise.resolve().then(() => claim.isThisTurn = false);
+  for (const rate of rates) claims.set(nameOfRate(rate), claim);
+  const age = /* @__PURE__ */ __name(() => void (claim.isFresh = false), "age");
+  void Promise.resolve().then(age);
+  return age;
 }
 __name(claimRates, "claimRates");
-function isMadeAgain(first, second) {
-  const [earlier, { origin, resets }] = [first.origin, second];
-  if (first.nodes !== second.nodes && first.nodes.closings > first.closings) return true;
-  const isUnused = first.nodes.requests === first.requests;
-  if (isUnused && first.isThisTurn) return origin.stack === earlier.stack && !first.resets && !resets;
+function isMadeAgain({ origin: earlier, hasScope, isFresh }, { origin, ...second }) {
   const isEdited = origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
-  if (isEdited || origin.isEval) return true;
-  const isSetUp = resets && isUnused && first.nodes === second.nodes;
-  return first.resets === resets && (isSetUp ? origin.stack === earlier.stack : origin.line === earlier.line);
+  const isReloaded = !isFresh && (isEdited || origin.isEval);
+  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
+  return isReloaded || isSameCall && hasScope === second.hasScope;
 }
 __name(isMadeAgain, "isMadeAgain");
 function originOfCall(maker) {
@@ -4424,9 +4420,8 @@ function originOfCall(maker) {
   Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   const fileOf = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
   const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
-  const stack = lines.filter((line, at) => at === 0 || !LIBRARY.test(line)).join();
   const [caller] = frames;
-  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack };
+  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
 }
 __name(originOfCall, "originOfCall");
 
@@ -4443,6 +4438,7 @@ var Limiter = class {
   #nodes;
   #options;
   #terms;
+  #onUse;
   #refusals = new Refusals();
   #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
   /**
@@ -4454,7 +4450,7 @@ var Limiter = class {
   constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    claimRates(this.#nodes, this.#options, maker);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
@@ -4465,8 +4461,8 @@ var Limiter = class {
    * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
+    this.#onUse();
     const nodes = this.#nodes;
-    nodes.requests++;
     const { closings } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
@@ -4510,7 +4506,7 @@ var Limiter = class {
    * @returns {Promise<Limit[]>}
    */
   async #limits(request, admission, address) {
-    const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, scopeOfRates, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
+    const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
     const limits = [];
@@ -4528,13 +4524,12 @@ var Limiter = class {
     const own = chosen ?? addressKey(address);
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
-    const keyOfRates = scopeOfRates ? await bucketOf(`${scopeOfRates}:${own}`) : key;
     if (this.#options.resets) {
-      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(limits.map(({ policy, key: key2 }) => this.#reset(policy, key2)));
+      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key)));
     }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
-      limit.key = scopeOfRates && isRate(limit.policy) ? keyOfRates : key;
+      limit.key = key;
       if (plan !== void 0 && !isRate(limit.policy)) limit.plan = plan;
     }
     return limits;

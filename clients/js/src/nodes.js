@@ -98,8 +98,6 @@ export class Nodes {
   doubts = new Set();
   /** How often `close` was called. */
   closings = 0;
-  /** How many requests the limiters of this client have got. */
-  requests = 0;
   /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
@@ -120,9 +118,7 @@ export class Nodes {
     if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
-    /** It is the same for all clients with these URLs. */
-    this.cluster = this.all.map(({ url }) => url).sort().join(" ");
-    this.policies = KnownPolicies.of(this.cluster);
+    this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     /** The caller's `fetch` may add traces that the client can't see. */
     this.hasOwnFetch = fetch !== undefined;

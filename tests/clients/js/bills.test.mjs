@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { createAdaptorServer } from "@hono/node-server";
 import express from "express";
 import { Hono } from "hono";
-import { streamSSE } from "hono/streaming";
+import { stream, streamSSE } from "hono/streaming";
 import { Onceward, Unavailable } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFetch from "onceward-client/fetch";
@@ -267,8 +267,8 @@ test("the frameworks' own streams cost nothing if they fail before their first b
       for await (const event of events) response.write(event);
     }),
     streamSSE(options, events) {
-      const send = async (stream) => {
-        for await (const event of events) await stream.write(event);
+      const send = async (writer) => {
+        for await (const event of events) await writer.write(event);
       };
       return createAdaptorServer(new Hono().all("*", forHono.rateLimit(onceward, [], options), (context) => streamSSE(context, send)));
     },
@@ -296,6 +296,16 @@ test("a client that closes or resets its connection before the first byte of a p
     socket[leave]();
     assert.equal(await settled("bill-tokens", key), 4_000, leave);
   }));
+});
+
+test("Hono's stream() hides an exception, so it pays the estimate unless onError sets the cost", async () => {
+  for (const [onError, expected] of [[() => {}, 4_000], [(context) => forHono.costOf(context).set(0), 0]]) {
+    const key = randomUUID();
+    const limit = forHono.rateLimit(onceward, [], { ...PATIENT, key: () => key, reserve: { "bill-tokens": 4_000 } });
+    const app = new Hono().all("*", limit, (context) => stream(context, () => Promise.reject(new Error("503")), () => onError(context)));
+    await (await app.request("/")).text();
+    assert.equal(await settled("bill-tokens", key), expected);
+  }
 });
 
 test("an empty text is a success", async () => {

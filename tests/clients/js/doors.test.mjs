@@ -6,14 +6,13 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { setImmediate as later } from "node:timers/promises";
-import Fastify from "fastify";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
 import * as forFetch from "onceward-client/fetch";
 import * as forHono from "onceward-client/hono";
 import { FakeCluster } from "onceward-client/testing";
-import { ADMITTED, DEAD, limited, logged, mockNode, nodes, PATIENT, waitUntil } from "./kit.mjs";
+import { ADMITTED, limited, logged, mockNode, nodes, PATIENT, waitUntil } from "./kit.mjs";
 
 const fake = () => new Onceward("http://fake", { fetch: new FakeCluster().fetch });
 const key = () => "ann";
@@ -81,9 +80,8 @@ test("with one URL, a check that a failed leader has left undecided is sent once
 for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, forHono, forFetch })) {
   test(`a second limiter ${name} with the same rate needs a scope`, async () => {
     for (const [first, second, isRefused] of [
-      [["5/15min", { resets: [302] }], ["5/15min", { resets: [200] }], true],
       [["5/15min", { resets: [302], scope: "" }], ["5/15min"], true],
-      [["5/15min", { resets: [302] }], ["5/15min"], false],
+      [["5/15min", { resets: [302], scope: "login" }], ["5/15min"], false],
       [["5/15min"], ["100/day; 5 per 15 minutes"], true],
       [["5/15min"], [["api", "5/15min"]], true],
       [["5/15min"], [[], { reserve: { "5/15min": 1 } }], true],
@@ -108,54 +106,50 @@ for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, for
   });
 }
 
-test("two clients of the same nodes need a scope too, unless the first is closed or they are fakes", () => {
-  const [first, second] = [new Onceward(nodes), new Onceward([...nodes].reverse())];
-  forExpress.rateLimit(first, "7/15min");
-  const setUp = () => forExpress.rateLimit(second, "7/15min");
-  assert.throws(setUp, /scope/);
-  forExpress.rateLimit(new Onceward(DEAD), "7/15min");
-  first.close();
-  setUp();
-  forExpress.rateLimit(fake(), "7/15min");
-  forExpress.rateLimit(fake(), "7/15min");
-});
-
 test("a function that makes the limiters of two routes is refused too", async () => {
-  const limit = (onceward, options) => forFastify.rateLimit(onceward, "5/15min", { key, ...options });
-  const [plain, looped, plugged] = [fake(), fake(), fake()];
-  assert.throws(() => [limit(plain), limit(plain)], /scope/);
-  assert.throws(() => ["/login", "/otp"].map(() => limit(looped, { resets: [200] })), /scope/);
-  const app = Fastify();
-  app.register(async (plugin) => void plugin.post("/login", { preHandler: limit(plugged, { resets: [200] }) }, key));
-  app.register(async (plugin) => void plugin.post("/otp", { preHandler: limit(plugged, { resets: [200] }) }, key));
-  await assert.rejects(app.ready(), /scope/);
+  const onceward = fake();
+  const limit = (options) => forExpress.rateLimit(onceward, "5/15min", { key, ...options });
+  assert.throws(() => [limit(), limit()], /scope/);
+  await later();
+  assert.throws(() => limit({ resets: [302], scope: "" }), /scope/);
 });
 
-test("a login resets only its own buckets, also in another process", async () => {
-  for (const scope of [undefined, "login"]) {
-    const { fetch } = new FakeCluster();
-    const route = (options) => routeOf(new Onceward("http://fake", { fetch }), "2/15min", options);
-    const [login, code] = [route({ scope, resets: [200] }), route()];
-    assert.deepEqual([await code(), await code(), await login(), await login(), await login(), await code()], [200, 200, 200, 200, 200, 429]);
+test("a rate with resets needs a scope, and a stored policy doesn't", () => {
+  for (const { rateLimit } of [forExpress, forFastify, forHono, forFetch]) {
+    for (const scope of [undefined, null]) assert.throws(() => rateLimit(fake(), "5/15min", { key, scope, resets: [302] }), /resets needs a scope/);
+    rateLimit(fake(), "login", { key, resets: [302] });
   }
 });
 
-test("a stored policy beside a rate with resets gets the key as it is", async () => {
-  const [onceward, user] = [new Onceward(nodes, { deadlineMs: 60_000 }), randomUUID()];
-  const login = routeOf(onceward, ["3/year", "login"], { ...PATIENT, key: () => user, resets: [200] });
-  const state = async () => [(await onceward.usage("login", user)).used, (await onceward.check("3/year", `resets:${user}`)).remaining];
-  assert.deepEqual([await login(401).then(state), await login(200).then(state)], [[1, 1], [0, 2]]);
+test("a login resets only its own buckets, also in another process", async () => {
+  const { fetch } = new FakeCluster();
+  const route = (options) => routeOf(new Onceward("http://fake", { fetch }), "2/15min", options);
+  const [login, code] = [route({ scope: "login", resets: [200] }), route()];
+  assert.deepEqual([await code(), await code(), await login(), await login(), await login(), await code()], [200, 200, 200, 200, 200, 429]);
 });
 
-test("each test may build its app again, with the same client or a new one", async () => {
-  const build = (onceward) => [limited(onceward, { ...PATIENT, resets: [200] }, "8/15min"), limited(onceward, PATIENT, "9/15min")];
-  build(new Onceward(nodes));
+test("no error suggests a scope for a limiter with a stored policy, whose quota that would split", () => {
+  const advice = /: move the rate into a limiter of its own with a scope(, or use one limiter in both places)?$/;
+  assert.throws(() => routeOf(fake(), ["monthly", "5/15min"], { resets: [200] }), { message: advice });
+  for (const mixed of [[["monthly", "5/15min"]], ["5/15min", { slots: "slots" }], ["5/15min", { reserve: { monthly: 1 } }]]) {
+    for (const [first, second] of [[mixed, mixed], [["5/15min"], mixed], [mixed, ["5/15min"]]]) {
+      const onceward = fake();
+      routeOf(onceward, ...first);
+      assert.throws(() => routeOf(onceward, ...second), { message: advice });
+    }
+  }
+});
+
+test("an app with its own client may be built any number of times, from anywhere", async () => {
+  function build() {
+    const onceward = new Onceward(nodes);
+    return [routeOf(onceward, "8/15min", { scope: "login", resets: [200] }), routeOf(onceward, "9/15min")];
+  }
+  build();
+  build();
   await later();
-  const onceward = new Onceward(nodes);
-  for (const hook of [build, build]) await later(hook(onceward));
-  const other = new Onceward(nodes);
-  assert.equal(await build(other)[1](), 200);
-  build(other);
+  build();
+  routeOf(new Onceward(nodes), "9/15min");
 });
 
 test("a limiter that a factory or each request makes again keeps its buckets", async () => {

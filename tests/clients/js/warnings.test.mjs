@@ -95,7 +95,7 @@ test("keep() stores a status that would free the key", async () => {
 
 test("resets warns of a login for which key has returned nothing", async (t) => {
   for (const [key, status, warnings] of [[ann, 302, 0], [() => {}, 401, 0], [() => {}, 302, 1]]) {
-    const { lines } = await thrice(t, rateLimit(fake(), "9/hour", { key, resets: [302] })(() => new Response(null, { status })));
+    const { lines } = await thrice(t, rateLimit(fake(), "9/hour", { key, scope: "login", resets: [302] })(() => new Response(null, { status })));
     assert.equal(lines.filter((line) => /resets.*key/.test(line)).length, warnings);
   }
 });

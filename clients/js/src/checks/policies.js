@@ -14,11 +14,12 @@ export class KnownPolicies {
   #byName = new Map();
 
   /**
-   * Returns what all clients of a cluster share, so that one which is made for each request knows it too.
-   * @param {string} cluster
+   * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
+   * @param {string[]} urls
    * @returns {KnownPolicies}
    */
-  static of(cluster) {
+  static of(urls) {
+    const cluster = [...urls].sort().join(" ");
     return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new KnownPolicies());
   }
 

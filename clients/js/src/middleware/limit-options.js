@@ -9,7 +9,7 @@ import { checkScope, expectType, isStatusList, withDefaults } from "./options.js
 /**
  * @typedef {"key" | "when" | "scope" | "failOpen" | "timeoutMs" | "plan" | "counts" | "resets" | "leaseMs" | "refusal"} Optional
  * @typedef {Required<Omit<LimitOptions<any>, Optional>> & Pick<LimitOptions<any>, Optional>} Given
- * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[], timeoutMs: number, scopeOfRates?: string }} Checked
+ * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[], timeoutMs: number }} Checked
  */
 
 const CHECKS_MAX = 16;
@@ -17,6 +17,8 @@ const TIMEOUT_MS = 1_000;
 /** A stored policy waits up to 2 s for an election, but a node gives up after four fifths of the client's timeout. */
 const POLICY_TIMEOUT_MS = 2_500;
 const NO_LIMIT = 'a limit is the name of a policy, a rate like "100/minute", or a list of them';
+/** The remedy for a limiter that also names a stored policy. A scope would prefix that policy's keys too, and split its quota. */
+export const MOVE_RATE = "move the rate into a limiter of its own with a scope";
 
 /** @type {Given} */
 const DEFAULTS = {
@@ -73,6 +75,11 @@ export function limitOptions(limit, given) {
   if (resets !== undefined) {
     if (!isStatusList(resets) || resets.length === 0) throw new TypeError("resets must be a list of statuses, like [302]");
     if (options.key === undefined || hasLeases) throw new RangeError("resets needs a key that names the user, and no counts, slots or reserve");
+    const rate = policies.find(isRate);
+    if (rate !== undefined && !options.scope && options.scope !== "") {
+      const remedy = policies.every(isRate) ? 'resets needs a scope, like { scope: "login" }' : MOVE_RATE;
+      throw new RangeError(`resets would also clear every other limiter with the rate ${rate}: ${remedy}`);
+    }
   }
   if (leaseMs !== undefined) {
     checkLength(leaseMs);
@@ -81,9 +88,7 @@ export function limitOptions(limit, given) {
   if (options.scope && options.key === undefined && !names.every(isRate)) {
     console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
   }
-  // A limiter must not clear the buckets of another, which may run in another process.
-  const scopeOfRates = resets === undefined || (options.scope ?? undefined) !== undefined ? undefined : "resets";
-  return { ...options, policies, slots, reserves, timeoutMs, scopeOfRates };
+  return { ...options, policies, slots, reserves, timeoutMs };
 }
 
 /**

@@ -36,6 +36,7 @@ export class Limiter {
   #nodes;
   #options;
   #terms;
+  #onUse;
   #refusals = new Refusals();
   #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
 
@@ -48,7 +49,7 @@ export class Limiter {
   constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    claimRates(this.#nodes, this.#options, maker);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
@@ -60,8 +61,8 @@ export class Limiter {
    * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
+    this.#onUse();
     const nodes = this.#nodes;
-    nodes.requests++;
     const { closings } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
@@ -107,7 +108,7 @@ export class Limiter {
    * @returns {Promise<Limit[]>}
    */
   async #limits(request, admission, address) {
-    const { when, cost: costOf, plan: planOf, key: keyOf, scope, scopeOfRates, policies, slots, reserve, reserves, counts } = this.#options;
+    const { when, cost: costOf, plan: planOf, key: keyOf, scope, policies, slots, reserve, reserves, counts } = this.#options;
     if (when && !(await when(request))) return [];
     const cost = typeof costOf === "function" ? await costOf(request) : costOf;
     /** @type {Limit[]} */
@@ -128,14 +129,13 @@ export class Limiter {
     const own = chosen ?? addressKey(address);
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
-    const keyOfRates = scopeOfRates ? await bucketOf(`${scopeOfRates}:${own}`) : key;
     // Anybody could clear the count of an address by logging in to an account of their own.
     if (this.#options.resets) {
-      admission.reset = async () => (chosen === undefined ? this.#logs.noKey(NOT_RESET) : await Promise.all(limits.map(({ policy, key }) => this.#reset(policy, key))));
+      admission.reset = async () => (chosen === undefined ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key))));
     }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
-      limit.key = scopeOfRates && isRate(limit.policy) ? keyOfRates : key;
+      limit.key = key;
       if (plan !== undefined && !isRate(limit.policy)) limit.plan = plan;
     }
     return limits;

@@ -37,7 +37,7 @@ const logFailure = rareLog("warn");
  * @param {string} [table] What `LOCATE` returns. Only a receipt knows it. Another request may have no tenant, and so no table.
  */
 export function keepSwept(nodes, database, table) {
-  if (!sharesIo || mayBeFake(nodes)) return;
+  if (!sharesIo || (sweeper.hasFake && nodes.hasOwnFetch)) return;
   const name = table === undefined ? database : `${nodes.all[0].url} ${table}`;
   const job = jobs.get(name) ?? { nodes, database, dueAt: 0, isRunning: false, table };
   jobs.delete(name);
@@ -50,9 +50,6 @@ export function keepSwept(nodes, database, table) {
 export function noteFake() {
   sweeper.hasFake = true;
 }
-
-/** @type {(nodes: Nodes) => boolean} */
-export const mayBeFake = (nodes) => sweeper.hasFake && nodes.hasOwnFetch;
 
 /** @param {Nodes} nodes Its sweeps end. A later receipt starts them again. */
 export function stopSweeping(nodes) {
