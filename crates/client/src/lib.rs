@@ -107,8 +107,6 @@ impl Onceward {
         let transport = Transport::new(&nodes)?;
         let known_policies = KnownPolicies::of_cluster(transport.node_names());
         Ok(Onceward {
-            #[cfg(feature = "axum")]
-            rate_claims: middleware::RateClaims::of_cluster(transport.node_names()),
             transport,
             token: None,
             deadline: Duration::from_secs(5),
@@ -116,6 +114,8 @@ impl Onceward {
             raw_refused_at: Arc::default(),
             unconfirmed: Arc::default(),
             known_policies,
+            #[cfg(feature = "axum")]
+            rate_claims: Arc::default(),
             tasks: Default::default(),
         })
     }

@@ -106,13 +106,15 @@ impl LimitChecker {
         fails_open
     }
 
-    /// Resets a key under a policy. A failure is only logged, and the key keeps its count.
-    pub(super) async fn reset(&self, policy: &str, key: &str, timeout: Duration) {
+    /// Resets a key under these policies. A failure is only logged, and the key keeps its count.
+    pub(super) async fn reset(&self, policies: &[String], key: &str, timeout: Duration) {
         let onceward = self.onceward.clone().with_deadline(timeout);
-        let answer =
-            onceward.call(&ApiCall::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket_json())).await;
-        if let Err(error) = answer.and_then(|answer| answer.expect(&[204])) {
-            warn!(%error, "a limit was not reset");
+        for policy in policies {
+            let answer =
+                onceward.call(&ApiCall::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket_json())).await;
+            if let Err(error) = answer.and_then(|answer| answer.expect(&[204])) {
+                warn!(%error, "a limit was not reset");
+            }
         }
     }
 

@@ -1,7 +1,6 @@
 //! The layer that checks limits before a request reaches its handler.
 
 use std::{
-    borrow::Cow,
     net::SocketAddr,
     panic::Location,
     sync::{Arc, Once},
@@ -23,7 +22,7 @@ use super::{
     checker::LimitChecker,
     is_valid_status_code, limit_headers, policies,
     problem::Problem,
-    rate_claims::LayerIdentity,
+    rate_claims::{LayerIdentity, how_to_scope},
 };
 use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline_rate, multipart::digest};
 
@@ -31,18 +30,14 @@ use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline
 const KEY_BYTES_MAX: usize = 512;
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
-/// The default scope of the inline rates of a layer with `resets`. It keeps a login from clearing the buckets of a layer
-/// without `resets`, even in another process.
-const RESETS_SCOPE: &str = "resets";
 
 /// A function that builds the response to a denied request.
 type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
 
 /// A layer that responds with 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
-/// Invalid options cause a panic, at the latest when the layer is applied to a service. So does a second layer for the
-/// same nodes with an equal rate and no [`scope`](RateLimit::scope), unless only one of the two has
-/// [`resets`](RateLimit::resets). An unchanged clone is no second layer.
+/// Invalid options cause a panic, at the latest when the layer is applied to a service. So does a second layer of the
+/// same client with an equal rate and no [`scope`](RateLimit::scope). An unchanged clone is no second layer.
 #[derive(Clone)]
 pub struct RateLimit {
     pub(super) checker: Arc<LimitChecker>,
@@ -82,7 +77,7 @@ impl RateLimit {
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
             checker: Arc::new(LimitChecker::new(onceward)),
-            identity: LayerIdentity::new(onceward, Location::caller()),
+            identity: onceward.rate_claims.new_identity(Location::caller()),
             policies: Vec::new(),
             key: None,
             cost: None,
@@ -126,7 +121,7 @@ impl RateLimit {
         RateLimit { when: Arc::new(when), ..self.changed() }
     }
 
-    /// Sets a prefix for each key. Layers with the same rate, key and scope share a bucket.
+    /// Sets a prefix for each key, also under stored policies. Layers with the same rate, key and scope share a bucket.
     pub fn scope(self, scope: impl Into<String>) -> RateLimit {
         RateLimit { scope: Some(scope.into()), ..self.changed() }
     }
@@ -167,7 +162,6 @@ impl RateLimit {
 
     /// Makes each request reserve an estimated cost under this policy. Its handler takes `Extension<Cost>`, and sets
     /// the real cost. If it sets none, a response with 2xx or 101 costs the estimate, and any other costs nothing.
-    /// A body that fails before its first byte counts as a 500.
     #[track_caller]
     pub fn reserve(
         mut self,
@@ -187,8 +181,8 @@ impl RateLimit {
     /// Resets the key after a response with one of these statuses, such as a successful login. All other statuses
     /// count.
     ///
-    /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota. Without a
-    /// [`scope`](RateLimit::scope), the layer's inline rates have the scope `resets`.
+    /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota. With an inline rate, it
+    /// also needs a [`scope`](RateLimit::scope).
     pub fn resets(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
         RateLimit { resets: Some(statuses.into_iter().collect()), ..self.changed() }
     }
@@ -200,7 +194,7 @@ impl RateLimit {
 
     /// Makes this a layer of its own, which has other options than the clones that it has had.
     fn changed(self) -> RateLimit {
-        RateLimit { identity: LayerIdentity::new(&self.checker.onceward, self.identity.created_at), ..self }
+        RateLimit { identity: self.checker.onceward.rate_claims.new_identity(self.identity.created_at), ..self }
     }
 
     pub(super) fn assert_valid_config(&self) {
@@ -229,13 +223,18 @@ impl RateLimit {
                 "resets must be a list of statuses, like [302]"
             );
             assert!(self.key.is_some() && !has_leases, "resets needs a key, and no counts, slots or reserve");
+            assert!(
+                self.scope.is_some() || !names.iter().any(|name| is_inline_rate(name)),
+                "resets would also clear the buckets of other limits with an equal rate: {}",
+                how_to_scope(&names)
+            );
         }
         if let Some(lease) = self.lease {
             assert!((100..=86_400_000).contains(&lease.as_millis()), "lease must be 100 ms to 24 hours");
             assert!(has_leases, "lease needs slots, reserve or counts");
         }
         if self.scope.is_none() {
-            self.checker.onceward.rate_claims.claim(&self.identity, &names, self.resets.is_some());
+            self.checker.onceward.rate_claims.claim(&self.identity, &names);
         }
         if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_inline_rate(name)) {
             self.warning.call_once(|| {
@@ -269,7 +268,7 @@ impl RateLimit {
             }
         };
         let resets = self.resets.as_ref().filter(|_| decision.is_some());
-        let resettable = resets.and_then(|_| self.custom_key(&head));
+        let resettable = resets.and_then(|_| self.custom_key(&head)).and_then(|_| self.request_key(&head).ok());
         let mut response = match charges {
             None => call_inner(next, Request::from_parts(head, body)).await,
             Some(charges) => {
@@ -279,9 +278,7 @@ impl RateLimit {
         };
         if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
             if let Some(key) = resettable {
-                for policy in &self.policies {
-                    self.checker.reset(policy, &self.bucket_key(policy, &key), self.timeout).await;
-                }
+                self.checker.reset(&self.policies, &key, self.timeout).await;
             } else {
                 self.reset_warning.call_once(|| {
                     warn!(
@@ -319,11 +316,10 @@ impl RateLimit {
         }
         let key = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
-        let keys: Vec<_> = costs.iter().map(|(policy, ..)| self.bucket_key(policy, &key)).collect();
         let mut limits = Vec::with_capacity(costs.len());
-        for ((policy, cost, reserve), key) in costs.into_iter().zip(&keys) {
+        for (policy, cost, reserve) in costs {
             let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
-            limits.push(Limit::new(policy, key).cost(cost).plan(plan).reserve(reserve));
+            limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
         }
         let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
         self.checker.check(&limits, lease, self.timeout, self.fail_open).await
@@ -338,19 +334,13 @@ impl RateLimit {
             let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
             Some(key_of_address(real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0))?.ip()))
         };
-        self.custom_key(head).or_else(client).ok_or_else(|| {
+        let key = self.custom_key(head).or_else(client).ok_or_else(|| {
             self.checker.report_misconfigured(
                 "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()",
             )
-        })
-    }
-
-    /// Returns the key by which the nodes know a request's bucket under one policy.
-    fn bucket_key<'a>(&self, policy: &str, key: &'a str) -> Cow<'a, str> {
-        let default_scope = (self.resets.is_some() && is_inline_rate(policy)).then_some(RESETS_SCOPE);
-        let scope = self.scope.as_deref().or(default_scope);
-        let key = scope.map_or(Cow::Borrowed(key), |scope| format!("{scope}:{key}").into());
-        if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]).into() } else { key }
+        })?;
+        let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
+        Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{WAIT_MAX, app, client, mock::DEAD_URL, options::panic_message, ping,
 
 #[test]
 fn second_layer_with_an_equal_rate_needs_a_scope() {
-    let onceward = client(&["127.0.0.2:1", "127.0.0.3:1"]);
+    let onceward = client(&[DEAD_URL]);
     let limit = |rate| RateLimit::new(&onceward, rate);
     let first = limit("5/15min");
     let _app = app(first.clone());
@@ -20,9 +20,7 @@ fn second_layer_with_an_equal_rate_needs_a_scope() {
         (limit("api").reserve("5/15m", |_| 1), true),
         (first.clone().key(|_| None), true),
         (RateLimit::new(&onceward.clone().with_deadline(WAIT_MAX), "5/15min"), true),
-        (RateLimit::new(&client(&["http://127.0.0.3:1", "127.0.0.2:1"]), "5/15min"), true),
         (first.clone(), false),
-        (first.clone().key(|_| None).resets([302]), false),
         (limit("5/15min").scope("login"), false),
         (limit("5/15min").scope(""), false),
         (limit("5/16min"), false),
@@ -36,54 +34,29 @@ fn second_layer_with_an_equal_rate_needs_a_scope() {
     }
 }
 
-fn login(onceward: &Onceward, policy: &str) -> RateLimit {
-    RateLimit::new(onceward, policy).key(|_| Some("ann".to_owned())).resets([200]).timeout(WAIT_MAX)
-}
-
-#[tokio::test]
-async fn a_login_clears_its_own_rates_and_its_stored_policies_but_no_rate_of_another_layer() {
-    let cluster = FakeCluster::start().await.unwrap();
-    let onceward = client(&[&cluster.url]);
-    onceward.put_policy("guesses", &json!({ "rate": "9/day" })).await.unwrap();
-    let login = app(login(&onceward, "5/15min").and("guesses"));
-    let codes =
-        app(RateLimit::new(&client(&[&cluster.url]), "5/15min").key(|_| Some("ann".to_owned())).timeout(WAIT_MAX));
-    let mut guesses = 0;
-    for _ in 0..20 {
-        guesses += u32::from(status(&codes, "ann").await == 200);
-        assert!(onceward.check("guesses", "ann").await.unwrap().allowed);
-        assert_eq!(status(&login, "ann").await, 200);
+#[test]
+fn a_rate_with_resets_needs_a_scope() {
+    let login = |policy| RateLimit::new(&client(&[DEAD_URL]), policy).key(|_| None).resets([302]);
+    assert!(panic_message(|| app(login("5/15min"))).is_some_and(|message| message.contains("add a scope")));
+    for layer in [login("5/15min").scope("login"), login("5/15min").scope(""), login("guesses")] {
+        assert_eq!(panic_message(|| app(layer)), None);
     }
-    assert_eq!(guesses, 5);
 }
 
 #[test]
-fn two_logins_from_one_function_are_refused_even_if_their_task_moves_to_another_thread() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let (built, has_built) = tokio::sync::oneshot::channel();
-    let (resume, resumed) = tokio::sync::oneshot::channel();
-    let set_up = runtime.spawn(async move {
-        let onceward = client(&["127.0.0.4:1"]);
-        let _first = app(login(&onceward, "5/15min"));
-        built.send(()).unwrap();
-        resumed.await.unwrap();
-        panic_message(|| app(login(&onceward, "5/15min")))
-    });
-    thread::scope(|scope| scope.spawn(|| runtime.block_on(has_built)).join().unwrap().unwrap());
-    resume.send(()).unwrap();
-    assert!(runtime.block_on(set_up).unwrap().is_some_and(|message| message.contains("scope")));
-}
-
-#[test]
-fn each_test_can_build_an_app_with_a_client_of_its_own() {
-    let tests: [fn(&Onceward) -> RateLimit; 5] = [
-        |onceward| login(onceward, "5/15min"),
-        |onceward| login(onceward, "5/15min"),
-        |onceward| RateLimit::new(onceward, "5/15min").key(|_| None).resets([302]),
-        |onceward| RateLimit::new(onceward, "5/15min"),
-        |onceward| RateLimit::new(onceward, "5/15min"),
-    ];
-    let _apps = tests.map(|layer| thread::spawn(move || app(layer(&client(&["127.0.0.5:1"])))).join().unwrap());
+fn no_refusal_suggests_a_scope_for_a_layer_with_a_stored_policy() {
+    let onceward = client(&[DEAD_URL]);
+    let limit = |rate| RateLimit::new(&onceward, rate);
+    let _app = app(limit("5/15min"));
+    for layer in [
+        limit("5/15min").and("monthly"),
+        limit("5/15min").slots("exports"),
+        limit("5/15min").reserve("monthly", |_| 1),
+        limit("6/15min").and("guesses").key(|_| None).resets([302]),
+    ] {
+        let message = panic_message(|| app(layer)).expect("the layer is refused");
+        assert!(message.contains("a layer of its own") && !message.contains("add a scope"), "{message}");
+    }
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ async fn resets_option_warns_once_if_a_matching_request_has_no_key() {
     let cluster = FakeCluster::start().await.unwrap();
     let onceward = client(&[&cluster.url]);
     for (key, resets, count) in [(Some("ann"), 200, 0), (None, 302, 0), (None, 200, 1)] {
-        let layer = RateLimit::new(&onceward, "9/hour").key(move |_| key.map(str::to_owned));
+        let layer = RateLimit::new(&onceward, "9/hour").scope("login").key(move |_| key.map(str::to_owned));
         let address = MockConnectInfo(SocketAddr::from(([192, 0, 2, 1], 1)));
         let app = app(layer.resets([resets]).timeout(WAIT_MAX)).layer(address);
         let (log, _guard) = CapturedLog::for_this_thread();
