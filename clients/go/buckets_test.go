@@ -1,7 +1,6 @@
 package onceward_test
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -23,54 +22,39 @@ func TestASecondLimiterWithAnEqualRateNeedsAScope(t *testing.T) {
 		{onceward.RateLimitOptions{Reserve: estimating("5/15m", 1)}, true},
 		{onceward.RateLimitOptions{Limits: []string{"5/15min"}, Scope: "login"}, false},
 		{onceward.RateLimitOptions{Limits: []string{"5/16min", "api"}}, false},
-		{onceward.RateLimitOptions{Limits: []string{"5/15min"}, Key: ann, Resets: []int{200}}, false},
 	} {
 		same(t, []any{index, story.isRefused}, index, strings.Contains(panicOf(func() { client.RateLimit(story.options) }), "Scope"))
 	}
 	same(t, []any{true}, strings.Contains(panicOf(func() { newAppWithTwoLimiters(newClient()) }), "Scope"))
 }
 
-func TestClientsForTheSameNodesShareTheirRates(t *testing.T) {
-	options := onceward.RateLimitOptions{Limits: []string{"6/15min"}}
-	clientOf("localhost:1", "localhost:2").RateLimit(options)
-	clientOf("localhost:3").RateLimit(options)
-	same(t, []any{true}, strings.Contains(panicOf(func() { clientOf("localhost:2", "http://localhost:1").RateLimit(options) }), "Scope"))
-}
-
-func TestTwoLoginsFromOneFunctionAreRefused(t *testing.T) {
-	for _, run := range []func(func()){directly, inGoroutine} {
-		for _, hasOwnClients := range []bool{false, true} {
-			same(t, []any{true}, strings.Contains(newAppWithTwoLogins(newName(), hasOwnClients, run), "Scope"))
-		}
-	}
-}
-
-func TestEachTestCanBuildAnAppWithAClientOfItsOwn(t *testing.T) {
-	node := newName()
-	for range 2 {
-		t.Run("from the app", func(*testing.T) { newLogin(clientOf(node)) })
-		t.Run("in the test", func(*testing.T) {
-			clientOf(node).RateLimit(onceward.RateLimitOptions{Limits: []string{"5/15min"}, Key: ann, Resets: []int{302}})
+func TestARateWithResetsNeedsAScope(t *testing.T) {
+	refusalOf := func(policy, scope string) string {
+		return panicOf(func() {
+			newClient().RateLimit(onceward.RateLimitOptions{Limits: []string{policy}, Scope: scope, Key: ann, Resets: []int{302}})
 		})
 	}
-	for range 2 {
-		t.Run("in a goroutine", func(t *testing.T) { same(t, []any{""}, startApp(node)) })
+	same(t, []any{true}, strings.Contains(refusalOf("5/15min", ""), "add a Scope"))
+	same(t, []any{"", ""}, refusalOf("5/15min", "login"), refusalOf("guesses", ""))
+}
+
+func TestNoRefusalSuggestsAScopeForALimiterWithAStoredPolicy(t *testing.T) {
+	client, rate := newClient(), []string{"5/15min"}
+	client.RateLimit(onceward.RateLimitOptions{Limits: rate})
+	for index, options := range []onceward.RateLimitOptions{
+		{Limits: []string{"5/15min", "monthly"}},
+		{Limits: rate, Slots: []string{"exports"}},
+		{Limits: rate, Reserve: estimating("monthly", 1)},
+		{Limits: []string{"6/15min", "guesses"}, Key: ann, Resets: []int{302}},
+	} {
+		refusal := panicOf(func() { client.RateLimit(options) })
+		same(t, []any{index, true, false}, index, strings.Contains(refusal, "a limiter of its own"), strings.Contains(refusal, "add a Scope"))
 	}
 }
 
-func TestALoginClearsItsOwnRatesAndItsStoredPoliciesButNoRateOfAnotherLimiter(t *testing.T) {
-	user, policy, guesses := newUser(), bucket(9), 0
-	options := onceward.RateLimitOptions{Limits: []string{"5/15min"}, Key: user, Timeout: 30 * time.Second}
-	codes := serve(t, newClient().RateLimit(options)(counting()))
-	options.Limits, options.Resets = []string{"5/15min", policy}, []int{200}
-	login := serve(t, newClient().RateLimit(options)(counting()))
-	for round := range 20 {
-		if strings.HasPrefix(told(post(codes, "")), "200") {
-			guesses++
-		}
-		same(t, []any{true, fmt.Sprint("200 ", round+1)}, must(newClient().Check(ctx, policy, user(nil))).Allowed, told(post(login, "")))
-	}
-	same(t, []any{5}, guesses)
+func TestASecondClientForTheSameNodesIsNeverRefused(t *testing.T) {
+	newClient().RateLimit(onceward.RateLimitOptions{Limits: []string{"5/15min"}})
+	newClient().RateLimit(onceward.RateLimitOptions{Limits: []string{"5/15min"}})
 }
 
 func TestAnAppCanBeBuiltAgainWithTheSameClient(t *testing.T) {
@@ -117,47 +101,4 @@ func newAppWithTwoLimiters(client *onceward.Client) http.Handler {
 	mux.Handle("/login", newLimitedApp(client, ann))
 	mux.Handle("/search", newLimitedApp(client, ann))
 	return mux
-}
-
-func newLogin(client *onceward.Client) {
-	client.RateLimit(onceward.RateLimitOptions{Limits: []string{"5/15min"}, Key: ann, Resets: []int{200}})
-}
-
-func directly(setUp func()) { setUp() }
-
-func inGoroutine(setUp func()) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		setUp()
-	}()
-	<-done
-}
-
-// refusalOf is panicOf without a frame in a test's file.
-func refusalOf(setUp func()) (refusal string) {
-	defer func() {
-		if cause := recover(); cause != nil {
-			refusal = fmt.Sprint(cause)
-		}
-	}()
-	setUp()
-	return ""
-}
-
-func newAppWithTwoLogins(node string, hasOwnClients bool, run func(setUp func())) (refusal string) {
-	client := clientOf(node)
-	inGoroutine(func() {
-		run(func() { newLogin(client) })
-		if hasOwnClients {
-			client = clientOf(node)
-		}
-		run(func() { refusal = refusalOf(func() { newLogin(client) }) })
-	})
-	return refusal
-}
-
-func startApp(node string) (refusal string) {
-	inGoroutine(func() { refusal = refusalOf(func() { newLogin(clientOf(node)) }) })
-	return refusal
 }

@@ -53,7 +53,7 @@ type Client struct {
 	// These have an element for each settlement or refund of unconfirmed items that is queued or running.
 	unconfirmedQueued, unconfirmedRunning chan struct{}
 	policies                              knownPolicies
-	rates                                 *rateClaims
+	rates                                 rateClaims
 	// rawRefused says whether a node or a proxy has recently refused the raw body of a response.
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
@@ -89,7 +89,6 @@ func New(config Config) (*Client, error) {
 		logger:    config.Logger,
 		mayTrace:  config.HTTPClient != nil,
 		policies:  knownPolicies{nodes.Cluster()},
-		rates:     &rateClaims{cluster: nodes.Cluster()},
 
 		unconfirmedQueued:  make(chan struct{}, unconfirmedQueuedMax),
 		unconfirmedRunning: make(chan struct{}, unconfirmedRunningMax),

@@ -18,18 +18,14 @@ import (
 // A key of more than keyBytesMax is replaced by its hash.
 const keyBytesMax = 512
 
-// resetsScope is the default scope of the inline rates of a limiter with Resets. It keeps a login from clearing the buckets
-// of a limiter without Resets, even in another process.
-const resetsScope = "resets"
-
 // RateLimit returns middleware that checks limits before a request reaches its handler. Responses get the RateLimit
-// headers, and a request over a limit gets 429. It panics if an option is wrong, or if another limiter for the same nodes has
-// an equal rate, neither has a Scope, and both or neither have Resets.
+// headers, and a request over a limit gets 429. It panics if an option is wrong, or if another limiter of this client has an
+// equal rate and neither has a Scope.
 func (c *Client) RateLimit(options RateLimitOptions) func(http.Handler) http.Handler {
 	l := &limiter{client: c}
 	l.RateLimitOptions, l.reserves = options.checked()
 	if names := slices.Concat(l.Limits, l.Slots, l.reserves); l.Scope == "" {
-		c.rates.claim(names, l.Resets != nil, originOfLimiter())
+		c.rates.claim(names, originOfLimiter())
 	} else if l.Key == nil && slices.ContainsFunc(names, isStoredPolicy) {
 		c.log().Warn("onceward: with Scope, the keys of a limit are no addresses, so no exempt address or range matches. "+
 			"Leave out Scope, and use a policy for each purpose", "scope", l.Scope)
@@ -51,7 +47,7 @@ type limiter struct {
 type admission struct {
 	*limiter
 	request *http.Request
-	// key is the request's key without a scope, and isOwnKey says whether the option Key has chosen it.
+	// key is that of all items, and isOwnKey says whether the option Key has chosen it.
 	key      string
 	isOwnKey bool
 	// charges is nil if there is nothing to settle or refund, and costs without the option Reserve.
@@ -155,7 +151,7 @@ func (a *admission) items() (items []item) {
 		plan = a.Plan(r)
 	}
 	add := func(policy string, cost int64) {
-		item := itemOf(policy, a.bucketKey(policy), cost, "")
+		item := itemOf(policy, a.key, cost, "")
 		if item.Policy != "" {
 			item.Plan = plan
 		}
@@ -190,20 +186,12 @@ func (a *admission) chooseKey() {
 			a.client.log().WarnContext(a.request.Context(), "onceward: a request has neither a Key nor an address, and all such requests share one bucket")
 		}
 	}
-}
-
-// bucketKey returns the key by which the nodes know the request's bucket under one policy.
-func (a *admission) bucketKey(policy string) string {
-	key := a.key
 	if a.Scope != "" {
-		key = a.Scope + ":" + key
-	} else if a.Resets != nil && isRate(policy) {
-		key = resetsScope + ":" + key
+		a.key = a.Scope + ":" + a.key
 	}
-	if len(key) > keyBytesMax || !utf8.ValidString(key) {
-		return digest([]byte(key))
+	if len(a.key) > keyBytesMax || !utf8.ValidString(a.key) {
+		a.key = digest([]byte(a.key))
 	}
-	return key
 }
 
 var errDeniedWithoutShard = errors.New("a policy denies while its shard is unavailable")
@@ -314,7 +302,7 @@ func (a *admission) reset() {
 		return
 	}
 	for _, policy := range a.Limits {
-		call := post(transport.Other, "/v1/limits/reset", "", itemOf(policy, a.bucketKey(policy), 0, "").bucket())
+		call := post(transport.Other, "/v1/limits/reset", "", itemOf(policy, a.key, 0, "").bucket())
 		if err := a.client.expect(ctx, call, a.Timeout, nil); err != nil {
 			a.client.log().WarnContext(ctx, "onceward: a limit was not reset", "policy", policy, "error", err)
 		}

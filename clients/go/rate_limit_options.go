@@ -22,8 +22,8 @@ type RateLimitOptions struct {
 	Cost func(*http.Request) int64
 	// When selects the requests that are limited. The default is all.
 	When func(*http.Request) bool
-	// Scope is a prefix for keys. Equal rates, keys and scopes share a bucket, even across apps. Only one limiter for the same
-	// nodes may have a given rate without a Scope. With Resets, the default for rates, but not for stored policies, is "resets".
+	// Scope is a prefix for keys, also under stored policies. Equal rates, keys and scopes share a bucket, even across apps.
+	// Only one limiter of a client may have a given rate without a Scope.
 	Scope string
 	// Refusal writes the body of a 429, and may add headers. The status, Retry-After and the RateLimit headers stay.
 	Refusal func(http.ResponseWriter, *http.Request, Decision)
@@ -42,6 +42,7 @@ type RateLimitOptions struct {
 	// Counts are the statuses that are charged. The default is all.
 	Counts []int
 	// Resets are the statuses that clear the key, as after a login. They need Key, and exclude Counts, Slots and Reserve.
+	// With a rate in Limits, they also need Scope.
 	Resets []int
 	// Lease is how long slots and estimates outlive a dead process. The default is 30 s.
 	Lease time.Duration
@@ -70,6 +71,8 @@ func (o RateLimitOptions) checked() (_ RateLimitOptions, reserves []string) {
 	require(o.Counts == nil || len(names) > len(o.Slots), "Counts needs Limits or Reserve, because a slot is freed with every status")
 	require(o.Resets == nil || (len(o.Resets) > 0 && areStatuses(o.Resets)), "Resets must have statuses, like 302")
 	require(o.Resets == nil || (o.Key != nil && !hasLease), "Resets needs a Key that names the user, and no Counts, Slots or Reserve")
+	require(o.Resets == nil || o.Scope != "" || !slices.ContainsFunc(names, isRate),
+		"Resets would also clear the buckets of other limits with an equal rate: %s", howToScope(names))
 	require(o.Lease == 0 || hasLease, "Lease needs Slots, Reserve or Counts")
 	o.Timeout, o.Lease = cmp.Or(o.Timeout, time.Second), cmp.Or(o.Lease, 30*time.Second)
 	require(o.Lease >= 100*time.Millisecond && o.Lease <= day, "Lease must be from 100 * time.Millisecond to 24 * time.Hour")

@@ -53,7 +53,7 @@ func inEcho(t *testing.T, log io.Writer, adapt func(func(http.Handler) http.Hand
 	client, user := newClient(t, log)
 	keyed := adapt(client.Idempotency(onceward.IdempotencyOptions{Account: user}))
 	counts := adapt(client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/day"}, Key: user, Counts: []int{401}, Timeout: 30 * time.Second}))
-	resets := adapt(client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/hour"}, Key: user, Resets: []int{200}, Timeout: 30 * time.Second}))
+	resets := adapt(client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/hour"}, Scope: "login", Key: user, Resets: []int{200}, Timeout: 30 * time.Second}))
 	app := echo.New()
 	app.Logger.SetOutput(io.Discard)
 	app.Use(middleware.Recover())
