@@ -91,7 +91,7 @@ test("the export has what the API's books say", { timeout: 280_000 }, async (t) 
   // No answer shows whether a lease that has expired is charged yet.
   await sleep(10_000);
 
-  const rules = { tokens: [(it) => it.tokens, COST], monthly: [(it) => Number(it.fate !== "refuses"), 1] };
+  const rules = { tokens: [(it) => it.tokens, COST], monthly: [() => 1, 1] };
   for (const [policy, rule] of Object.entries(rules)) {
     const exports = [...months.add(month())].map((period) => `onceward limit export ${policy} --period ${period} --json`);
     const lines = (await run(exports.join("\n"))).stdout.trim().split("\n").map((line) => JSON.parse(line));

@@ -265,7 +265,9 @@ fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) -> Resul
         return Ok(());
     }
     println!("{name}");
-    let script = format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\nkeep_errors\n{commands}{received}");
+    let dev = page.split("Start the cluster with `").nth(1).and_then(|rest| rest.split('`').next());
+    let dev = format!("exec {}", dev.unwrap_or("onceward dev"));
+    let script = format!("trap stop_servers EXIT\nstart_dev {dev:?}\nkeep_errors\n{commands}{received}");
     run(shell, &script, dir)
 }
 

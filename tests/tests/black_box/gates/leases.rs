@@ -282,7 +282,7 @@ async fn lease_of_a_timed_out_check_is_released(site: &mut GateCluster, number: 
     let watch = Watch::begin(&site.cluster.apis()).await;
     let paid = MeteredGate::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
     let (api, calls) = (&paid.gate.api, format!("unknown-{number}-calls"));
-    api.put_policy_until_in_force(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+    api.put_policy_until_in_force(&calls, crate::fixed(9)).await;
     let limits = json!([
         {"policy": calls, "key": "ann"},
         {"policy": paid.slots, "key": "ann"},
@@ -299,7 +299,8 @@ async fn lease_of_a_timed_out_check_is_released(site: &mut GateCluster, number: 
     followers.for_each(|node| site.cluster.node(node).resume());
     site.cluster.wait_serving("many").await;
     // The limit without a lease shows that the check was applied.
-    let applied = usage(api, &calls).await.and_then(|usage| same((status, usage["used"].as_u64()), (504, Some(2))));
+    let applied =
+        usage(api, &calls).await.and_then(|usage| same((status, usage["remaining"].as_u64()), (504, Some(7))));
     watch.judge(applied).await?;
     watch.judge(paid.settles(7).await).await
 }
