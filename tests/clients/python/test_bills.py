@@ -14,6 +14,8 @@ from typing import Any
 import httpx
 import pytest
 import sites
+from fastapi import Depends, FastAPI
+from fastapi.sse import EventSourceResponse
 from mock_node import decision, wait_until
 from sites import ASYNC, Layer, Wire
 from starlette.middleware import Middleware
@@ -21,7 +23,8 @@ from starlette.middleware.base import BaseHTTPMiddleware
 from starlette.requests import ClientDisconnect
 from werkzeug.serving import make_server
 
-from onceward_client import AsyncOnceward, Limit, Onceward, Unavailable, wsgi
+from onceward_client import AsyncOnceward, Limit, Onceward, Unavailable, asgi, wsgi
+from onceward_client.fastapi import Routes
 from onceward_client.testing import FakeCluster
 
 KEYED = {"idempotency-key": "k"}
@@ -317,6 +320,31 @@ def test_a_stream_that_fails_before_its_first_byte_costs_nothing(shop: Any, kind
             post(f"/?{query}")
         spent += cost
         assert shop.used("bill-tokens") == spent, query
+
+
+@pytest.mark.parametrize(("kind", "where"), [("asgi", ""), ("fastapi", ""), *WITH_HTTP_MIDDLEWARE])
+def test_fastapis_own_events_cost_nothing_if_they_fail_before_the_first(
+    kind: str, where: str, nodes: list[str], onceward: Onceward, account: str, ending: ExitStack
+) -> None:
+    app, client = FastAPI(), AsyncOnceward(nodes)
+    routes, options = Routes(client), {"key": lambda _: account, "timeout": 30, "reserve": {"bill-tokens": 4_000}}
+    routes.install(app)
+    if kind == "asgi":
+        app.add_middleware(asgi.RateLimit, client, **options)
+
+    @app.post("/", response_class=EventSourceResponse, dependencies=[] if kind == "asgi" else [Depends(routes.limit(**options))])
+    async def events(count: int, fails: bool) -> AsyncIterator[int]:
+        for event in range(count):
+            yield event
+        await asyncio.sleep(0.05)
+        if fails:
+            raise RuntimeError("the upstream has failed")
+
+    add_http_middleware(app, where)
+    post = sites.caller(kind, app, ending)
+    for query, spent in {"count=0&fails=1": 0, "count=0&fails=0": 4_000, "count=1&fails=1": 8_000}.items():
+        post(f"/?{query}")
+        assert onceward.usage("bill-tokens", account).used == spent, query
 
 
 def call_asgi(app: Any, send: Any, has_left: asyncio.Event, version: str = "2.3") -> None:

@@ -5,10 +5,13 @@ from typing import Any
 
 import pytest
 import sites
+from django.conf.urls.i18n import i18n_patterns
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpResponse
 from django.test import override_settings
 from django.urls import path
+from django.utils.decorators import method_decorator
+from django.views import View
 from fastapi import APIRouter, Depends, FastAPI
 from flask import Flask
 from flask.views import MethodView
@@ -112,74 +115,38 @@ def test_a_factory_makes_the_same_limiters_again(fake: Onceward, fake_async: Asy
 
 
 @pytest.mark.parametrize("kind", sites.MIDDLEWARE)
-def test_a_login_clears_no_limiter_without_resets_in_another_process(
-    kind: str, cluster: FakeCluster, fake: Onceward, ending: ExitStack
-) -> None:
-    cluster.limit("api", 100)
-    layers = [{"limit": ["2/day", "api"], "key": ann, "resets": [200]}]
-    app = sites.application(kind, {"nodes": ["http://fake"], "transport": cluster}, {"": layers}, lambda *_: (200, b""), ending)
-    log_in = sites.caller(kind, app, ending)
-    guesses = [(fake.check("2/day", "ann").allowed, log_in("/").status_code) for _ in range(3)]
-    assert guesses == [(True, 200), (True, 200), (False, 200)]
-    assert (fake.check("api", "ann").allowed, log_in("/").status_code, fake.usage("api", "ann").used) == (True, 200, 0)
+def test_middleware_with_a_rate_and_resets_needs_a_scope(site: Any) -> None:
+    login = {"key": ann, "resets": [200]}
+    with pytest.raises(ValueError, match=r"resets.*give this limit a scope"):
+        site(a=[login | {"limit": "2/day"}])
+    with pytest.raises(ValueError, match=r"resets.*move the rate into a limit of its own"):
+        site(a=[login | {"limit": ["2/day", "api"]}])
+    assert site(a=[login | {"limit": "1/day", "scope": "login"}, login | {"limit": "api"}])("/a", "/a") == [200, 200]
 
 
 @every_adapter
-def test_two_limiters_with_resets_are_refused(site: Any) -> None:
+@pytest.mark.parametrize("policy", [{"limit": ["4/h", "api"]}, {"slots": "jobs"}, {"reserve": {"tokens": 1}}], ids=str)
+def test_no_error_suggests_a_scope_for_a_stored_policy(site: Any, policy: Layer) -> None:
+    layers = [{"limit": "4/h"}, {"limit": "4/h"} | policy]
+    for ordered in layers, layers[::-1]:
+        with pytest.raises(ValueError, match=r"buckets: move the rate into a limit of its own.*one limit in both places"):
+            site(a=ordered)
+
+
+@of_routes
+def test_two_limiters_with_resets_on_one_route_are_refused(site: Any) -> None:
     with refused():
         site(a=[{"limit": "5/15min", "key": ann, "resets": [200]}] * 2)
 
 
-@pytest.fixture
-def url(account: str) -> str:
-    """The URL of a cluster that no other test names. Nothing calls it."""
-    return f"http://{account}.invalid"
+def test_a_second_client_of_the_same_nodes_is_never_refused() -> None:
+    _shop = wsgi.RateLimit(Flask("shop"), Onceward("http://fake"), "9/h")
+    _admin = wsgi.RateLimit(Flask("admin"), Onceward("http://fake"), "9/h")
 
 
-def test_two_clients_of_the_same_nodes_are_one_unless_they_are_fakes(url: str) -> None:
-    apps = [wsgi.RateLimit(Flask("shop"), Onceward(url), "9/h")]
-    with refused():
-        wsgi.RateLimit(Flask("admin"), Onceward(url), "9/h")
-    with refused(), override_settings(ONCEWARD={"nodes": [url]}, ONCEWARD_LIMITS=[{"limit": "9/h"}]):
-        django.RateLimit(lambda _: HttpResponse())
-    apps.append(wsgi.RateLimit(Flask("admin"), Onceward(f"{url}:1"), "9/h"))
-    apps.append(wsgi.RateLimit(Flask("shop"), Onceward(url, transport=FakeCluster()), "9/h"))
-    apps.append(wsgi.RateLimit(Flask("admin"), Onceward(url, transport=FakeCluster()), "9/h"))
-
-
-def protect(app: Flask, url: str) -> Flask:
-    app.wsgi_app = wsgi.RateLimit(app.wsgi_app, Onceward(url), "5/15min", key=ann, resets=[200], when=lambda _: False)
-    return app
-
-
-def test_a_helper_with_resets_is_refused_at_its_second_place(url: str) -> None:
-    _login = protect(Flask("login"), url)
-    with refused():
-        protect(Flask("otp"), url)
-
-
-def test_each_test_may_build_its_application_and_its_client_again(url: str) -> None:
-    def create_app() -> Flask:
-        return protect(Flask("app"), url)
-
-    protect(Flask("dropped"), url)
-    kept = protect(Flask("kept"), url)
-    kept.test_client().get("/")
-    _of_module = create_app()
-    _of_test = create_app()
-
-
-def test_two_routes_of_starlette_with_resets_from_one_helper_are_refused(fake_async: AsyncOnceward) -> None:
-    def guard() -> list[Middleware]:
-        return [Middleware(asgi.RateLimit, fake_async, "2/h", key=ann, resets=(200,))]
-
-    def statuses(*layers: list[Middleware]) -> list[int]:
-        routes = [Route(f"/{index}", lambda _: Response(), middleware=own) for index, own in enumerate(layers)]
-        return [TestClient(app).get(route.path).status_code for app in [Starlette(routes=routes)] for route in routes]
-
-    with refused():
-        statuses(guard(), guard())
-    assert statuses(both := guard(), both) == [200, 200]
+def test_the_middleware_of_a_starlette_route_needs_a_scope_for_resets(fake_async: AsyncOnceward) -> None:
+    with pytest.raises(ValueError, match=r"resets.*scope"):
+        Route("/", lambda _: Response(), middleware=[Middleware(asgi.RateLimit, fake_async, "2/h", key=ann, resets=[200])])
 
 
 def test_two_applications_of_one_client_are_refused(fake: Onceward) -> None:
@@ -188,18 +155,35 @@ def test_two_applications_of_one_client_are_refused(fake: Onceward) -> None:
         wsgi.RateLimit(Flask("admin"), fake, "9/h")
 
 
-def test_two_mounted_applications_are_refused(fake_async: AsyncOnceward) -> None:
-    app = FastAPI()
+def test_each_mounted_application_has_its_buckets_whatever_its_parameters_are(fake_async: AsyncOnceward) -> None:
+    app, versions = FastAPI(), FastAPI()
+    app.mount("/{tenant}", versions)
     for name in "ab":
-        app.mount(f"/{name}", Starlette(middleware=[Middleware(asgi.RateLimit, fake_async, "9/h")]))
-    assert TestClient(app).get("/a/").status_code == 404
-    with refused():
-        TestClient(app).get("/b/")
+        versions.mount(f"/{name}", Starlette(middleware=[Middleware(asgi.RateLimit, fake_async, "1/h")]))
+    http = TestClient(asgi.RateLimit(app, fake_async, "1/h", when=lambda _: False))
+    assert [http.get(url).status_code for url in ("/x/a/", "/x/b/", "/y/a/", "/y/b/")] == [404, 404, 429, 429]
 
 
-def test_one_layer_on_several_routes_of_starlette_stays_one(fake_async: AsyncOnceward) -> None:
-    layers = [Middleware(asgi.RateLimit, fake_async, "2/h")]
-    http = TestClient(Starlette(routes=[Route(f"/{name}", lambda _: Response(), middleware=layers) for name in "ab"]))
+def test_a_login_in_a_mounted_application_clears_only_its_own_layer(fake_async: AsyncOnceward) -> None:
+    app, mounted = FastAPI(), FastAPI()
+    app.mount("/", mounted)
+    mounted.get("/{name}")(lambda: "ok")
+    mounted.add_middleware(asgi.RateLimit, fake_async, "1/h", key=ann, when=lambda it: it.path == "/login", resets=[200])
+    mounted.add_middleware(asgi.RateLimit, fake_async, "1/h", key=ann, when=lambda it: it.path == "/code")
+    assert [TestClient(app).get(url).status_code for url in ("/code", "/login", "/login", "/code")] == [200, 200, 200, 429]
+
+
+def test_no_request_refuses_the_dependencies_of_a_mounted_application(fake_async: AsyncOnceward) -> None:
+    app, mounted, routes = FastAPI(), FastAPI(), Routes(fake_async)
+    app.mount("/", mounted)
+    routes.install(mounted)
+    mounted.get("/", dependencies=[Depends(routes.limit("2/h")), Depends(routes.limit("2/h"))])(lambda: "ok")
+    assert [TestClient(app).get("/").status_code for _ in range(2)] == [200, 429]
+
+
+def test_the_middleware_of_starlettes_routes_shares_its_buckets(fake_async: AsyncOnceward) -> None:
+    layers = {name: [Middleware(asgi.RateLimit, fake_async, "2/h", key=lambda _: "ann")] for name in "ab"}
+    http = TestClient(Starlette(routes=[Route(f"/{name}", lambda _: Response(), middleware=layers[name]) for name in "ab"]))
     assert [http.get(f"/{name}").status_code for name in "aba"] == [200, 200, 429]
 
 
@@ -212,29 +196,57 @@ def test_the_limits_of_a_router_and_of_its_route_are_refused_at_startup(fake_asy
         pass
 
 
-def test_two_methods_of_a_class_in_flask_need_one_limiter_or_scopes(fake: Onceward) -> None:
-    def statuses(reading: Any, writing: Any) -> list[int]:
-        app, view = Flask("app"), type("Items", (MethodView,), {"get": reading(lambda _: ""), "post": writing(lambda _: "")})
-        app.testing = True
-        app.add_url_rule("/", view_func=view.as_view("items"))
-        return [app.test_client().open("/", method=method).status_code for method in ("GET", "POST")]
+def test_each_method_of_a_class_in_flask_has_its_buckets(fake: Onceward) -> None:
+    class Items(MethodView):
+        decorators = (limit(fake, "4/h"),)
 
-    with refused():
-        statuses(limit(fake, "1/h"), limit(fake, "1/h"))
-    assert statuses(both := limit(fake, "1/h"), both) == [200, 429]
+        @limit(fake, "1/h")
+        def get(self) -> str:
+            return ""
+
+        @limit(fake, "1/h")
+        def post(self) -> str:
+            return ""
+
+    app = Flask("app")
+    app.add_url_rule("/", view_func=Items.as_view("items"))
+    answers = [app.test_client().open("/", method=method) for method in ("GET", "POST", "HEAD", "POST")]
+    assert [answer.status_code for answer in answers] == [200, 200, 429, 429]
+    assert not fake.check("4/h", "items:127.0.0.1").allowed
 
 
-@pytest.mark.parametrize(("names", "statuses"), [((None, None), [200, 500]), (("a", "b"), [200, 200])])
-def test_two_urls_of_a_django_view_need_names(cluster: FakeCluster, ending: ExitStack, names: Any, statuses: list[int]) -> None:
-    def view(_: object) -> HttpResponse:
+@pytest.fixture
+def django_statuses(cluster: FakeCluster, ending: ExitStack) -> Any:
+    ending.enter_context(override_settings(ONCEWARD={"nodes": ["http://fake"], "transport": cluster}))
+
+    def statuses(patterns: list[Any], *paths: str) -> list[int]:
+        urls = type("Urls", (), {"urlpatterns": patterns})
+        with override_settings(ROOT_URLCONF=urls, MIDDLEWARE=["django.middleware.locale.LocaleMiddleware"]):
+            post = sites.caller("django-view", WSGIHandler(), ending)
+            return [post(one).status_code for one in paths]
+
+    return statuses
+
+
+@pytest.mark.parametrize("names", [(None, None), ("a", "b")])
+def test_each_url_of_a_django_view_has_its_buckets_in_all_languages(django_statuses: Any, names: Any) -> None:
+    def view(_: object, **__: str) -> HttpResponse:
         return HttpResponse()
 
     def limited_for_each_request(request: Any) -> Any:
         return django.limit("1/h")(view)(request)
 
-    ending.enter_context(override_settings(ONCEWARD={"nodes": ["http://fake"], "transport": cluster}))
     first, second = django.limit("1/h")(view), django.limit("1/h")(view)
-    patterns = [path("a", first, name=names[0]), path("b", second, name=names[1]), path("c", limited_for_each_request)]
-    ending.enter_context(override_settings(ROOT_URLCONF=type("Urls", (), {"urlpatterns": patterns})))
-    post = sites.caller("django-view", WSGIHandler(), ending)
-    assert [post(f"/{name}").status_code for name in "abcc"] == [*statuses, 200, 429]
+    patterns = i18n_patterns(path("a/<item>", first, name=names[0]), path("b", second, name=names[1]))
+    patterns.append(path("c", limited_for_each_request))
+    assert django_statuses(patterns, "/de/a/1", "/de/b", "/c", "/fr/a/2", "/fr/b", "/c") == [200] * 3 + [429] * 3
+
+
+def test_no_request_refuses_the_decorators_of_a_django_method(django_statuses: Any) -> None:
+    class Items(View):
+        @method_decorator(django.limit("2/h"))
+        @method_decorator(django.limit("2/h"))
+        def post(self, _: object) -> HttpResponse:
+            return HttpResponse()
+
+    assert django_statuses([path("", Items.as_view())], "/", "/") == [200, 429]

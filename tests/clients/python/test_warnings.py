@@ -202,7 +202,7 @@ def test_requests_without_an_address_cause_one_warning(fake: Onceward, logged: L
 
 @pytest.mark.parametrize(("key", "status", "count"), [("ann", 200, 0), (None, 302, 0), (None, 200, 1)])
 def test_resets_warns_of_a_login_without_a_key(fake: Onceward, logged: Logged, key: str | None, status: int, count: int) -> None:
-    app = wsgi.RateLimit(ok, fake, "9/hour", key=lambda _: key, resets=[status])
+    app = wsgi.RateLimit(ok, fake, "9/hour", key=lambda _: key, resets=[status], scope="login")
     assert [post(app).status_code for _ in range(2)] == [200, 200]
     assert ["resets has cleared nothing" in warning for warning in logged()] == [True] * count
 

@@ -12,9 +12,8 @@ from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
-from ._middleware.asgi_startup import deferring_errors, fail_startup
-from ._middleware.buckets import Buckets, check_middleware
-from ._middleware.callers import variable_of_caller
+from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path
+from ._middleware.buckets import check_middleware, check_resets, limiters_inside
 from ._middleware.cors import layers
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
@@ -42,30 +41,22 @@ class RateLimit:
     ) -> None:
         self.app, self._onceward = app, checked(onceward)
         self._run = onceward._connections.run
-        self._options = {"limit": limit, **options}
-        self._limiter = Limiter.of(onceward._nodes, self._options, partial(_cors_of, app))
-        self._has_claimed = False
-        # Two of Starlette's `Middleware` objects with `resets` are two limiters, even if their options are equal.
-        self._declaration = variable_of_caller("starlette.routing", "kwargs") if self._limiter.resets else None
-        check_middleware(self._limiter, app)
+        self._limiter = Limiter.of(onceward._nodes, {"limit": limit, **options}, partial(_cors_of, app))
+        # No setup can refuse the layers of a mounted application, so each has a default scope of its own.
+        self._route = (mount := mount_path()) and f"{mount}{len(limiters_inside(self._limiter, app))}"
+        if not self._route:
+            check_resets(self._limiter)
+        if not is_in_request():
+            check_middleware(self._limiter, app)
         if self._limiter.has_leases:
             watch_responses(app)
-
-    def _claim_buckets(self, scope: Scope) -> None:
-        """Only a request shows which application this one is mounted in. Starlette makes an object for each route of a layer."""
-        app = scope.get("app")
-        if (root := scope.get("router") or getattr(app, "router", None)) is not None:
-            Buckets.of(root).claim(self._limiter, "", (id(app), id(self._declaration), self._options))
-        self._has_claimed = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._setup_error is not None:
             return await fail_startup(self._setup_error, scope, receive, send)
         if scope["type"] not in ("http", "websocket"):
             return await self.app(scope, receive, send)
-        if not self._has_claimed:
-            self._claim_buckets(scope)
-        verdict = await self._run(self._limiter.admit(request_of(scope), scope.get(ATTEMPT)))
+        verdict = await self._run(self._limiter.admit(request_of(scope), scope.get(ATTEMPT), self._route))
         if isinstance(verdict, Reply):
             return await (send_reply(send, verdict) if scope["type"] == "http" else _refuse(scope, receive, send, verdict))
         if verdict.cost is not None:

@@ -16,13 +16,13 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
-from django.urls import get_resolver
+from django.utils import translation
 from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
 from ._middleware.admission import ATTEMPT, note_exception, state_of
-from ._middleware.buckets import Buckets, call_site, claim_in_process, keep_apart, stacked
+from ._middleware.buckets import check_resets, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
@@ -87,7 +87,7 @@ class RateLimit(_Middleware):
         self._limiters = [Limiter.of(self._onceward._nodes, _adapted(self._onceward, limit), self._layer) for limit in limits]
         keep_apart(self._limiters)
         for limiter in self._limiters:
-            claim_in_process(limiter, "ONCEWARD_LIMITS")
+            check_resets(limiter)
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         # Each limit stands around those that follow it.
@@ -119,19 +119,23 @@ class Idempotency(_Middleware):
 def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
     """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
-    limiter, site = limiter_of(_client(is_async=False)), call_site()
-    claimed_routes: set[str] = set()
+    limiter = limiter_of(_client(is_async=False))
 
     def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
         match = getattr(head.raw, "resolver_match", None)
         route = f"{getattr(match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
-        if match is not None and route not in claimed_routes:
-            # Several URLs without a name may have the same view, which only a request shows.
-            Buckets.of(get_resolver(getattr(head.raw, "urlconf", None))).claim(limiter, route, site)
-            claimed_routes.add(route)
+        if match is not None and not match.url_name and match.tried:
+            route += _pattern_of(*match.tried[-1])
         return _limited(onceward, limiter_of(onceward), head, inner, route)
 
     return lambda view: stacked(limiter, _decorated(steps, view))
+
+
+@lru_cache(maxsize=1024)
+def _pattern_of(*urls: Any) -> str:
+    """A URL's pattern without translation. Otherwise each language of `i18n_patterns` would have buckets of its own."""
+    with translation.override(None):
+        return " " + "".join(str(url.pattern) for url in urls)
 
 
 def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:

@@ -20,7 +20,7 @@ from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
-from ._middleware.asgi_startup import deferring_errors, fail_startup
+from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets
 from ._middleware.fingerprint import BODY_IS_GONE
@@ -205,7 +205,8 @@ class _Hooked:
 
     @deferring_errors
     def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
-        _check_buckets(routes)
+        if not is_in_request():
+            _check_buckets(routes)
         self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -10,17 +10,16 @@ import io
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from functools import wraps
+from functools import partial, wraps
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from flask import Response, current_app, request, signals
-from flask.views import http_method_funcs
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
-from ._middleware.buckets import keep_apart, limiters_of, stacked
+from ._middleware.buckets import stacked
 from ._middleware.environ import checked, expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
@@ -46,16 +45,12 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
     run = checked(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
-    checked_endpoints: set[str] = set()
 
-    def around(view: Callable[[], Response]) -> Response:
+    def around(name: str, view: Callable[[], Response]) -> Response:
         environ = request.environ
-        if (endpoint := request.endpoint or "") not in checked_endpoints:
-            _check_methods(endpoint)
-            checked_endpoints.add(endpoint)
         if limiter.has_leases:
             expose_cost(environ)
-        verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), endpoint))
+        verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), _route(name)))
         if isinstance(verdict, Reply):
             return response_of(verdict)
         try:
@@ -79,14 +74,14 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
             run(verdict.end())
         return response
 
-    return lambda view: stacked(limiter, _decorator(around)(view))
+    return lambda view: stacked(limiter, _decorator(partial(around, getattr(view, "__name__", "")))(view))
 
 
-def _check_methods(endpoint: str) -> None:
-    """The methods of a class have the same endpoint, which their decorators don't know."""
-    view = current_app.view_functions.get(endpoint)
-    methods = [getattr(getattr(view, "view_class", None), name, None) for name in ("dispatch_request", *http_method_funcs)]
-    keep_apart((limiter for one in (view, *methods) for limiter in limiters_of(one)), endpoint)
+def _route(name: str) -> str:
+    """The default scope for the function with this name. The methods of a class have the same endpoint."""
+    endpoint = request.endpoint or ""
+    view_class = getattr(current_app.view_functions.get(endpoint), "view_class", None)
+    return f"{endpoint}.{name}" if view_class is not None and hasattr(view_class, name) else endpoint
 
 
 def idempotent(

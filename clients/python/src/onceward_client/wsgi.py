@@ -13,7 +13,7 @@ from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody
 from ._middleware.attempt import Attempt
-from ._middleware.buckets import check_middleware
+from ._middleware.buckets import check_middleware, check_resets
 from ._middleware.cors import Layer, layers
 from ._middleware.environ import VIEW_STATUS, checked, expose, expose_cost, request_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
@@ -42,6 +42,7 @@ class RateLimit:
         self.app = app
         self._run = checked(onceward)._connections.run
         self._limiter = Limiter.of(onceward._nodes, adapted({"limit": limit, **options}, blocking), _cors_layer(app))
+        check_resets(self._limiter)
         check_middleware(self._limiter, app)
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:

@@ -13,7 +13,7 @@ from .admission import ATTEMPT, COST, HANDLING
 from .asgi_messages import App, Message, Receive, Scope, Send
 from .callers import variable_of_caller
 from .cors import layers
-from .hang_ups import Stream
+from .hang_ups import Stream, wait_for_failure
 
 # The scope has the route's own response under this name, if middleware has turned that into a stream.
 _RESPONSE = "onceward.response"
@@ -116,8 +116,10 @@ class _Watched:
         stream: Stream | None = None
         lacks_body = False
 
-        def send_watched(message: Message) -> Awaitable[None]:
+        async def send_watched(message: Message) -> None:
             nonlocal stream, lacks_body
+            if has_cost and lacks_body:
+                await wait_for_failure(message)
             if message["type"] == "http.response.start":
                 response, lacks_body = response_of_caller(), True
                 stream = Stream(response) if has_cost else None
@@ -127,7 +129,7 @@ class _Watched:
             elif message.get("body") or not message.get("more_body"):
                 lacks_body = False
                 stream = stream if message.get("more_body") else None
-            return send(message)
+            await send(message)
 
         try:
             await self.app(scope, receive, send_watched)

@@ -15,7 +15,7 @@ from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_cleanup import Sequel, check_cleanup, response_of_caller
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
-from .hang_ups import Stream
+from .hang_ups import Stream, wait_for_failure
 from .idempotency import Keeper
 from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
@@ -66,6 +66,8 @@ async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, se
             if admission.lacks_cost:
                 stream = Stream(response_of_caller())
         elif kind in _BODIES:
+            if admission.is_open:
+                await wait_for_failure(message)
             is_last = admission.is_completed_by(message.get("body", b"")) or not message.get("more_body")
         elif kind == "websocket.close":
             is_last = True

@@ -1,4 +1,4 @@
-"""Stops the server if ASGI middleware is set up wrongly.
+"""Follows the setup of ASGI middleware, and stops the server if that is wrong.
 
 Starlette makes its middleware in the first call, which is that of the lifespan. To a server, an exception there only means that
 the application has no lifespan, so it would start and answer 500 to everything.
@@ -6,14 +6,40 @@ the application has no lifespan, so it would start and answer 500 to everything.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any, TypeVar, cast
 
 from .asgi_messages import Receive, Scope, Send
 from .callers import variable_of_caller
+from .cors import layers
 
 F = TypeVar("F", bound=Callable[..., None])
+
+
+def _first_call() -> Scope:
+    """The scope of the call in which Starlette is making its middleware. Otherwise it is empty."""
+    return variable_of_caller("starlette.applications", "scope") or {}
+
+
+def is_in_request() -> bool:
+    """Whether a request is making the middleware, as in a mounted application, which has no lifespan."""
+    return _first_call().get("type") in ("http", "websocket")
+
+
+def mount_path() -> str:
+    """Where the application that is making its middleware is mounted first, or "". Parameters stay as they are written."""
+    scope = _first_call()
+    return next(_mount_paths(scope.get("router"), scope.get("app")), "")
+
+
+def _mount_paths(parent: object, app: object) -> Iterator[str]:
+    for mount in getattr(parent, "routes", ()):
+        if hasattr(mount, "routes"):
+            path, inner = getattr(mount, "path", None) or getattr(mount, "host", ""), list(layers(getattr(mount, "app", mount)))
+            if any(layer is app for layer in inner):
+                yield f"{path}/"
+            yield from (path + rest for layer in inner for rest in _mount_paths(layer, app))
 
 
 def deferring_errors(init: F) -> F:
@@ -24,7 +50,7 @@ def deferring_errors(init: F) -> F:
         try:
             init(self, *arguments, **named)
         except Exception as error:
-            if (variable_of_caller("starlette.applications", "scope") or {}).get("type") != "lifespan":
+            if _first_call().get("type") != "lifespan":
                 raise
             self._setup_error = error
 

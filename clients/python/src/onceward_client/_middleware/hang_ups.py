@@ -66,8 +66,21 @@ class Stream:
                 await asyncio.to_thread(self._blocking.close)
         except Exception:
             log.exception("the clean-up of a stream has failed")
-        for _ in range(CLOSING_TURNS):
-            await asyncio.sleep(0)
+        await _pass_turns()
+
+
+async def _pass_turns() -> None:
+    for _ in range(CLOSING_TURNS):
+        await asyncio.sleep(0)
+
+
+async def wait_for_failure(message: Message) -> None:
+    """Delays the end of a stream, because FastAPI ends its server-sent events properly even if their generator has failed.
+
+    The failure cancels the response a few turns of the event loop later.
+    """
+    if message["type"] == "http.response.body" and not (message.get("body") or message.get("more_body")):
+        await _pass_turns()
 
 
 async def with_late_cancellation(chunks: AsyncGenerator[bytes, None], admission: Admission) -> AsyncIterator[bytes]:

@@ -100,7 +100,6 @@ class Limiter:
         self._policies, self._slots = limits_of(self.limit), limits_of(self.slots)
         #: Whether a request gets a `Cost`.
         self.has_leases = bool(self._slots or self.reserve or self.counts)
-        self.has_served = False
         self._check_policies()
         self._check_functions()
         self._check_options()
@@ -123,6 +122,7 @@ class Limiter:
         self._stored = [name for name in names if not is_rate(name)]
         #: The inline rates as they are written, by the names that tell their buckets apart.
         self.rates = {rate_name(name): name for name in names if is_rate(name)}
+        self.has_stored_policy = bool(self._stored)
         if self.plan is not None and not self._stored:
             raise ValueError("plan needs a stored policy, because a rate has no plans")
 
@@ -160,13 +160,9 @@ class Limiter:
             if not self.has_leases:
                 raise ValueError("lease needs slots, reserve or counts")
 
-    def scope_of_rates(self, route: str) -> str:
-        """By default, a limiter with `resets` has buckets apart from all those without it, also in other processes."""
-        return self.scope if self.scope is not None else route or ("resets" if self.resets else "")
-
     def admit(self, request: Request, attempt: Attempt | None, route: str = "") -> Steps[Admission | Reply]:
         """An admission must be ended. A refusal frees the key of `attempt`. `route` is the default scope of rates."""
-        admission, self.has_served = Admission(), True
+        admission = Admission()
         if self.has_leases:
             cost = state_of(request).setdefault(COST, Cost())
             cost._policies.update(self.reserve)
@@ -206,7 +202,7 @@ class Limiter:
                 self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
-        key_of_rates = _bucket(self.scope_of_rates(route), name) if self.rates else key
+        key_of_rates = _bucket(route, name) if route and self.scope is None else key
         plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
         limits = []
         for policy, amount, reserve in costs:
