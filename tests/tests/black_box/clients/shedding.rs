@@ -35,8 +35,6 @@ use crate::scripts::{GO, JAVASCRIPT, PYTHON};
 
 const ADMIN_TOKEN: &str = "secret-of-admin-0123456789";
 const SERVICE_TOKEN: &str = "secret-of-service-0123456789";
-/// With threads, the calls of one process can share batches.
-
 /// An application pays in rounds until nginx has shed a call to each of these paths.
 const PATHS: [&str; 3] = ["/v1/idempotency/begin", "/v1/idempotency/complete", "/v1/idempotency-batch"];
 /// The new accounts of a round, and the payments of each. All are sent at once.
