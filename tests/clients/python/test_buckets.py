@@ -9,7 +9,7 @@ from django.conf.urls.i18n import i18n_patterns
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpResponse
 from django.test import override_settings
-from django.urls import path
+from django.urls import include, path
 from django.utils.decorators import method_decorator
 from django.views import View
 from fastapi import APIRouter, Depends, FastAPI
@@ -250,3 +250,91 @@ def test_no_request_refuses_the_decorators_of_a_django_method(django_statuses: A
             return HttpResponse()
 
     assert django_statuses([path("", Items.as_view())], "/", "/") == [200, 429]
+
+
+def in_function(app: Any) -> Any:
+    async def wrapper(scope: Any, receive: Any, send: Any) -> None:
+        await app(scope, receive, send)
+
+    return wrapper
+
+
+def mount_in_router(app: FastAPI, prefix: str, inner: FastAPI) -> None:
+    router = APIRouter()
+    router.mount("/", inner)
+    app.include_router(router, prefix=prefix)
+
+
+MOUNTS = {
+    "mount": lambda app, prefix, inner: app.mount(prefix, inner),
+    "function": lambda app, prefix, inner: app.mount(prefix, in_function(inner)),
+    "router": mount_in_router,
+}
+PLACES = MOUNTS | {"include": lambda app, prefix, inner: app.include_router(inner.router, prefix=prefix)}
+# Only the customer's login succeeds. It clears its own count, and no parameter gives the staff's login another bucket.
+LOGINS = ["/staff/x/login", "/customers/login", "/customers/login", "/staff/y/login"]
+APART = [401, 200, 200, 429]
+
+
+def fastapi_logins(place: str, make: Any, app: FastAPI, resets: Any) -> list[int]:
+    PLACES[place](app, "/customers", make(200, [200]))
+    PLACES[place](app, "/staff/{team}", make(401, resets))
+    with TestClient(app) as http:
+        return [http.post(url).status_code for url in LOGINS]
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("resets", [None, [200]], ids=str)
+def test_the_logins_of_a_fastapi_factory_are_apart(fake_async: AsyncOnceward, place: str, resets: Any) -> None:
+    app, routes = FastAPI(), Routes(fake_async)
+    routes.install(app)
+
+    def make(status: int, resets: Any) -> FastAPI:
+        inner = FastAPI()
+        routes.install(inner)
+        inner.post("/login", dependencies=[Depends(routes.limit("1/h", key=ann, resets=resets))])(lambda: Response(None, status))
+        return inner
+
+    assert fastapi_logins(place, make, app, resets) == APART
+
+
+@pytest.mark.parametrize("place", MOUNTS)
+def test_the_middleware_of_any_mount_resets_without_a_scope(fake_async: AsyncOnceward, place: str) -> None:
+    def make(status: int, resets: Any) -> FastAPI:
+        inner = FastAPI()
+        inner.add_middleware(asgi.RateLimit, fake_async, "1/h", key=ann, resets=resets)
+        inner.post("/login")(lambda: Response(None, status))
+        return inner
+
+    assert fastapi_logins(place, make, FastAPI(), [200]) == APART
+
+
+@pytest.mark.parametrize("resets", [None, [200]], ids=str)
+def test_django_logins_with_the_same_name_are_apart(django_statuses: Any, resets: Any) -> None:
+    def make(status: int, resets: Any) -> Any:
+        class Login(View):
+            def post(self, *_: object, **__: str) -> HttpResponse:
+                return HttpResponse(status=status)
+
+        return include([path("login", django.limit("1/h", key=ann, resets=resets)(Login.as_view()), name="login")])
+
+    assert django_statuses([path("customers/", make(200, [200])), path("staff/<team>/", make(401, resets))], *LOGINS) == APART
+
+
+@pytest.mark.parametrize("framework", ["flask", "fastapi", "django"])
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(("scope", "resets", "is_refused"), [(None, [200], True), ("", [200], False), (None, None, False)])
+def test_a_route_with_an_empty_scope_resets_no_middleware_without_one(
+    fake: Onceward, fake_async: AsyncOnceward, framework: str, order: int, scope: Any, resets: Any, is_refused: bool
+) -> None:
+    around, own = {"limit": "5/15min", "key": ann, "scope": scope}, {"limit": "5/15m", "key": ann, "scope": "", "resets": resets}
+    steps = {
+        "flask": [lambda: wsgi.RateLimit(None, fake, **around), lambda: limit(fake, **own)],
+        "fastapi": [lambda: asgi.RateLimit(None, fake_async, **around), lambda: Routes(fake_async).limit(**own)],
+        "django": [lambda: django.RateLimit(in_function(None)), lambda: django.limit(**own)],
+    }[framework][::order]
+    with override_settings(ONCEWARD={"nodes": ["http://fake"]}, ONCEWARD_LIMITS=[around]):
+        steps[0]()
+        steps[0]()
+        with refused() if is_refused else ExitStack():
+            steps[1]()

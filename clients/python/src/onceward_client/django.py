@@ -22,7 +22,7 @@ from django.utils.module_loading import import_string
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
 from ._middleware.admission import ATTEMPT, note_exception, state_of
-from ._middleware.buckets import check_resets, keep_apart, stacked
+from ._middleware.buckets import buckets_of, check_resets, check_route, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
@@ -88,6 +88,8 @@ class RateLimit(_Middleware):
         keep_apart(self._limiters)
         for limiter in self._limiters:
             check_resets(limiter)
+            # The decorators are checked with the blocking client in both modes.
+            buckets_of(_client(is_async=False)._nodes).claim(limiter, "", "the settings")
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         # Each limit stands around those that follow it.
@@ -120,11 +122,13 @@ def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> C
     """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
     limiter = limiter_of(_client(is_async=False))
+    check_route(limiter)
 
     def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
         match = getattr(head.raw, "resolver_match", None)
         route = f"{getattr(match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
-        if match is not None and not match.url_name and match.tried:
+        # Two URLs may have the same name, and one login must not clear the other.
+        if match is not None and (limiter.resets or not match.url_name) and match.tried:
             route += _pattern_of(*match.tried[-1])
         return _limited(onceward, limiter_of(onceward), head, inner, route)
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from contextlib import AsyncExitStack
 from typing import Any
 
-from fastapi import FastAPI, Request, Response, params, routing
+from fastapi import FastAPI, Request, Response, params
 from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect
 
@@ -20,9 +20,9 @@ from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
 from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
-from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request
+from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path, with_included
 from ._middleware.attempt import Attempt
-from ._middleware.buckets import Buckets
+from ._middleware.buckets import Buckets, check_route
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Keeper
@@ -65,9 +65,13 @@ class Routes:
         """
         options, dependencies = _resolved({"limit": limit, **options})
         limiter = Limiter.of(self._onceward._nodes, options)
+        check_route(limiter)
 
         async def depend(hooks: _Hooks, scope: Scope) -> Any:
             route = _scope_of(scope["endpoint"], scope.get("route"))
+            # The routes of a factory differ only in their prefixes, and one login must not clear the other.
+            if limiter.resets:
+                route += f" {hooks.mount}{_path_with_prefixes(scope)}"
             verdict = await self._run(limiter.admit(request_of(scope), scope.get(ATTEMPT), route))
             if isinstance(verdict, Reply):
                 raise _Answered(verdict)
@@ -131,10 +135,15 @@ def _scope_of(endpoint: Any, route: object) -> str:
     return f"{endpoint.__module__}.{getattr(endpoint, '__name__', '')} {getattr(route, 'path', '')}"
 
 
+def _path_with_prefixes(scope: Scope) -> str:
+    """The route's pattern in its application. A FastAPI without contexts puts the prefixes into a copy of the route."""
+    route, context = scope.get("route"), scope.get("fastapi", {}).get("effective_route_context")
+    return getattr(context if context is not None and context.original_route is route else route, "path", "")
+
+
 def _check_buckets(routes: Sequence[Any]) -> None:
     buckets = Buckets()
-    # A FastAPI without this function copies the routes of an included router.
-    for route in getattr(routing, "iter_route_contexts", iter)(routes):
+    for route in with_included(routes):
         for limiter in _limiters_of(getattr(route, "dependant", None)):
             buckets.claim(limiter, _scope_of(route.endpoint, route), limiter)
 
@@ -160,8 +169,8 @@ class _Hooks:
 
     request: Request
 
-    def __init__(self, receive: Receive, send: Send) -> None:
-        self.next_receive, self.next_send = receive, send
+    def __init__(self, receive: Receive, send: Send, mount: str) -> None:
+        self.next_receive, self.next_send, self.mount = receive, send, mount
         #: It is unwound when the application has returned.
         self.stack = AsyncExitStack()
         #: The values of the dependencies in the options.
@@ -208,6 +217,7 @@ class _Hooked:
         if not is_in_request():
             _check_buckets(routes)
         self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
+        self._mount = mount_path().removesuffix("/")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._setup_error is not None:
@@ -222,7 +232,7 @@ class _Hooked:
             await self._handle(scope, receive, send)
 
     async def _handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        hooks = scope[_HOOKS] = _Hooks(receive, send)
+        hooks = scope[_HOOKS] = _Hooks(receive, send, self._mount)
         own_state(scope)
         if self._with_receipts:
             pass_queue_with_connections()

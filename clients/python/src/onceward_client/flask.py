@@ -19,7 +19,7 @@ from flask import Response, current_app, request, signals
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
-from ._middleware.buckets import stacked
+from ._middleware.buckets import check_route, stacked
 from ._middleware.environ import checked, expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
@@ -45,6 +45,7 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
     run = checked(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
+    check_route(limiter)
 
     def around(name: str, view: Callable[[], Response]) -> Response:
         environ = request.environ

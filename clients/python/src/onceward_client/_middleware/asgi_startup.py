@@ -6,7 +6,8 @@ the application has no lifespan, so it would start and answer 500 to everything.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterable, Iterator
 from functools import wraps
 from typing import Any, TypeVar, cast
 
@@ -30,11 +31,17 @@ def is_in_request() -> bool:
 def mount_path() -> str:
     """Where the application that is making its middleware is mounted first, or "". Parameters stay as they are written."""
     scope = _first_call()
-    return next(_mount_paths(scope.get("router"), scope.get("app")), "")
+    # A function hides the application inside it, but it is the endpoint of its mount.
+    return next((path for name in ("app", "endpoint") for path in _mount_paths(scope.get("router"), scope.get(name))), "")
+
+
+def with_included(routes: Iterable[Any]) -> Iterable[Any]:
+    """The routes and those of included routers, with their prefixes. A FastAPI without this function copies them."""
+    return getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", iter)(routes)
 
 
 def _mount_paths(parent: object, app: object) -> Iterator[str]:
-    for mount in getattr(parent, "routes", ()):
+    for mount in with_included(getattr(parent, "routes", ())):
         if hasattr(mount, "routes"):
             path, inner = getattr(mount, "path", None) or getattr(mount, "host", ""), list(layers(getattr(mount, "app", mount)))
             if any(layer is app for layer in inner):

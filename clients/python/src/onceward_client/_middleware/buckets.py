@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from .cors import layers
 
 if TYPE_CHECKING:
+    from .._nodes import Nodes
     from .rate_limit import Limiter
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -70,7 +71,18 @@ def limiters_inside(limiter: Limiter, app: object) -> list[Limiter]:
 def check_middleware(limiter: Limiter, app: object) -> None:
     """Checks the limiter of middleware against those further inside, and those of its client that other code has made."""
     keep_apart([limiter, *limiters_inside(limiter, app)])
-    vars(limiter.nodes).setdefault("_onceward_buckets", Buckets()).claim(limiter, "", _call_site())
+    buckets_of(limiter.nodes).claim(limiter, "", _call_site())
+
+
+def check_route(limiter: Limiter) -> None:
+    """Checks the limiter of a route. With an empty scope, it would reset the middleware of its client that has no scope."""
+    if limiter.resets and limiter.scope == "":
+        buckets_of(limiter.nodes).claim(limiter, "", "a route")
+
+
+def buckets_of(nodes: Nodes) -> Buckets:
+    buckets: Buckets = vars(nodes).setdefault("_onceward_buckets", Buckets())
+    return buckets
 
 
 def _limiters_of(view: object) -> tuple[Limiter, ...]:
