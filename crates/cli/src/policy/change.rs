@@ -157,12 +157,13 @@ impl PolicyChange {
             policy.remove("keep_periods");
         }
         // An overage or credits can't be invoiced without periods, so they bring their default.
-        let mut limits = self.plans.iter().chain(&self.overrides);
-        if policy.get("keep_periods").is_some_and(|periods| periods == 0)
-            && (self.overage.is_some()
-                || self.notify_below.is_some()
-                || limits.any(|(_, limit)| limit.get("overage").is_some()))
-        {
+        let is_prepaid = |rate: Option<&str>| rate.is_some_and(|rate| rate.starts_with("0/"));
+        let mut limits = self.plans.iter().chain(&self.overrides).map(|(_, limit)| limit);
+        let is_billed = self.overage.is_some()
+            || self.notify_below.is_some()
+            || is_prepaid(self.rate.as_deref())
+            || limits.any(|limit| limit.get("overage").is_some() || is_prepaid(limit["rate"].as_str()));
+        if is_billed && policy.get("keep_periods").is_some_and(|periods| periods == 0) {
             policy.remove("keep_periods");
         }
         if self.has_limit() {

@@ -280,15 +280,17 @@ impl KeyPlaceholder {
 
     /// Returns whether the name of the header, query parameter or cookie suggests that it carries a secret.
     pub(super) fn is_secret(&self) -> bool {
-        const ENDINGS: [&str; 10] =
-            ["authorization", "cookie", "key", "password", "secret", "sessid", "session", "sessionid", ".sid", "token"];
-        let name = match &self.part {
-            KeyPart::Header(name) | KeyPart::Query(name) | KeyPart::Cookie(name) => name.to_lowercase(),
-            // There, `key` alone usually names an object.
-            KeyPart::Body(name) | KeyPart::Path(name) if name != "key" => name.to_lowercase(),
+        const ENDINGS: &str = "apikey authorization cookie jwt password secret sessid session sessionid token";
+        let (name, is_key_secret) = match &self.part {
+            KeyPart::Header(name) | KeyPart::Query(name) | KeyPart::Cookie(name) => (name, true),
+            // There, a key usually names an object or a project.
+            KeyPart::Body(name) | KeyPart::Path(name) => (name, false),
             _ => return false,
         };
-        !name.contains("idempotency") && ENDINGS.iter().any(|ending| name.ends_with(ending))
+        let name = name.to_lowercase().replace(['-', '_'], "");
+        ENDINGS.split(' ').any(|ending| name.ends_with(ending))
+            || name.rsplit('.').next() == Some("sid")
+            || (is_key_secret && name.ends_with("key") && !name.ends_with("idempotencykey"))
     }
 
     pub(super) fn is_hashed(&self) -> bool {

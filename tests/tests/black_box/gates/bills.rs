@@ -21,7 +21,7 @@ fn all(site: &GateCluster) -> Vec<Case<'_>> {
         only_calls_that_ran_cost_a_plain_quota,
         failure_without_usage_costs_nothing,
         long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum,
-        late_estimate_neither_refuses_a_call_nor_raises_its_bill,
+        late_estimate_neither_refuses_a_call_nor_changes_its_bill,
         background_call_is_refused_at_any_length,
         quota_keeps_thirteen_months_and_never_fewer_by_omission,
         retry_id_counts_only_under_a_quota,
@@ -107,12 +107,12 @@ async fn long_prompt_is_streamed_and_reserves_its_estimate_or_the_maximum(site: 
     assert_eq!(bill(&gate).await, 14);
 }
 
-async fn late_estimate_neither_refuses_a_call_nor_raises_its_bill(site: &GateCluster) {
+async fn late_estimate_neither_refuses_a_call_nor_changes_its_bill(site: &GateCluster) {
     let gate = billed_gate(site, "late", by_usage(), json!({"read_on_ms": 0})).await;
     gate.upstream.hold("/call");
-    for (allowance, reserved, total) in [("1000000/month", 128_000, 50), ("100000/month", 4000, 100)] {
+    for (allowance, reserved, total) in [("1000000/month", 128_000, 9000), ("100000/month", 4000, 18_000)] {
         gate.api.put_policy_until_in_force("late", quota(allowance)).await;
-        let client = gate.open(1, "POST /call", &[], &long_prompt("", r#", "max_tokens": 50"#)).await;
+        let client = gate.open(1, "POST /call", &[], &long_prompt("", r#", "max_tokens": 9000"#)).await;
         let _api = gate.upstream.held().await;
         assert_eq!(usage(&gate).await["reserved"], reserved);
         gate.upstream.answer("/other", response(200, &[], &used(0)));
@@ -149,7 +149,15 @@ async fn quota_keeps_thirteen_months_and_never_fewer_by_omission(site: &GateClus
         assert_eq!((&stored["keep_periods"], &stored["timeout_ms"]), (&json!(kept), &json!(2000)), "{rate}");
         assert_eq!(api.put_policy("kept", stored).await.json()["keep_periods"], kept);
     }
-    for (change, kept) in [("5/day", 397), ("--keep-periods=0", 0), ("6/day", 0), ("--overage=5", 397)] {
+    for (change, kept) in [
+        ("5/day", 397),
+        ("--keep-periods=0", 0),
+        ("6/day", 0),
+        ("--plan=free=0/day", 397),
+        ("--remove-plan=free", 397),
+        ("--keep-periods=0", 0),
+        ("--overage=5", 397),
+    ] {
         assert_eq!(command(&site.cluster, 1, &["policy", "set", "kept", change]).0, 0);
         assert_eq!(api.get("/v1/policies/kept").await.json()["keep_periods"], kept, "{change}");
     }

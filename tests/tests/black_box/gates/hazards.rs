@@ -47,6 +47,8 @@ async fn harmful_gate_is_refused(site: &GateCluster) {
         (json!({"account": "{header.x-api-key}", "routes": [route]}), "{header.x-api-key|hash}"),
         (json!({"routes": [limited_by_part("/a", "many", "{cookie.sessionid}")]}), "{cookie.sessionid|hash}"),
         (json!({"routes": [limited_by_part("/a", "many", "{body.refresh_token}")]}), "{body.refresh_token|hash}"),
+        (json!({"routes": [limited_by_part("/a", "many", "{cookie.session_id}")]}), "{cookie.session_id|hash}"),
+        (json!({"routes": [limited_by_part("/a", "many", "{cookie.sid}")]}), "{cookie.sid|hash}"),
         (json!({"key_header": "X-Key", "routes": [route]}), "protects no request"),
         (json!({"routes": [exempt("/**"), route]}), "never counts"),
         (json!({"routes": [keyed("/a"), route]}), "give that one methods"),
@@ -87,6 +89,7 @@ async fn harmful_pair_is_refused_whichever_is_written_last(site: &GateCluster) {
     let (api, sound) = (site.cluster.api(1), json!({"rate": "5/h"}));
     for (at, (options, key, words)) in [
         (json!({"ban_ms": 900_000}), "{body.user}", "lets a stranger ban"),
+        (json!({"ban_ms": 900_000}), "{body.project_key|hash}", "lets a stranger ban"),
         (json!({"overrides": {"sk-ann": "deny"}}), "{account}", "onceward gate account"),
         (json!({"overrides": {"2001:db8::/64": "deny"}}), "{client}", "is 2001:db8::"),
         (json!({"overrides": {"ann:2001:db8::/64": "deny"}}), "{query.user}:{client}", "is ann:2001%3Adb8%3A%3A"),

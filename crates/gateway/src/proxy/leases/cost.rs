@@ -133,10 +133,10 @@ impl CallProgress {
             }
             Some(source) => (self.body.total_cost(source), self.body.unreported_tokens(), self.is_complete),
         };
-        // A streamed request may have reserved the maximum, only because its own estimate came late.
+        // A streamed request may have reserved `max` or `cost`, only because its own estimate came late.
         let estimate = match (&self.request, options.estimate_from_body()) {
             (Some(request), Some(rule)) if estimate == rule.max || estimate == limit.cost => {
-                rule.in_fields(&request.found).unwrap_or(limit.cost).min(estimate)
+                rule.in_fields(&request.found).unwrap_or(limit.cost)
             }
             _ => estimate,
         };
