@@ -31,7 +31,7 @@ impl GateSpec {
             warnings.extend(of_openai.filter(|_| is_silent).map(|number| {
                 format!(
                     "routes[{at}].limits[{number}] lacks background: a call with \"background\": true reports no usage, \
-                     and pays only cost; write the gate again to refuse such calls"
+                     and pays only cost; set it to false to refuse such calls, or to true to allow them"
                 )
             }));
             if route.idempotency.as_ref().is_some_and(|keyed| !keyed.frees.contains(&429)) {

@@ -208,8 +208,8 @@ impl ReleaseFixture {
 fn assert_contains(found: &Value, expected: &Value, place: &str) {
     match (found, expected) {
         (_, Value::Object(fields)) => {
-            // The detail text of a refusal is for people, and may change.
-            let is_prose = |name: &str| name == "detail" && expected["code"] == "rate_limited";
+            // A gate's warnings and the detail text of a refusal are not stored. They are for people, and may change.
+            let is_prose = |name: &str| name == "warnings" || (name == "detail" && expected["code"] == "rate_limited");
             for (name, value) in
                 fields.iter().filter(|(name, _)| !COUNTDOWNS.contains(&name.as_str()) && !is_prose(name))
             {
