@@ -105,7 +105,7 @@ async fn only_a_safe_request_is_retried_if_an_idle_connection_closes(site: &Gate
 /// Regression test for aspnet/KestrelHttpServer#1076.
 async fn cookie_is_read_even_next_to_a_non_ascii_cookie(site: &GateCluster) {
     site.policy("cookies", fixed(1)).await;
-    let gate = site.gate("cookies", json!({"routes": [limited_by_part("/", "cookies", "{cookie.sid}")]})).await;
+    let gate = site.gate("cookies", json!({"routes": [limited_by_part("/", "cookies", "{cookie.sid|hash}")]})).await;
     for (cookie, status) in [("cookie: sid=a", 200), ("cookie: name=æ; sid=a", 429), ("cookie: name=æ; sid=b", 200)] {
         assert_eq!(gate.send("GET /", &[cookie], "").await.status(), status, "{cookie}");
     }
