@@ -132,8 +132,16 @@ class Shop:
                 status, body = 500, None
         else:
             status, body = self.loop.run_until_complete(self.post(kind, self.ref, is_keyed))
-        assert self.engine.pool.checkedout() + self._async.pool.checkedout() == 0 or status == 500
+        assert status == 500 or self.loop.run_until_complete(self._are_connections_returned())
         return status, body, self.rows(self.ref)
+
+    async def _are_connections_returned(self):
+        """The sweep of old receipts borrows a connection for a moment, so only one that stays out has leaked."""
+        for _ in range(500):
+            if self.engine.pool.checkedout() + self._async.pool.checkedout() == 0:
+                return True
+            await asyncio.sleep(0.01)
+        return False
 
     async def post(self, kind, ref, is_keyed):
         try:
