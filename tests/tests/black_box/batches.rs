@@ -145,7 +145,7 @@ async fn batches_through_all_nodes_admit_exactly_the_limit_and_are_answered_from
 async fn a_frozen_leader_delays_only_its_own_batch_lines_and_a_killed_one_drops_none() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("strict", fixed(1_000)).await.expect_status(201);
-    cluster.api(1).put_policy("usual", json!({ "rate": "1000/min" })).await.expect_status(201);
+    cluster.api(1).put_policy("usual", json!({ "rate": "1000/min", "timeout_ms": 250 })).await.expect_status(201);
     let keys = cluster.key_on_every_shard("strict");
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     until_undisturbed("the other lines arrive first", async |_| {
