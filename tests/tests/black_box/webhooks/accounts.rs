@@ -39,7 +39,8 @@ pub fn with_gates() -> Builder {
 pub async fn put_gate(api: &ApiClient, upstream: &Receiver) {
     let headers = vec![("onceward-event".to_owned(), "paid".to_owned())];
     upstream.behave("/pay", Behaviour::AnswerWith { status: 200, headers, body: br#"{"paid":true}"#.to_vec() });
-    let route = json!({"path": "/pay", "idempotency": {"on_lease_expiry": "hold", "events": ["paid"]}});
+    let idempotency = json!({"required": true, "on_lease_expiry": "hold", "events": ["paid"]});
+    let route = json!({"path": "/pay", "methods": ["POST"], "idempotency": idempotency});
     let gate = json!({"upstream": upstream.url(""), "account": "{header.x-user}", "routes": [route]});
     api.try_json("PUT", "/v1/gates/shop", &gate).await.unwrap().expect_status(201);
 }
