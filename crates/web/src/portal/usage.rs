@@ -1,8 +1,8 @@
 //! Decides which limits a customer may see in the portal, and under which key.
 //!
 //! Many limits are defences, such as one on failed logins, and even their names are confidential. So a customer sees
-//! only the limits that are sold to them: a policy in which they have an assignment, or one with plans or billing that
-//! counts their requests.
+//! only the limits that are sold to them: a policy in which they have an assignment, or one with plans, overage or
+//! credits that counts their requests. Kept periods say nothing, since every quota has them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -71,7 +71,7 @@ async fn read_account_meter(
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
-    let is_sold = !policy.spec.plans.is_empty() || policy.spec.uses_billing() || meter.usage.billing.is_some();
+    let is_sold = !policy.spec.plans.is_empty() || policy.spec.sells_units() || meter.usage.billing.is_some();
     let is_shown = meter.usage.assignment.is_some() || (is_counted && is_sold);
     Ok(is_shown.then_some(meter))
 }

@@ -52,11 +52,14 @@ impl PolicySpec {
         given.copied().unwrap_or(0)
     }
 
-    /// Returns whether the policy uses any billing feature: kept periods, overage, a credit threshold, or a limit with
-    /// an allowance of zero.
     pub fn uses_billing(&self) -> bool {
+        self.keep_periods() > 0 || self.sells_units()
+    }
+
+    /// Returns whether the policy has overage, a credit threshold, or a limit with an allowance of zero.
+    pub fn sells_units(&self) -> bool {
         let is_prepaid = |given: &Override| matches!(given, Override::Limit { burst: 0, .. });
-        self.billing().is_some_and(|billing| *billing != BillingSettings::default())
+        self.billing().is_some_and(|billing| billing.has_overage() || billing.notify_below > 0)
             || self.burst == 0
             || self.plans.values().chain(self.overrides.values()).any(is_prepaid)
     }
