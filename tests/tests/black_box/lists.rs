@@ -96,7 +96,7 @@ async fn a_customer_and_an_operator_see_every_period_that_is_kept() {
     clocks.set(1, offset_s(0) + 3_600);
     let cluster = clocks.builder_of(1).data_shards(1).start().await;
     let api = cluster.api(1);
-    let daily = json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": 24, "timeout_ms": 2_000 });
+    let daily = json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": 24, "overage": 9 });
     api.put_policy_until_in_force("daily", daily).await;
     let mut before = Value::Null;
     for day in 0..DAYS {
