@@ -161,6 +161,8 @@ pub enum Capability {
     /// A route can admit anonymous callers, and read the claims of `identify`. One without methods requires an
     /// idempotency key only for POST and PATCH.
     StatedCallers,
+    /// A 429 can postpone a delivery without using up an attempt of its retry schedule.
+    Postponements,
 }
 
 impl Capability {
@@ -231,7 +233,8 @@ impl Capability {
             | Capability::ReleasedKeys
             | Capability::HeldLapsedKeys
             | Capability::BoundedReplays
-            | Capability::StatedCallers => Format::NINE,
+            | Capability::StatedCallers
+            | Capability::Postponements => Format::NINE,
         }
     }
 }

@@ -49,6 +49,11 @@ impl Command {
             Command::SettleRecord(settle) if !settle.publishing.is_empty() => Capability::SettledMessages.format(),
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
             Command::RecordOutcomes(record)
+                if record.outcomes.iter().any(|it| matches!(it.verdict, DeliveryVerdict::Postponed { .. })) =>
+            {
+                Capability::Postponements.format()
+            }
+            Command::RecordOutcomes(record)
                 if record.outcomes.iter().any(|it| it.verdict == DeliveryVerdict::Probed) =>
             {
                 Capability::ListedProbes.format()

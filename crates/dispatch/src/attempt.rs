@@ -20,12 +20,14 @@ use tokio::time::Instant;
 use tracing::{debug, error, info};
 
 use crate::{
-    backoff::{AttemptInfo, EndpointBackoffs},
+    bounds::POSTPONE_FOR,
     config::DispatchConfig,
+    early_retries::NOT_DUE,
     failing_endpoints::FailingEndpoints,
     failure::AttemptFailure,
     feed::{ShardFeed, read},
     oauth_tokens::{AccessToken, OAuthGrant, OAuthTokenCache, RenewalContext, TokenFetchError},
+    pace::Paces,
     permits::{AttemptPermits, EndpointHealth},
     second_signature::{add_second_signature, url_seen_by_receiver},
     sender::{AttemptResponse, WebhookClient, WebhookRequest, retry_after, truncated_text},
@@ -33,12 +35,13 @@ use crate::{
     stats::DispatchCounters,
     upstreams::{self, ForwardError, InboxEvent},
     vault::{SecretPurpose, Vault, VaultError},
-    verdict::{apply_chat_service_rules, inbox_verdict, verdict},
+    verdict::{apply_chat_service_rules, inbox_verdict, postponement, requested_wait, verdict},
 };
 
 /// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
 /// client got its role causes it.
 const TOKEN_REJECTED_STATUSES: [u16; 2] = [401, 403];
+pub(crate) const TOO_MANY_REQUESTS: u16 = 429;
 
 /// The state that all dispatchers of a node share.
 pub(crate) struct DispatchContext {
@@ -47,7 +50,7 @@ pub(crate) struct DispatchContext {
     pub permits: AttemptPermits,
     pub stats: DispatchCounters,
     pub failing: FailingEndpoints,
-    pub backoffs: EndpointBackoffs,
+    pub paces: Paces,
     pub tokens: OAuthTokenCache,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
@@ -64,15 +67,23 @@ pub(crate) struct StartedDelivery {
     pub began: Instant,
 }
 
+impl StartedDelivery {
+    pub(crate) fn is_early_retry(&self) -> bool {
+        self.item.at == NOT_DUE
+    }
+}
+
 /// The result of a delivery attempt, as reported to the dispatcher.
 #[derive(Debug)]
 pub(crate) enum AttemptResult {
-    Completed(Box<DeliveryOutcome>, OutcomeUrgency),
-    /// A probe (an early retry of an inbox event) failed. The failure is not written to the log.
-    ProbeFailed {
-        was_sent: bool,
-        status: u16,
+    Completed {
+        outcome: Box<DeliveryOutcome>,
+        urgency: OutcomeUrgency,
+        /// Set if the message got a 429, and may have an early retry after this wait.
+        refused_for: Option<Duration>,
     },
+    /// A probe (an early retry of an inbox event) failed. The failure is not written to the log.
+    ProbeFailed { was_sent: bool, status: u16 },
     /// This node is no longer the leader, or its leader lease has expired.
     NotLeading,
     /// The delivery is no longer pending, or its endpoint is disabled or deleted.
@@ -125,8 +136,7 @@ impl DecryptedEndpoint {
 struct PreparedAttempt {
     found: DeliveryRows,
     outgoing: AttemptRequest,
-    /// Whether this is a probe, which is sent before the delivery is due.
-    is_probe: bool,
+    now: ShardTime,
     renewal: RenewalContext,
     started_wall_ms: u64,
 }
@@ -146,15 +156,7 @@ enum AttemptRequest {
 impl DispatchContext {
     pub(crate) async fn attempt(&self, feed: &dyn ShardFeed, delivery: StartedDelivery) -> AttemptResult {
         match self.prepare(feed, delivery).await {
-            Ok(ready) => {
-                let (is_ordered, is_omitted) = (ready.found.delivery.is_ordered, ready.found.omits_failed_probes);
-                let (outcome, was_sent) = self.send(delivery, ready).await;
-                if outcome.verdict == DeliveryVerdict::Probed && (is_omitted || !was_sent) {
-                    return AttemptResult::ProbeFailed { was_sent, status: outcome.response.status_code };
-                }
-                let urgency = OutcomeUrgency::of(outcome.verdict, is_ordered);
-                AttemptResult::Completed(Box::new(outcome), urgency)
-            }
+            Ok(ready) => self.send(feed, delivery, ready).await,
             Err(ended) => ended,
         }
     }
@@ -168,7 +170,7 @@ impl DispatchContext {
             AttemptResult::Crashed
         })?;
         let found = found.ok_or(AttemptResult::NothingToDo)?;
-        if found.delivery.tries == 0 {
+        if found.delivery.tries == 0 && found.delivery.postponed_since.is_none() && now >= delivery.item.at {
             self.stats.record_lag(Duration::from_micros(now.since_us(delivery.item.at)));
         }
         if !feed.is_leader() {
@@ -183,7 +185,7 @@ impl DispatchContext {
         let is_woken = found.delivery.scheduled_tries.is_none();
         let asked_at = due_at.filter(|_| is_woken || found.delivery.resends_requested.is_some());
         let renewal = RenewalContext { edited_wall_ms: found.target.updated_wall_ms, asked_at };
-        Ok(PreparedAttempt { found, outgoing, is_probe: now < delivery.item.at, renewal, started_wall_ms })
+        Ok(PreparedAttempt { found, outgoing, now, renewal, started_wall_ms })
     }
 
     fn build_request(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
@@ -274,13 +276,10 @@ impl DispatchContext {
         }
     }
 
-    /// Sends a prepared attempt and returns its outcome. The flag is false if the request certainly never reached its
-    /// destination.
-    async fn send(
-        &self,
-        StartedDelivery { endpoint, item, began, .. }: StartedDelivery,
-        PreparedAttempt { found: DeliveryRows { target, delivery, .. }, outgoing, is_probe, renewal, started_wall_ms }: PreparedAttempt,
-    ) -> (DeliveryOutcome, bool) {
+    async fn send(&self, feed: &dyn ShardFeed, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
+        let StartedDelivery { endpoint, item, .. } = started;
+        let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
+        let DeliveryRows { target, delivery, omits_failed_probes, .. } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
@@ -306,8 +305,6 @@ impl DispatchContext {
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), renewal)).await,
                     None => self.sender.post(&post).await,
                 };
-                let attempted = AttemptInfo { message: item.message, is_asked: renewal.asked_at.is_some(), began };
-                self.backoffs.record_response((endpoint, &target.url), attempted, &answered);
                 (apply_chat_service_rules(answered, target.options.preset), true)
             }
             AttemptRequest::ToUpstream(inbox, request) => {
@@ -329,7 +326,22 @@ impl DispatchContext {
         let nonce = self.entropy.nonce().to_le_bytes();
         let (for_jitter, for_ids) = nonce.split_at(8);
         let jitter = u64::from_le_bytes(for_jitter.try_into().expect("eight bytes"));
-        let verdict = if is_of_inbox { inbox_verdict } else { verdict };
+        let by_schedule = if is_of_inbox { inbox_verdict } else { verdict }(&answered, tries, schedule, jitter);
+        let is_refused = !is_of_inbox
+            && answered.status == TOO_MANY_REQUESTS
+            && matches!(by_schedule, DeliveryVerdict::Retry { .. } | DeliveryVerdict::Exhausted)
+            && read(feed, webhooks::format8::lacks_postponements).is_ok_and(|lacks| !lacks);
+        let is_last = by_schedule == DeliveryVerdict::Exhausted || delivery.is_single_resend;
+        let has_time =
+            delivery.postponed_since.is_none_or(|since| now.since_us(since) < POSTPONE_FOR.as_micros() as u64);
+        let verdict = if is_refused && (started.is_early_retry() || (is_last && has_time)) {
+            postponement(&answered, started.is_early_retry(), jitter)
+        } else if is_of_inbox && now < item.at && by_schedule != DeliveryVerdict::Succeeded {
+            DeliveryVerdict::Probed
+        } else {
+            by_schedule
+        };
+        let refused_for = is_refused.then(|| requested_wait(&answered));
         let outcome = DeliveryOutcome {
             app: endpoint.app,
             endpoint: endpoint.endpoint,
@@ -337,10 +349,7 @@ impl DispatchContext {
             tries_before: delivery.tries,
             resends_requested: delivery.resends_requested,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
-            verdict: match verdict(&answered, tries, schedule, jitter) {
-                failure if is_probe && failure != DeliveryVerdict::Succeeded => DeliveryVerdict::Probed,
-                verdict => verdict,
-            },
+            verdict,
             response: stored_response(answered, started_wall_ms, target.url),
         };
         log_attempt(&outcome);
@@ -348,7 +357,11 @@ impl DispatchContext {
             annotate_span(&span, &outcome);
         }
         self.failing.record_outcome(&outcome);
-        (outcome, was_sent)
+        if verdict == DeliveryVerdict::Probed && (omits_failed_probes || !was_sent) {
+            return AttemptResult::ProbeFailed { was_sent, status: outcome.response.status_code };
+        }
+        let urgency = OutcomeUrgency::of(verdict, delivery.is_ordered);
+        AttemptResult::Completed { outcome: Box::new(outcome), urgency, refused_for }
     }
 }
 
@@ -383,7 +396,9 @@ fn log_attempt(
     }
     match verdict {
         DeliveryVerdict::Succeeded => line!(debug, "succeeded"),
-        DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed => line!(debug, "failed, will be tried again"),
+        DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. } => {
+            line!(debug, "failed, will be tried again")
+        }
         DeliveryVerdict::Exhausted => line!(info, "failed, given up"),
         DeliveryVerdict::Refused => line!(info, "refused by the receiver, given up"),
         DeliveryVerdict::Gone => line!(info, "gone, the endpoint is disabled"),

@@ -109,8 +109,15 @@ pub const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cap on a receiver's `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// The longest time for which a 429 pauses a whole endpoint. It also caps the `Retry-After` of chat services, because
-/// Discord may give that in milliseconds.
-pub const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The cap on the waits that Discord asks for, because its `Retry-After` may be in milliseconds.
+pub const DISCORD_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The wait before a message's first early retry, if its 429 has no `Retry-After`. It is short, because an ordered queue
+/// stands still meanwhile.
+pub const EARLY_RETRY_WAIT_MIN: Duration = Duration::from_millis(50);
+/// The most messages of an endpoint that wait for an early retry. Each takes about 150 bytes.
+pub const EARLY_RETRIES_MAX: usize = 8_192;
+/// For how long 429s postpone a delivery's last attempt, and by how much each does.
+pub const POSTPONE_FOR: Duration = Duration::from_secs(3_600);
+pub const POSTPONE_BY: Duration = Duration::from_secs(300);
 /// The jitter of retry delays, in percent in either direction, so that a recovering receiver isn't flooded.
 pub const JITTER_PERCENT: u64 = 20;

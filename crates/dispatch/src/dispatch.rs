@@ -17,13 +17,13 @@ use tracing::{error, warn};
 use crate::{
     attempt::DispatchContext,
     backlogs,
-    backoff::{EndpointBackoffs, SlowedEndpoint},
     bounds::STOP_TIMEOUT,
     config::DispatchConfig,
     dispatcher::{self, DispatcherActor},
     failing_endpoints::{FailingEndpoint, FailingEndpoints},
     feed::ShardFeed,
     oauth_tokens::OAuthTokenCache,
+    pace::{Paces, SlowedEndpoint},
     permits::AttemptPermits,
     resolve::Resolve,
     sender::{HttpSender, WebhookClient},
@@ -81,7 +81,7 @@ impl DispatchService {
             permits,
             stats: DispatchCounters::default(),
             failing: FailingEndpoints::default(),
-            backoffs: EndpointBackoffs::default(),
+            paces: Paces::default(),
             tokens: OAuthTokenCache::default(),
             clock,
             entropy,
@@ -106,9 +106,9 @@ impl DispatchService {
         self.node.failing.list()
     }
 
-    /// Returns the endpoints that this node slows down because their receivers responded with 429.
+    /// Returns the endpoints whose receivers have lately responded to this node with 429.
     pub fn slowed_endpoints(&self) -> Vec<SlowedEndpoint> {
-        self.node.backoffs.slowed_endpoints()
+        self.node.paces.slowed_endpoints()
     }
 
     /// Ends the endpoint's cooldown, so that its OAuth token is renewed the next time that the receiver rejects it.

@@ -5,7 +5,7 @@
 //! writes their outcomes to the log in batches, which are called *reports*. A delivery stays due until its outcome is
 //! applied. That gives at-least-once delivery: if the leader dies between an attempt and its report, the next leader
 //! sends the message again. So a crash of the actor loses no delivery, but only unreported outcomes, and the state of
-//! its rate limits and probes.
+//! its rate limits, probes and early retries.
 //!
 //! Each endpoint with work has an [`EndpointQueue`]: its due deliveries, its rate limit and its running attempts.
 //! Applications are served round-robin, and so are the endpoints of each, one attempt at a time. An attempt needs a
@@ -34,7 +34,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use crate::{
-    attempt::{AttemptResult, DispatchContext, OutcomeUrgency, StartedDelivery},
+    attempt::{AttemptResult, DispatchContext, OutcomeUrgency, StartedDelivery, TOO_MANY_REQUESTS},
     bounds::{
         CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, FAILURE_SCAN_DELAY, LOAD_PAGE,
         NO_QUORUM_BACKOFF, READ_RETRY_DELAY,
@@ -399,6 +399,7 @@ impl Dispatcher {
         self.sync_route_limits(endpoint);
         self.queue_probe_if_due(endpoint)?;
         let now = Instant::now();
+        self.queue_early_retry(endpoint, now);
         if !self.scheduler.get(endpoint).is_some_and(|queue| queue.may_start() && queue.peek_next().is_some()) {
             return Ok(None);
         }
@@ -407,9 +408,7 @@ impl Dispatcher {
             return Ok(None);
         }
         let Some(queue) = self.scheduler.get(endpoint) else { return Ok(None) };
-        let url = queue.url.clone();
-        let throttles = || throttle(&mut self.apps, queue, endpoint.app, self.leads_since, now);
-        if let Err(wait) = self.node.backoffs.try_start((endpoint, &url), now, throttles) {
+        if let Err(wait) = throttle(&mut self.apps, queue, endpoint.app, self.leads_since, now) {
             queue.pause(now + wait);
             return Ok(None);
         }
@@ -457,7 +456,6 @@ impl Dispatcher {
             return Ok(());
         };
         (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, QualifiedInboxName::from_url(&url));
-        queue.url = url.into();
         queue.rates = DeliveryRates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
             if faults::active(Fault::DropDueOnLeaderChange) {
@@ -477,9 +475,22 @@ impl Dispatcher {
             && let Some(now) = self.feed.now()
             && let Some(waiting) = read(&*self.feed, |rows| queue.probes.choose_event(rows, endpoint, now))?
         {
-            queue.push_probe(waiting);
+            queue.push_ahead_of_schedule(waiting);
         }
         Ok(())
+    }
+
+    /// Picks a message that got a 429 for an early retry, if nothing is due and the pace allows it. While there are such
+    /// messages, it also schedules the next check.
+    fn queue_early_retry(&mut self, endpoint: EndpointKey, now: Instant) {
+        let Some(queue) = self.scheduler.get(endpoint) else { return };
+        let Some((wait_ends, refused)) = queue.early_retries.first() else { return };
+        let is_wanted = wait_ends <= now && queue.peek_next().is_none();
+        let turn = self.node.paces.next_turn(endpoint, now, is_wanted);
+        if is_wanted && turn <= now {
+            queue.push_ahead_of_schedule(refused);
+        }
+        queue.schedule_at(turn.max(wait_ends));
     }
 
     fn spawn_attempt(&mut self, delivery: StartedDelivery, permit: Permit, myself: &ActorRef<DispatcherEvent>) {
@@ -500,7 +511,11 @@ impl Dispatcher {
         self.running = self.running.saturating_sub(1);
         self.scheduler.end_attempt(delivery, Instant::now());
         match ended {
-            AttemptResult::Completed(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
+            AttemptResult::Completed { outcome, urgency, refused_for } => {
+                self.update_early_retries(delivery, outcome.verdict, refused_for);
+                self.queue_outcome(delivery, *outcome, urgency);
+            }
+            AttemptResult::NothingToDo if delivery.is_early_retry() => self.abandon_attempt(delivery, Duration::ZERO),
             AttemptResult::ProbeFailed { was_sent, status } => {
                 if let Some(queue) = self.scheduler.get(delivery.endpoint).filter(|_| was_sent) {
                     queue.probes.back_off(delivery.item.message, status, Instant::now());
@@ -514,6 +529,26 @@ impl Dispatcher {
             }
         }
         self.scheduler.reschedule(delivery.endpoint);
+    }
+
+    fn update_early_retries(
+        &mut self,
+        delivery: StartedDelivery,
+        verdict: DeliveryVerdict,
+        refused_for: Option<Duration>,
+    ) {
+        let (endpoint, message) = (delivery.endpoint, delivery.item.message);
+        let Some(queue) = self.scheduler.get(endpoint) else { return };
+        if let Some(wait) = refused_for {
+            self.node.paces.record_refusal(endpoint, Instant::now());
+            queue.early_retries.refuse(message, delivery.payload_bytes as u32, wait, Instant::now());
+            return;
+        }
+        queue.early_retries.forget(message);
+        if delivery.is_early_retry() && verdict == DeliveryVerdict::Succeeded {
+            self.node.paces.record_accepted_retry(endpoint, Instant::now());
+            queue.schedule_at(Instant::now());
+        }
     }
 
     fn queue_outcome(&mut self, delivery: StartedDelivery, outcome: DeliveryOutcome, urgency: OutcomeUrgency) {
@@ -531,6 +566,9 @@ impl Dispatcher {
                     queue.probes.record_success();
                     queue.adjust_concurrency(true);
                 }
+                // An extra attempt must not cost the others their connections.
+                _ if delivery.is_early_retry() => {}
+                _ if outcome.response.status_code == TOO_MANY_REQUESTS => queue.lower_concurrency(),
                 _ => queue.adjust_concurrency(false),
             }
         }

@@ -1,11 +1,11 @@
 //! The dispatcher's in-memory queue and limits for one endpoint. Pending deliveries stay in the shard's rows, and only
 //! the next few are buffered here.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeMap;
 
 use onceward_core::{
     time::ShardTime,
-    webhooks::{BACKLOG_MAX, DueDelivery, DueIndexEntry, QualifiedInboxName},
+    webhooks::{BACKLOG_MAX, DueDelivery, DueIndexEntry, MessageId, QualifiedInboxName},
 };
 use tokio::time::Instant;
 
@@ -15,6 +15,7 @@ use crate::{
         ENDPOINT_IDLE_TIMEOUT, ENDPOINT_UNRECORDED_MAX, FAILING_CONCURRENCY_MAX, FAILING_STREAK,
         HEALTHY_CONCURRENCY_MAX, READ_AHEAD, UNTESTED_CONCURRENCY_MAX,
     },
+    early_retries::EarlyRetries,
     permits::{EndpointHealth, InFlight},
     probes::InboxProbes,
     read_ahead::ReadAheadBuffer,
@@ -31,9 +32,9 @@ pub(crate) struct DeliveryRates {
 #[derive(Debug)]
 pub(crate) struct EndpointQueue {
     read_ahead: ReadAheadBuffer,
-    /// Deliveries that are started, but whose outcome is not recorded yet. They are still due in the rows, and must not
-    /// be started again.
-    started_items: BTreeSet<DueIndexEntry>,
+    /// The messages whose attempt has started, but isn't recorded yet. They get no other attempt until then.
+    started_items: BTreeMap<MessageId, StartedItem>,
+    pub early_retries: EarlyRetries,
     running: InFlight,
     /// Whether the rows may have due deliveries that aren't in `read_ahead`.
     unread: bool,
@@ -58,7 +59,6 @@ pub(crate) struct EndpointQueue {
     /// nothing new can appear there, because a command never schedules a delivery before its own timestamp. Without it,
     /// each read would have to skip all rows that were deleted since the last compaction.
     read_from: Option<DueIndexEntry>,
-    pub url: Arc<str>,
     pub rates: DeliveryRates,
     /// The inbox, if this endpoint forwards an inbox's events. The inbox's route then sets the rate and the
     /// concurrency.
@@ -76,11 +76,19 @@ pub(crate) struct EndpointQueue {
     pub timer_at: Option<Instant>,
 }
 
+#[derive(Debug)]
+struct StartedItem {
+    due_at: ShardTime,
+    /// Whether a read has skipped the message under another due time, as after a resend.
+    is_due_again: bool,
+}
+
 impl EndpointQueue {
     pub(crate) fn new(now: Instant, concurrency: usize) -> EndpointQueue {
         EndpointQueue {
             read_ahead: ReadAheadBuffer::default(),
-            started_items: BTreeSet::new(),
+            started_items: BTreeMap::new(),
+            early_retries: EarlyRetries::default(),
             running: InFlight::default(),
             unread: false,
             new_unread: false,
@@ -93,7 +101,6 @@ impl EndpointQueue {
             job_concurrency: AdaptiveConcurrency::new(concurrency),
             has_jobs: false,
             read_from: None,
-            url: Arc::default(),
             rates: DeliveryRates::default(),
             inbox: None,
             concurrency,
@@ -182,18 +189,18 @@ impl EndpointQueue {
             Some(DueIndexEntry::lower_bound_at(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
         let (sought_new, is_full) = (self.should_scan_for_new_messages(), found.len() >= limit);
-        // Compare by message id, because an event that is rescheduled while its probe runs has a different due time.
-        let probed = self.running_probe().map(|probe| probe.message);
-        let is_free = |due: &DueDelivery| !self.started_items.contains(&due.item) && Some(due.item.message) != probed;
+        let is_free = |due: &DueDelivery| match self.started_items.get_mut(&due.item.message) {
+            Some(started) => {
+                started.is_due_again |= started.due_at != due.item.at;
+                false
+            }
+            None => true,
+        };
         let is_cut = self.read_ahead.replace(found.into_iter().filter(is_free));
         self.unread = is_full || is_cut;
         if sought_new {
             self.new_unread = self.read_ahead.new_message_count() >= READ_AHEAD;
         }
-    }
-
-    fn running_probe(&self) -> Option<DueIndexEntry> {
-        self.probes.last.filter(|probe| self.started_items.contains(probe))
     }
 
     /// Returns whether to send a probe now. While an inbox has waiting events, it also schedules the next check.
@@ -203,11 +210,14 @@ impl EndpointQueue {
         }
         let is_time = self.probes.try_start(Instant::now());
         self.schedule_at(self.probes.next_probe_at);
-        is_time && self.running_probe().is_none()
+        is_time && self.probes.last.is_none_or(|probe| !self.started_items.contains_key(&probe.message))
     }
 
-    pub(crate) fn push_probe(&mut self, waiting: DueDelivery) {
-        self.read_ahead.push_old(waiting);
+    /// Buffers a delivery that isn't due yet, for a probe or an early retry.
+    pub(crate) fn push_ahead_of_schedule(&mut self, waiting: DueDelivery) {
+        if !self.started_items.contains_key(&waiting.item.message) {
+            self.read_ahead.push_old(waiting);
+        }
     }
 
     /// Returns the next delivery to start, without removing it.
@@ -218,7 +228,8 @@ impl EndpointQueue {
     /// Removes the next delivery from the buffer, and marks it as started.
     pub(crate) fn start_next(&mut self, now: Instant) -> Option<DueDelivery> {
         let next = self.read_ahead.pop()?;
-        self.started_items.insert(next.item);
+        self.started_items.insert(next.item.message, StartedItem { due_at: next.item.at, is_due_again: false });
+        self.early_retries.start(next.item.message);
         self.running.attempts += 1;
         self.running.payload_bytes += next.payload_bytes as usize;
         self.used = now;
@@ -251,15 +262,23 @@ impl EndpointQueue {
         }
     }
 
+    /// Lowers the concurrency after a 429. The receiver is up, so it stays healthy however many it refuses.
+    pub(crate) fn lower_concurrency(&mut self) {
+        if self.window > UNTESTED_CONCURRENCY_MAX + 1 {
+            self.window -= 1;
+        }
+    }
+
     /// Unmarks a delivery whose outcome has been applied to the rows.
     pub(crate) fn mark_recorded(&mut self, item: DueIndexEntry) {
-        self.started_items.remove(&item);
-        self.unread |= self.probes.last == Some(item);
+        let is_due_again = self.started_items.remove(&item.message).is_some_and(|started| started.is_due_again);
+        self.unread |= self.early_retries.resume(item.message) || is_due_again || self.probes.last == Some(item);
     }
 
     /// Unmarks a started delivery whose outcome will not be recorded, so that it is read again.
     pub(crate) fn abandon_delivery(&mut self, item: DueIndexEntry) {
-        self.started_items.remove(&item);
+        self.started_items.remove(&item.message);
+        self.early_retries.forget(item.message);
         self.unread = true;
     }
 
@@ -272,6 +291,7 @@ impl EndpointQueue {
     /// Drops the buffered deliveries and the timers, for example because this node is no longer the leader.
     pub(crate) fn stop(&mut self) {
         self.read_ahead.clear();
+        self.early_retries = EarlyRetries::default();
         self.unread = false;
         self.due_at = None;
         self.not_before = None;
@@ -413,7 +433,7 @@ mod tests {
             }
             assert_eq!(queue.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
             (queue.running, queue.started_items, queue.read_ahead) =
-                (InFlight::default(), BTreeSet::new(), ReadAheadBuffer::default());
+                (InFlight::default(), BTreeMap::new(), ReadAheadBuffer::default());
             queue.unread = true;
             (count, queue.health())
         };

@@ -9,7 +9,7 @@
 //! - [`failing_endpoints`]: the endpoints whose last attempt failed
 //! - [`pending_outcomes`], [`report_writer`]: batching outcomes and writing them to the log
 //! - [`permits`], [`fair_share`], [`adaptive_concurrency`]: concurrency limits
-//! - [`throttle`]: configured rate limits; [`backoff`]: slowing down after a receiver's 429
+//! - [`throttle`]: configured rate limits; [`early_retries`] and their [`pace`]: extra attempts after a 429
 //! - [`sender`]: the POST, over pooled [`connection`]s, to addresses that the SSRF [`guard`] allows
 //! - [`transport`]: TLS and proxy settings; [`header_case`]: preserving the case of header names
 //! - [`signature`]: Standard Webhooks signatures, with keys from the [`vault`]; [`second_signature`]: an additional one
@@ -20,12 +20,12 @@
 mod adaptive_concurrency;
 mod attempt;
 mod backlogs;
-mod backoff;
 pub mod bounds;
 mod config;
 mod connection;
 mod dispatch;
 mod dispatcher;
+mod early_retries;
 mod endpoint_queue;
 mod failing_endpoints;
 mod failure;
@@ -34,6 +34,7 @@ mod feed;
 mod guard;
 mod header_case;
 mod oauth_tokens;
+mod pace;
 mod pending_outcomes;
 mod permits;
 mod probes;
@@ -52,13 +53,13 @@ mod vault;
 mod verdict;
 
 pub use backlogs::InboxBacklog;
-pub use backoff::SlowedEndpoint;
 pub use config::DispatchConfig;
 pub use dispatch::{DispatchService, StartError};
 pub use failing_endpoints::FailingEndpoint;
 pub use failure::AttemptFailure;
 pub use feed::{ChangedEndpoints, RecordResult, ShardFeed};
 pub use guard::{BlockedAddress, Cidr, SsrfGuard, UrlError};
+pub use pace::SlowedEndpoint;
 pub use resolve::{Resolve, SystemResolver};
 pub use sender::{AttemptResponse, HttpSender, ReceiverDirective, TokenRequest, WebhookClient, WebhookRequest};
 pub use signature::{SigningKey, is_ed25519_pair, sign};

@@ -88,7 +88,10 @@ impl PendingOutcomes {
             (bytes, rows) = (bytes + outcome_bytes(&outcome), rows + outcome.rows_estimate());
             self.reported.push(ReportedDelivery {
                 delivery,
-                will_retry: matches!(outcome.verdict, DeliveryVerdict::Retry { .. }),
+                will_retry: matches!(
+                    outcome.verdict,
+                    DeliveryVerdict::Retry { .. } | DeliveryVerdict::Postponed { .. }
+                ),
             });
             outcomes.push(outcome);
         }

@@ -46,6 +46,8 @@ const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("C
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlencoded");
 const DIRECTIVE: HeaderName = HeaderName::from_static("webhook-delivery");
+/// The header in which Discord gives the wait after a 429 in seconds. Its `Retry-After` may be in milliseconds.
+const RESET_AFTER: &str = "x-ratelimit-reset-after";
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
 const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -340,7 +342,10 @@ impl HttpSender {
     ) -> Result<(), AttemptFailure> {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
-        answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
+        let reset_after = head.headers.get(RESET_AFTER).filter(|_| head.status == hyper::StatusCode::TOO_MANY_REQUESTS);
+        answered.retry_after = reset_after
+            .and_then(|value| parse_seconds(value.to_str().ok()?))
+            .or_else(|| retry_after(&head.headers, self.clock.as_ref()));
         answered.directive = head.headers.get(DIRECTIVE).and_then(ReceiverDirective::from_header);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;
@@ -369,13 +374,13 @@ impl HttpSender {
 /// clock.
 pub(crate) fn retry_after(headers: &HeaderMap, clock: &dyn Clock) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
-        && let Ok(seconds) = text.parse()
-    {
-        return Duration::try_from_secs_f64(seconds).ok();
-    }
     let now = SystemTime::UNIX_EPOCH + Duration::from_millis(clock.wall_ms());
-    Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
+    parse_seconds(text).or_else(|| Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()))
+}
+
+fn parse_seconds(text: &str) -> Option<Duration> {
+    let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    Duration::try_from_secs_f64(text.parse().ok().filter(|_| is_decimal)?).ok()
 }
 
 fn server_name(url: &Url) -> Result<ServerName<'static>, AttemptFailure> {

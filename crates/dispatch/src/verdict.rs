@@ -6,21 +6,21 @@ use std::time::Duration;
 use onceward_core::webhooks::{DeliveryVerdict, Preset};
 
 use crate::{
-    bounds::{JITTER_PERCENT, PAUSE_MAX, RETRY_AFTER_MAX},
+    bounds::{DISCORD_WAIT_MAX, JITTER_PERCENT, POSTPONE_BY, RETRY_AFTER_MAX},
     sender::{AttemptResponse, ReceiverDirective},
 };
 
 const NOT_FOUND: u16 = 404;
 const GONE: u16 = 410;
 
-/// Adjusts a response by the rules of the endpoint's chat service: caps `Retry-After`, and disables the endpoint after
-/// a 404 from Discord, which forbids calling that webhook again.
+/// Adjusts a response by the rules of Discord: caps `Retry-After`, and disables the endpoint after a 404, which forbids
+/// calling that webhook again.
 pub(crate) fn apply_chat_service_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
-    if preset.is_some() {
-        response.retry_after = response.retry_after.map(|asked| asked.min(PAUSE_MAX));
-    }
-    if preset == Some(Preset::Discord) && response.status == NOT_FOUND {
-        response.directive = Some(ReceiverDirective::Disable);
+    if preset == Some(Preset::Discord) {
+        response.retry_after = response.retry_after.map(|asked| asked.min(DISCORD_WAIT_MAX));
+        if response.status == NOT_FOUND {
+            response.directive = Some(ReceiverDirective::Disable);
+        }
     }
     response
 }
@@ -55,9 +55,24 @@ pub(crate) fn inbox_verdict(
 
 fn verdict_after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
     let Some(delay) = schedule.get(usize::from(tries)) else { return DeliveryVerdict::Exhausted };
-    let asked = response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-    let delay = jittered(*delay, nonce).max(asked);
-    DeliveryVerdict::Retry { after_us: u64::try_from(delay.as_micros()).unwrap_or(u64::MAX) }
+    DeliveryVerdict::Retry { after_us: wait_us(response, *delay, nonce) }
+}
+
+/// The verdict on a 429 that doesn't count as an attempt of the retry schedule. After an early retry, the scheduled one
+/// stays, unless `Retry-After` ends later.
+pub(crate) fn postponement(response: &AttemptResponse, is_early: bool, nonce: u64) -> DeliveryVerdict {
+    DeliveryVerdict::Postponed {
+        after_us: wait_us(response, if is_early { Duration::ZERO } else { POSTPONE_BY }, nonce),
+    }
+}
+
+/// Returns the wait that the receiver has asked for, which may be zero.
+pub(crate) fn requested_wait(response: &AttemptResponse) -> Duration {
+    response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX)
+}
+
+fn wait_us(response: &AttemptResponse, delay: Duration, nonce: u64) -> u64 {
+    u64::try_from(jittered(delay, nonce).max(requested_wait(response)).as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Makes a delay longer or shorter by up to [`JITTER_PERCENT`].

@@ -1,10 +1,9 @@
-//! Finds the endpoints whose deliveries are throttled because their receivers have responded with 429. Only the node
+//! Finds the endpoints whose receivers have lately responded with 429. Only the node
 //! that delivers to an endpoint knows that, so the portal and the console query all nodes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use maud::{Markup, html};
 use onceward_api::App;
 use onceward_core::{
     codec,
@@ -16,7 +15,7 @@ use crate::page::text::format_decimal;
 
 /// The prefix of the request to other nodes, which is followed by an optional application id. A node of an older
 /// release returns nothing for it.
-const REQUEST_PREFIX: &[u8] = b"slowed?";
+const REQUEST_PREFIX: &[u8] = b"paced?";
 /// The most endpoints in one node's response.
 const ENDPOINTS_PER_NODE_MAX: usize = 1_000;
 
@@ -37,15 +36,12 @@ pub async fn query_throttled_endpoints(app: &App, owner: Option<AppId>) -> BTree
     let mut all = BTreeMap::new();
     for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
         let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });
-        (sum.per_second, sum.paused_ms) = (sum.per_second + slowed.per_second, sum.paused_ms.min(slowed.paused_ms));
+        sum.per_second += slowed.per_second;
     }
     all
 }
 
-/// Describes the throttling, like "limited to 0.7 messages a second".
-pub fn describe_throttling(slowed: &SlowedEndpoint) -> Markup {
-    html! {
-        @if slowed.paused_ms > 0 { "paused for up to a minute" }
-        @else { "limited to " (format_decimal(slowed.per_second)) " messages a second" }
-    }
+/// Describes the pace of early retries, like "0.7 a second".
+pub fn describe_pace(slowed: &SlowedEndpoint) -> String {
+    format!("{} a second", format_decimal(slowed.per_second))
 }

@@ -116,7 +116,7 @@ pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
 pub(crate) use messages::message::EventIdMatch;
 pub use messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoint_count};
-pub use old_formats::format5;
+pub use old_formats::{format5, format8};
 pub use queries::query::{
     AttemptFilter, DeliveryView, EndpointMessageView, ListPage, MessageFilter, MissingObject, PageRequest, Tally,
     WebhookAnswer, WebhookQuery,

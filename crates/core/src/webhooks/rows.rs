@@ -21,7 +21,7 @@ use super::{
     restore::SequenceGap,
 };
 use crate::{
-    id::{EndpointId, JobId, MessageId},
+    id::{EndpointId, JobId, MessageId, Nonce},
     names::Name,
     time::ShardTime,
     trace::TraceContext,
@@ -152,7 +152,7 @@ pub(crate) struct EventIdRow {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct DeliveryRow {
     pub sequence: u64,
-    /// The number of recorded attempts, including manually requested ones.
+    /// The number of recorded attempts, including manually requested ones, but not probes and postponements.
     pub tries: u16,
     pub status: DeliveryStatus,
     /// When the next attempt is due. It is `None` unless the delivery is pending and not queued behind another message.
@@ -169,6 +169,17 @@ pub(crate) struct DeliveryRow {
     /// The attempts made outside the retry schedule. They are tracked from format 3 on.
     #[serde(default)]
     pub resends: ExtraAttempts,
+    /// Set once a 429 has postponed the delivery, until it ends or is resent. Requires format 9.
+    #[serde(default)]
+    pub postponed: Option<Postponement>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Postponement {
+    /// When the delivery was first postponed.
+    pub since: ShardTime,
+    /// The nonce of the last outcome that postponed it, so that a duplicate report counts only once.
+    pub nonce: Nonce,
 }
 
 /// Omits trailing fields that have their default values. A derived implementation would skip an empty `trace` even when
@@ -185,8 +196,12 @@ impl Serialize for DeliveryRow {
             queue_position,
             trace,
             resends,
+            postponed,
         } = self;
-        if *resends != ExtraAttempts::default() {
+        if postponed.is_some() {
+            (sequence, tries, status, due, status_before_resend, requested, queue_position, trace, resends, postponed)
+                .serialize(serializer)
+        } else if *resends != ExtraAttempts::default() {
             (sequence, tries, status, due, status_before_resend, requested, queue_position, trace, resends)
                 .serialize(serializer)
         } else if trace.is_some() {
@@ -223,6 +238,7 @@ impl DeliveryRow {
             queue_position: None,
             trace,
             resends,
+            postponed: None,
         }
     }
 
@@ -239,6 +255,7 @@ impl DeliveryRow {
             queue_position: None,
             status,
             resends: ExtraAttempts::default(),
+            postponed: None,
             ..self
         }
     }

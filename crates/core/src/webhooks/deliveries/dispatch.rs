@@ -16,6 +16,7 @@ use crate::{
         endpoints::{
             endpoint::{EndpointSpec, Headers},
             options::{EndpointOptions, MessageMetadata},
+            preset::Preset,
             secret::Secret,
         },
         messages::payload,
@@ -100,6 +101,10 @@ pub struct PendingDelivery {
     pub scheduled_tries: Option<u16>,
     /// See [`crate::webhooks::DeliveryOutcome::asked`].
     pub resends_requested: Option<u16>,
+    /// Whether this is a resend of a delivery that had succeeded or failed for good. It gets no retries.
+    pub is_single_resend: bool,
+    /// When a 429 first postponed the delivery.
+    pub postponed_since: Option<ShardTime>,
     /// Whether the delivery is the head of an ordering queue, so that the next message waits until its outcome is
     /// recorded.
     pub is_ordered: bool,
@@ -184,7 +189,7 @@ pub fn read_delivery_target(
         password,
         headers: row.headers,
         secrets,
-        rate_limit,
+        rate_limit: rate_limit.or(options.preset.map(Preset::rate_limit)),
         app_rate_limit: app.and_then(|app| app.spec.rate_limit),
         disabled,
         retry_schedule_s,
@@ -223,6 +228,8 @@ pub fn pending_delivery(
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
         resends_requested: delivery.status_before_resend.map(|_| delivery.requested),
+        is_single_resend: delivery.final_status_before_resend().is_some(),
+        postponed_since: delivery.postponed.map(|postponed| postponed.since),
         is_ordered: delivery.queue_position.is_some(),
         payload,
         trace: delivery.trace,

@@ -18,7 +18,9 @@ use crate::{
         },
         messages::endpoint_cache::CachedEndpoint,
         old_formats::{format2, format4},
-        rows::{AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, QueuePosition},
+        rows::{
+            AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, Postponement, QueuePosition,
+        },
         transaction::WebhookTx,
     },
 };
@@ -81,6 +83,11 @@ pub enum DeliveryVerdict {
     Gone,
     /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes. Requires format 6.
     Probed,
+    /// The receiver answered 429. The attempt is recorded, but neither advances the retry schedule nor ends the delivery,
+    /// which is due no sooner than this long after the log entry's time. Requires format 9.
+    Postponed {
+        after_us: u64,
+    },
 }
 
 impl DeliveryVerdict {
@@ -88,7 +95,9 @@ impl DeliveryVerdict {
     fn status(self) -> DeliveryStatus {
         match self {
             DeliveryVerdict::Succeeded => DeliveryStatus::Succeeded,
-            DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed => DeliveryStatus::Pending,
+            DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. } => {
+                DeliveryStatus::Pending
+            }
             DeliveryVerdict::Exhausted | DeliveryVerdict::Refused | DeliveryVerdict::Gone => DeliveryStatus::Failed,
         }
     }
@@ -148,6 +157,9 @@ impl RecordOutcomes {
         let Some(due) = delivery.due else { return Ok(false) };
         if outcome.verdict == DeliveryVerdict::Probed {
             return self.record_probe(tx, endpoint, outcome);
+        }
+        if let DeliveryVerdict::Postponed { after_us } = outcome.verdict {
+            return self.postpone(tx, endpoint, outcome, after_us, delivery);
         }
         // If a manual resend was requested while this attempt was running, this attempt doesn't count as that resend.
         let is_superseded =
@@ -269,6 +281,7 @@ impl RecordOutcomes {
             Some(_) => DeliveryStatus::Pending,
             None => settled.unwrap_or(outcome.verdict.status()),
         };
+        delivery.postponed.take_if(|_| again_after_us.is_none());
         let payload_bytes = match again_after_us {
             Some(_) => read::<u32>(tx.rows, &due_row)?,
             None => None,
@@ -282,6 +295,33 @@ impl RecordOutcomes {
             tx.add_to_due_index(endpoint, outcome.message, next, payload_bytes);
         }
         Ok(())
+    }
+
+    /// Records a postponement, unless this is a duplicate report. Returns whether it did.
+    fn postpone(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        endpoint: EndpointKey,
+        outcome: &DeliveryOutcome,
+        after_us: u64,
+        mut delivery: DeliveryRow,
+    ) -> Result<bool, RowsError> {
+        let is_duplicate = delivery.postponed.is_some_and(|last| last.nonce == outcome.nonce);
+        let Some(due) = delivery.due.filter(|_| !is_duplicate) else { return Ok(false) };
+        self.record_attempt(tx, endpoint, outcome, false)?;
+        let since = delivery.postponed.map_or(tx.now, |before| before.since);
+        delivery.postponed = Some(Postponement { since, nonce: outcome.nonce });
+        let next = self.next_retry_time(tx, after_us, Some(due));
+        if next != due {
+            let due_row = keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message: outcome.message });
+            let payload_bytes = read::<u32>(tx.rows, &due_row)?
+                .ok_or_else(|| corruption_error(Table::State, &due_row, "pending, and not due"))?;
+            tx.delete(due_row);
+            tx.add_to_due_index(endpoint, outcome.message, next, payload_bytes);
+            delivery.due = Some(next);
+        }
+        tx.put(keys::delivery(endpoint, outcome.message), &delivery);
+        Ok(true)
     }
 
     /// Records a failed probe as an attempt, unless this is a duplicate report. Returns whether it did.
@@ -313,7 +353,7 @@ impl RecordOutcomes {
         let status = match outcome.verdict {
             DeliveryVerdict::Succeeded => AttemptStatus::Succeeded,
             DeliveryVerdict::Retry { .. } if !is_last => AttemptStatus::Retrying,
-            DeliveryVerdict::Probed => AttemptStatus::Retrying,
+            DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. } => AttemptStatus::Retrying,
             DeliveryVerdict::Retry { .. }
             | DeliveryVerdict::Exhausted
             | DeliveryVerdict::Refused
@@ -340,7 +380,10 @@ impl RecordOutcomes {
         let known = state.failing.clone().filter(|known| tx.now.since_us(known.since) <= forgotten_after_us);
         let failing = match verdict {
             DeliveryVerdict::Succeeded => None,
-            DeliveryVerdict::Retry { .. } | DeliveryVerdict::Refused | DeliveryVerdict::Probed => state.failing.clone(),
+            DeliveryVerdict::Retry { .. }
+            | DeliveryVerdict::Refused
+            | DeliveryVerdict::Probed
+            | DeliveryVerdict::Postponed { .. } => state.failing.clone(),
             DeliveryVerdict::Exhausted | DeliveryVerdict::Gone => {
                 Some(known.unwrap_or(FailingSince { since: tx.now, since_wall_ms: self.wall_ms }))
             }
@@ -461,7 +504,8 @@ impl DeliveryOutcome {
             DeliveryVerdict::Succeeded
             | DeliveryVerdict::Retry { .. }
             | DeliveryVerdict::Gone
-            | DeliveryVerdict::Probed => None,
+            | DeliveryVerdict::Probed
+            | DeliveryVerdict::Postponed { .. } => None,
         }
     }
 

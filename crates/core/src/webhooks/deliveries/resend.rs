@@ -98,6 +98,7 @@ impl WebhookTx<'_> {
             queue_position: place,
             status_before_resend: asked_from,
             requested: asked,
+            postponed: None,
             ..delivery
         };
         self.put_delivery((endpoint, message), counted, &again)?;

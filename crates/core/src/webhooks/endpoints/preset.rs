@@ -44,6 +44,16 @@ impl Preset {
         }
     }
 
+    /// Returns the messages per second that the service allows a webhook. It applies if the endpoint has no rate.
+    pub(crate) const fn rate_limit(self) -> u32 {
+        match self {
+            Preset::Slack => 1,
+            // Discord allows five in two seconds.
+            Preset::Discord => 2,
+            Preset::Teams => 4,
+        }
+    }
+
     pub(crate) fn render(self, event: &MessageMetadata, payload: &str) -> String {
         let title = Some(event.event_type.as_str()).filter(|name| *name != PING).unwrap_or("Test message");
         let (title, lines) = (truncate_line(title, TITLE_CHARS_MAX), self.payload_lines(payload));

@@ -5,3 +5,4 @@ pub(super) mod format2;
 pub(super) mod format4;
 pub mod format5;
 pub(super) mod format6;
+pub mod format8;

@@ -191,6 +191,7 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
         Just(DeliveryVerdict::Refused),
         Just(DeliveryVerdict::Gone),
         Just(DeliveryVerdict::Probed),
+        any::<u64>().prop_map(|after_us| DeliveryVerdict::Postponed { after_us }),
     ];
     let ids =
         (select(FIXTURE_IDS.apps.clone()), select(FIXTURE_IDS.endpoints.clone()), select(FIXTURE_IDS.messages.clone()));

@@ -290,7 +290,9 @@ impl Reference {
             delivery.status = match outcome.verdict {
                 DeliveryVerdict::Succeeded => DeliveryStatus::Succeeded,
                 DeliveryVerdict::Exhausted | DeliveryVerdict::Refused | DeliveryVerdict::Gone => DeliveryStatus::Failed,
-                DeliveryVerdict::Probed => unreachable!("the model has no inboxes"),
+                DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. } => {
+                    unreachable!("the model has no inboxes, and no 429")
+                }
                 DeliveryVerdict::Retry { after_us } => {
                     delivery.due = Some(ShardTime(now + after_us.max(1)));
                     DeliveryStatus::Pending

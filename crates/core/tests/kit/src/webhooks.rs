@@ -113,6 +113,7 @@ pub fn outcome(
         | DeliveryVerdict::Exhausted
         | DeliveryVerdict::Refused
         | DeliveryVerdict::Probed => 500,
+        DeliveryVerdict::Postponed { .. } => 429,
         DeliveryVerdict::Gone => 410,
     };
     DeliveryOutcome {

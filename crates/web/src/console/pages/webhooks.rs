@@ -19,7 +19,7 @@ use crate::{
         text::{format_number, format_percent, pluralize, relative_time},
         ui::{self, Tone},
     },
-    slowed_endpoints::describe_throttling,
+    slowed_endpoints::describe_pace,
 };
 
 pub fn content(now: &Markup) -> Markup {
@@ -83,7 +83,7 @@ pub fn render_live_fragment(activity: &ActivityByNode, list: &FailingEndpointLis
 pub fn render_throttled_endpoints(rows: &[ThrottledEndpointRow], more: usize) -> Markup {
     let table = html! {
         table {
-            thead { tr { th { "Endpoint" } th { "Customer" } th { "Deliveries are" } } }
+            thead { tr { th { "Endpoint" } th { "Customer" } th { "Early retries" } } }
             tbody {
                 @for ThrottledEndpointRow { slowed, address, account } in rows {
                     tr {
@@ -91,14 +91,14 @@ pub fn render_throttled_endpoints(rows: &[ThrottledEndpointRow], more: usize) ->
                         td data-label="Customer" {
                             @if let Some(account) = account { a href=(customer_path(account)) { (account) } } @else { "Operational endpoint" }
                         }
-                        td data-label="Deliveries are" { (describe_throttling(slowed)) }
+                        td data-label="Early retries" { "up to " (describe_pace(slowed)) }
                     }
                 }
             }
         }
         @if more > 0 { div.pager { "There are " (more) " more." } }
     };
-    html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429.", table)) } }
+    html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429 in the last minute.", table)) } }
 }
 
 fn render_failing_endpoint_row(

@@ -216,8 +216,8 @@ pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth) -> M
         p.state { (render_status(endpoint, health)) span.quiet { "Subscribed to" } " " (render_event_types(endpoint, usize::MAX)) }
         @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
             (ui::notice(Tone::Warning, html! {
-                "The receiver has answered 429, so deliveries are " (slowed_endpoints::describe_throttling(slowed)) ". "
-                "They speed up while it accepts them, and no message is dropped for waiting."
+                "The receiver has answered 429 in the last minute. Between their scheduled retries, refused messages "
+                "are sent again at up to " (slowed_endpoints::describe_pace(slowed)) ", and faster while it accepts them."
             }))
         }
         @if let Some(AttemptView { response: answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {

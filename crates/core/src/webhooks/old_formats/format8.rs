@@ -1,0 +1,11 @@
+//! The webhook behaviour that is specific to storage formats up to 8.
+
+use crate::{
+    format::{Capability, Format},
+    rows::{ReadRows, RowsError},
+};
+
+/// Returns whether the shard can't record a postponement, so that a 429 is a failure like any other.
+pub fn lacks_postponements(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::load(rows)?.supports(Capability::Postponements))
+}
