@@ -62,24 +62,23 @@ def in_snake_case(body):
     return {re.sub("[A-Z]", lambda found: "_" + found[0].lower(), name): value for name, value in body.items()}
 
 
-def test_both_spellings_are_read_and_camel_case_wins(node):
+def test_both_spellings_are_read_and_refused_alike(node):
     def create(kind, body):
-        answer = node.post(f"/api/v1/app/{app}/{kind}", json=body).raise_for_status()
-        return answer.json(), answer.headers.get("onceward-ignored-fields")
+        return node.post(f"/api/v1/app/{app}/{kind}", json=body)
 
     app = node.post("/api/v1/app", json={"name": "a"}).json()["id"]
     node.post("/api/v1/event-type", json={"name": (kind := uuid.uuid4().hex), "description": ""}).raise_for_status()
     endpoint = {"url": "http://127.0.0.1:9/", "disabled": True}
     fields = {"eventTypes": [kind], "rateLimit": 5, "retryScheduleSeconds": [1]}
-    assert fields.items() <= create("endpoint", endpoint | in_snake_case(fields))[0].items()
-    assert fields.items() <= create("endpoint", endpoint | {"event_types": ["other"], "throttle_rate": 9} | fields)[0].items()
-    made, ignored = create("endpoint", endpoint | {"event_types": [kind], "throttle_rate": "fast"})
-    assert (made["eventTypes"], ignored) == ([kind], "throttle_rate")
+    assert fields.items() <= create("endpoint", endpoint | in_snake_case(fields)).json().items()
+    assert fields.items() <= create("endpoint", endpoint | {"event_types": None} | fields).json().items()
+    for unfit in {"event_types": ["other"]} | fields, {"throttle_rate": "fast"}:
+        assert create("endpoint", endpoint | unfit).status_code == 422
 
     message = {"eventType": kind, "event_id": "1", "ordering_key": "a", "payload": {"n": 1}}
-    assert create("msg", message) == create("msg", in_snake_case(message))
-    for unfit in {"event_id": "no id!"}, {"payload": {"n": 2}}:
-        assert create("msg", message | unfit)[1] == "event_id"
+    assert create("msg", message).json()["id"] == create("msg", in_snake_case(message)).json()["id"]
+    assert create("msg", message | {"event_id": "no id!"}).status_code == 422
+    assert create("msg", message | {"payload": {"n": 2}}).status_code == 409
 
 
 def test_a_range_exempts_its_addresses(node):

@@ -66,7 +66,7 @@ pub async fn compare(
     report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.entry_path(&name), entry) else { continue };
-        report.reject_unknown_fields(&at, &entry, &FIELDS);
+        let entry = report.reject_unknown_fields(&at, &entry, &FIELDS);
         let Some(mut wanted) = report.ok_or_record_errors(&at, parse_entry(&name, &entry))? else { continue };
         if has_credentials(&wanted.spec.url) {
             // The API never returns a stored password, so the diff couldn't detect that it has changed.
@@ -108,9 +108,9 @@ fn entry_name(endpoint: &EndpointView) -> String {
     endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
 }
 
-fn parse_entry(name: &str, entry: &RawObject) -> Result<ParsedEndpoint, Problem> {
+fn parse_entry(name: &str, entry: &str) -> Result<ParsedEndpoint, Problem> {
     Name::parse_uid(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    endpoint::parse(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+    endpoint::parse(check_size(entry, WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
 /// Loads and decrypts the settings of a stored endpoint for comparison. The signing secret is read only if

@@ -31,7 +31,7 @@ pub async fn compare(
     report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.entry_path(&name), entry) else { continue };
-        report.reject_unknown_fields(&at, &entry, &FIELDS);
+        let entry = report.reject_unknown_fields(&at, &entry, &FIELDS);
         let Some(spec) = report.ok_or_record_errors(&at, parse_entry(&name, &entry))? else { continue };
         let fields = stored.get(&name).map(|stored| changed_event_type_fields(stored, &spec));
         let Some(change) = Change::create_or_update(SECTION, &name, fields) else { continue };
@@ -43,9 +43,9 @@ pub async fn compare(
     Ok(())
 }
 
-fn parse_entry(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
+fn parse_entry(name: &str, entry: &str) -> Result<EventTypeSpec, Problem> {
     Name::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    event_type::parse_put(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+    event_type::parse_put(check_size(entry, WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
 fn changed_event_type_fields(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {

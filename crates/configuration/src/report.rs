@@ -12,7 +12,8 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use crate::{fields::FieldChange, owners::EntryOwners};
@@ -203,17 +204,20 @@ impl DiffReport {
         Ok(None)
     }
 
-    /// Records an error for each field of `entry` that is not in `known`. The Svix-compatible API ignores unknown
-    /// fields, but in a configuration file they are mistakes.
-    pub fn reject_unknown_fields(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
-        let names: BTreeMap<String, IgnoredAny> = serde_json::from_str(entry.text()).unwrap_or_default();
-        for name in names.keys().filter(|name| !known.contains(&name.as_str())) {
+    /// Records an error for each field of `entry` that is not in `known`, which is less than the API allows. Returns
+    /// the entry's text without them, so that the API's parser doesn't report them again.
+    pub fn reject_unknown_fields(&mut self, at: &str, entry: &RawObject, known: &[&str]) -> String {
+        let members: BTreeMap<String, &RawValue> = serde_json::from_str(entry.text()).unwrap_or_default();
+        let (kept, unknown): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            members.into_iter().partition(|(name, _)| known.contains(&name.as_str()));
+        for name in unknown.keys() {
             self.record_error(
                 at,
                 &truncate_for_error(name),
                 format!("is unknown; expected one of: {}", known.join(", ")),
             );
         }
+        if unknown.is_empty() { entry.text().to_owned() } else { serde_json::to_string(&kept).expect("it is JSON") }
     }
 
     /// Records an error if `new` entries on top of the `stored` ones would exceed the section's limit. Deletions don't

@@ -193,12 +193,12 @@ async fn read_json(
 ) -> Result<BudgetedBody, Problem> {
     require_uncompressed(request.headers())?;
     let (mut head, body) = request.into_parts();
-    let renaming = head.extensions.remove::<FieldRenamer>().map(|renaming| (renaming, head));
+    let renaming = head.extensions.remove::<FieldRenamer>();
     let mut body = read_budgeted_body(body, context.body_bytes_max(), &context.frontend).await?;
     reject_byte_order_mark(&body.bytes)?;
-    if let Some((renaming, head)) = renaming {
+    if let Some(renaming) = renaming {
         let json_bytes = json_bytes(&body.bytes);
-        body.bytes = renaming.apply(head, body.bytes, json_bytes);
+        body.bytes = renaming.apply(body.bytes, json_bytes);
     }
     Ok(body)
 }

@@ -4,7 +4,7 @@
 //! serde alone would stop at the first wrong type without naming the field, and would accept an array for an object. So
 //! a member is parsed as a [`Field`], which records a value of the wrong type, and an object as an [`Object`], which
 //! records unexpected members. Both are validated afterwards. Only malformed JSON aborts the parsing, with its
-//! position. Webhook bodies may have unknown members, because other SDK versions send other fields.
+//! position. An unknown member of a webhook body may be `null`, because SDKs send that for fields that aren't set.
 //!
 //! Lists and objects are truncated while they are parsed ([`BoundedList`], [`BoundedMap`]), so that memory stays
 //! proportional to the size of the body.
@@ -263,12 +263,29 @@ pub trait Members<'de>: Sized {
 pub struct ExtraMember {
     name: String,
     known: &'static [&'static str],
+    is_null: bool,
 }
 
 impl ExtraMember {
     /// Returns whether the member is a duplicate of a known one, as opposed to an unknown one.
     fn is_duplicate(&self) -> bool {
         self.known.contains(&self.name.as_str())
+    }
+
+    /// Returns whether the member is unknown and `null`, so that it asks for nothing.
+    fn is_unset(&self) -> bool {
+        self.is_null && !self.is_duplicate()
+    }
+
+    /// Returns the known name that is most like this one. Jaro-Winkler favours a common beginning, as in `events` and
+    /// `eventTypes`, and Sørensen-Dice a common part anywhere, as in `type` and `eventType`.
+    fn nearest(&self) -> &'static str {
+        let name = self.name.to_lowercase();
+        let similarity = |known: &str| {
+            let known = known.to_lowercase();
+            strsim::jaro_winkler(&name, &known) + 2.0 * strsim::sorensen_dice(&name, &known)
+        };
+        self.known.iter().copied().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default()
     }
 
     fn message(&self) -> String {
@@ -279,7 +296,7 @@ impl ExtraMember {
     }
 }
 
-/// A parsed but not yet validated JSON object. Only [`Validator::object`] gives access to its members, so that no extra
+/// A parsed but not yet validated JSON object. Only a [`Validator`] gives access to its members, so that no extra
 /// member is overlooked.
 #[derive(Debug)]
 pub struct Object<T> {
@@ -297,11 +314,13 @@ impl<'de, T: Members<'de>> FromJson<'de> for Object<T> {
 }
 
 /// Implements [`Members`] for a struct of [`Field`]s. Write `field: "name"` for a field that has another name in JSON.
+/// The names after `read_only` are those that only responses have. They are skipped, so that a caller can send back
+/// what it has read.
 #[macro_export]
 macro_rules! object {
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };
-    ($type:ident { $($field:ident $(: $name:literal)?),* $(,)? }) => {
+    ($type:ident { $($field:ident $(: $name:literal)?),* $(,)? } $(read_only [$($read_only:literal),+])?) => {
         impl<'de> $crate::json::Members<'de> for $type {
             fn read<A: serde::de::MapAccess<'de>>(
                 mut object: A,
@@ -315,11 +334,15 @@ macro_rules! object {
                         {
                             $field = object.next_value()?;
                         })*
-                        _ => {
+                        $($($read_only)|+ => {
                             object.next_value::<serde::de::IgnoredAny>()?;
+                        })?
+                        _ => {
+                            let value = object.next_value::<Option<serde::de::IgnoredAny>>()?;
                             $crate::json::note_extra(
                                 extra,
                                 &name,
+                                value.is_none(),
                                 &[$($crate::json::object!(@name $field $($name)?)),*],
                             );
                         }
@@ -332,12 +355,11 @@ macro_rules! object {
 }
 pub use object;
 
-pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'static str]) {
-    let twice = known.contains(&name);
-    // Limit unknown and duplicate names separately: unknown ones may be ignored later, and must not crowd out
-    // duplicates.
-    if extra.iter().filter(|extra| extra.is_duplicate() == twice).count() < FIELD_ERRORS_MAX {
-        extra.push(ExtraMember { name: truncate_for_error(name), known });
+pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, is_null: bool, known: &'static [&'static str]) {
+    let is_unset = is_null && !known.contains(&name);
+    // Limit unset members separately: they may be allowed later, and must not crowd out the others.
+    if extra.iter().filter(|extra| extra.is_unset() == is_unset).count() < FIELD_ERRORS_MAX {
+        extra.push(ExtraMember { name: truncate_for_error(name), known, is_null });
     }
 }
 
@@ -431,21 +453,10 @@ pub fn read_object<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Valida
     Ok(validator.object(object, ""))
 }
 
-/// Reads a body that must be an object with `T`'s members. Unknown members are ignored.
-pub fn read_ignoring_unknown<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Validator) -> Result<T, Problem> {
+/// Like [`read_object`], but allows unknown members that are `null`.
+pub fn read_allowing_nulls<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Validator) -> Result<T, Problem> {
     let object = parse(body)?;
-    Ok(validator.object_ignoring_unknown(object, ""))
-}
-
-/// Like [`read_ignoring_unknown`], but rejects the unknown members for whose names `refused` returns true.
-pub fn read_rejecting_unknown_if<T: for<'de> Members<'de>>(
-    body: &[u8],
-    validator: &mut Validator,
-    refused: fn(&str) -> bool,
-) -> Result<T, Problem> {
-    let mut object = parse(body)?;
-    object.extra.retain(|member| member.is_duplicate() || refused(&member.name));
-    Ok(validator.object(object, ""))
+    Ok(validator.object_allowing_nulls(object, ""))
 }
 
 fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
@@ -518,10 +529,21 @@ impl Validator {
         object.members
     }
 
-    /// Returns the members of an object. Unknown ones are ignored, and duplicates are errors.
-    pub fn object_ignoring_unknown<T>(&mut self, mut object: Object<T>, at: &str) -> T {
-        object.extra.retain(ExtraMember::is_duplicate);
-        self.object(object, at)
+    /// Like [`Validator::object`], but allows unknown members that are `null`.
+    pub fn object_allowing_nulls<T>(&mut self, object: Object<T>, at: &str) -> T {
+        self.reject_extra_unless_null(&object, at);
+        object.members
+    }
+
+    /// Reports duplicate members, and unknown ones that aren't `null`, each with the nearest known name.
+    pub fn reject_extra_unless_null<T>(&mut self, object: &Object<T>, at: &str) {
+        for extra in object.extra.iter().filter(|extra| !extra.is_unset()) {
+            let message = match extra.is_duplicate() {
+                true => extra.message(),
+                false => format!("is unknown; the nearest is {}, of: {}", extra.nearest(), extra.known.join(", ")),
+            };
+            self.reject(format!("{at}{}", extra.name), message);
+        }
     }
 
     /// Returns the value of a required field. `allowed` describes valid values in the error message, after "must be".

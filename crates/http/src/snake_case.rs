@@ -1,93 +1,32 @@
 //! Accepts snake_case spellings of camelCase fields, by renaming them in the request body.
-//!
-//! These operations ignore unknown fields, so a snake_case field must never make a call fail. If the call is rejected,
-//! it has had no effect, and is retried with that field ignored.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, LazyLock, Mutex},
+    sync::{Arc, LazyLock},
 };
 
-use axum::{
-    extract::Request,
-    http::{HeaderValue, request::Parts},
-    response::Response,
-};
 use bytes::Bytes;
 use onceward_core::webhooks::bounds::COMPLETION_MESSAGES_MAX;
 use serde_json::{json, value::RawValue};
 use utoipa::openapi::OpenApi;
 
-use crate::{problem::Problem, routes::ErasedHandler};
-
-/// Pairs of field names that are aliases for the same setting.
-const SYNONYMS: [[&str; 2]; 4] = [
-    ["eventTypes", "filterTypes"],
-    ["throttleRate", "rateLimit"],
-    ["featureFlag", "featureFlags"],
-    ["payloadRetentionPeriod", "payloadRetentionHours"],
-];
-/// The response header that lists the snake_case fields that were ignored.
-const IGNORED_FIELDS_HEADER: &str = "onceward-ignored-fields";
+use crate::routes::ErasedHandler;
 
 /// A map from snake_case field names to their camelCase forms.
 type CamelCaseNames = BTreeMap<String, String>;
-/// The location of a field: the JSON path of its object, like `messages[1].`, and its name.
-type FieldLocation = (String, String);
 
 /// A request extension that makes the body extractor rename snake_case fields.
 #[derive(Clone)]
 pub(crate) struct FieldRenamer {
     names: Arc<CamelCaseNames>,
-    ignored: Vec<FieldLocation>,
-    original: Arc<Mutex<Option<OriginalRequest>>>,
-}
-
-struct OriginalRequest {
-    head: Parts,
-    body: Bytes,
-    renamed: Vec<FieldLocation>,
 }
 
 pub(crate) fn wrap_handler(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
     let names = LazyLock::new(|| Arc::new(collect_camel_case_names(description)));
-    Arc::new(move |request| Box::pin(call_with_renaming(handler.clone(), Arc::clone(&names), request)))
-}
-
-async fn call_with_renaming(handler: ErasedHandler, names: Arc<CamelCaseNames>, mut request: Request) -> Response {
-    let (mut renaming, mut first_rejection) =
-        (FieldRenamer { names, ignored: Vec::new(), original: Arc::default() }, None);
-    loop {
-        request.extensions_mut().insert(renaming.clone());
-        let mut response = handler(request).await;
-        if !response.status().is_client_error() {
-            let ignored: Vec<_> = renaming.ignored.iter().map(|(within, name)| format!("{within}{name}")).collect();
-            if let Some(ignored) = first_rejection.and_then(|_| HeaderValue::try_from(ignored.join(", ")).ok()) {
-                response.headers_mut().insert(IGNORED_FIELDS_HEADER, ignored);
-            }
-            return response;
-        }
-        let original = renaming.original.lock().ok().and_then(|mut it| it.take());
-        // Don't retry without `event_type`, because the call would fail anyway.
-        let original = original.filter(|it| it.renamed.iter().all(|(_, name)| name != "event_type"));
-        let Some(OriginalRequest { head, body, mut renamed }) = original else {
-            return first_rejection.unwrap_or(response);
-        };
-        let problem = response.extensions().get::<Problem>();
-        let is_blamed = |(within, name): &FieldLocation| {
-            let is_in =
-                |text: &str| text.starts_with(within.trim_end_matches('.')) && text.contains(&renaming.names[name]);
-            problem.is_some_and(|it| {
-                it.errors.iter().any(|it| is_in(&it.field)) || it.errors.is_empty() && is_in(&it.detail)
-            })
-        };
-        if renamed.iter().any(is_blamed) {
-            renamed.retain(is_blamed);
-        }
-        renaming.ignored.extend(renamed);
-        request = Request::from_parts(head, body.into());
-        first_rejection.get_or_insert(response);
-    }
+    Arc::new(move |mut request| {
+        request.extensions_mut().insert(FieldRenamer { names: Arc::clone(&names) });
+        handler(request)
+    })
 }
 
 fn collect_camel_case_names(description: &OpenApi) -> CamelCaseNames {
@@ -102,35 +41,32 @@ fn collect_camel_case_names(description: &OpenApi) -> CamelCaseNames {
 
 impl FieldRenamer {
     /// Renames the fields in a body whose first `json_bytes` are JSON. All other bytes stay unchanged.
-    pub(crate) fn apply(self, head: Parts, body: Bytes, json_bytes: usize) -> Bytes {
+    pub(crate) fn apply(self, body: Bytes, json_bytes: usize) -> Bytes {
         let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
         let mut found = Vec::new();
         if self.may_apply_to(text) {
-            let members = self.find_fields_to_rename("", text, &mut found);
+            let members = self.find_fields_to_rename(text, &mut found);
             let messages = members.get("messages").and_then(|it| serde_json::from_str::<Vec<&RawValue>>(it.get()).ok());
-            for (at, message) in messages.iter().flatten().enumerate().take(COMPLETION_MESSAGES_MAX) {
-                self.find_fields_to_rename(&format!("messages[{at}]."), message.get(), &mut found);
+            let mut applications = Vec::from_iter(members.get("application").copied());
+            for message in messages.iter().flatten().take(COMPLETION_MESSAGES_MAX) {
+                applications.extend(self.find_fields_to_rename(message.get(), &mut found).remove("application"));
             }
-            if let Some(application) = members.get("application") {
-                self.find_fields_to_rename("application.", application.get(), &mut found);
+            for application in applications {
+                self.find_fields_to_rename(application.get(), &mut found);
             }
         }
         if found.is_empty() {
             return body;
         }
-        found.sort_by_key(|(_, name)| name.as_ptr());
+        found.sort_by_key(|name| name.as_ptr());
         let (mut written, mut from) = (Vec::with_capacity(body.len()), 0);
-        for (_, name) in &found {
+        for name in &found {
             let at = name.as_ptr().addr() - text.as_ptr().addr();
             written.extend_from_slice(&body[from..at]);
             written.extend_from_slice(self.names[*name].as_bytes());
             from = at + name.len();
         }
         written.extend_from_slice(&body[from..]);
-        let renamed = found.into_iter().map(|(within, name)| (within, name.to_owned())).collect();
-        if let Ok(mut original) = self.original.lock() {
-            *original = Some(OriginalRequest { head, body, renamed });
-        }
         written.into()
     }
 
@@ -150,20 +86,12 @@ impl FieldRenamer {
     }
 
     /// Adds the names to rename to `found`, as slices of the object's text, and returns the object's members.
-    fn find_fields_to_rename<'t>(
-        &self,
-        within: &str,
-        object: &'t str,
-        found: &mut Vec<(String, &'t str)>,
-    ) -> BTreeMap<&'t str, &'t RawValue> {
+    fn find_fields_to_rename<'t>(&self, object: &'t str, found: &mut Vec<&'t str>) -> BTreeMap<&'t str, &'t RawValue> {
         let members: BTreeMap<&str, &RawValue> = serde_json::from_str(object).unwrap_or_default();
-        let is_given = |name: &str| {
-            let mut synonyms = SYNONYMS.iter().filter(|names| names.contains(&name)).flatten().copied();
-            members.contains_key(name) || synonyms.any(|name| members.contains_key(name))
-        };
-        let known = members.keys().filter(|name| self.names.get(**name).is_some_and(|name| !is_given(name)));
-        let wanted = known.filter(|name| !self.ignored.iter().any(|it| it.0 == within && it.1 == **name));
-        found.extend(wanted.map(|name| (within.to_owned(), *name)));
+        // A field in both spellings is refused as a duplicate, unless the snake_case one is null.
+        let is_needless =
+            |name: &str, camel_case: &str| members[name].get() == "null" && members.contains_key(camel_case);
+        found.extend(members.keys().filter(|name| self.names.get(**name).is_some_and(|it| !is_needless(name, it))));
         members
     }
 }

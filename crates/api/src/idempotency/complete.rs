@@ -38,8 +38,8 @@ pub struct CompleteBody {
     #[schema(value_type = ResponseIn)]
     response: Field<Object<ResponseIn>>,
     /// Messages to publish to the account's application. They are stored atomically with the outcome (a transactional
-    /// outbox). At most 16, with at most 1 MiB of payloads in all. Unknown fields inside a message are ignored. The API
-    /// token needs the permission `publish`, too.
+    /// outbox). At most 16, with at most 1 MiB of payloads in all. The API token needs the permission `publish`,
+    /// too.
     #[schema(value_type = Vec<MessageBody>, required = false, max_items = 16)]
     messages: Field<MessagesIn>,
 }

@@ -89,9 +89,12 @@ fn parse_messages(
             continue;
         };
         let at = format!("{path}.");
-        let mut message = validator.object_ignoring_unknown(message, &at);
-        if application.is_none() {
-            *application = message.take_application().map(|field| InlineApplication { field, at: at.clone() });
+        let mut message = validator.object_allowing_nulls(message, &at);
+        if let Some(field) = message.take_application() {
+            if let Field::Given(object) = &field {
+                validator.reject_extra_unless_null(object, &format!("{at}application."));
+            }
+            application.get_or_insert(InlineApplication { field, at: at.clone() });
         }
         messages.extend(message::parse_message(validator, message, &at, retention_us));
     }

@@ -16,7 +16,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, Validator, object, read_ignoring_unknown},
+    json::{Field, Object, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
@@ -56,7 +56,8 @@ pub struct AppBody {
     metadata: Field<MetadataIn>,
 }
 
-object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata });
+object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata }
+    read_only ["id", "createdAt", "updatedAt"]);
 
 /// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
 fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
@@ -83,7 +84,7 @@ pub(crate) fn parse_inline_app(
         field => validator.required(field, || format!("{at}application"), "an object")?,
     };
     let at = format!("{at}application.");
-    let object = validator.object_ignoring_unknown(object, &at);
+    let object = validator.object_allowing_nulls(object, &at);
     let (uid, spec) = parse_complete_app(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
@@ -102,7 +103,7 @@ pub(super) fn parse_complete_app(
 /// Parses and validates the body of `POST` and `PUT`.
 pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     let mut validator = Validator::default();
-    let body: AppBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: AppBody = read_allowing_nulls(body, &mut validator)?;
     let app = parse_complete_app(&mut validator, body, "");
     validator.finish(app)
 }
@@ -110,7 +111,7 @@ pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<AppPatch, Problem> {
     let mut validator = Validator::default();
-    let body: AppBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: AppBody = read_allowing_nulls(body, &mut validator)?;
     let patch = parse_app_fields(&mut validator, body, BodyKind::Change, "");
     validator.finish(Some(patch))
 }

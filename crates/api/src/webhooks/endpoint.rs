@@ -23,7 +23,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{BoundedList, Field, Object, RawObject, Validator, object, read_ignoring_unknown, truncate_for_error},
+    json::{BoundedList, Field, Object, RawObject, Validator, object, read_allowing_nulls, truncate_for_error},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, RequestPart},
 };
@@ -143,7 +143,7 @@ object!(EndpointBody {
     oauth,
     second_signature: "secondSignature",
     version,
-});
+} read_only ["id", "createdAt", "updatedAt", "warnings"]);
 
 /// A complete endpoint, as parsed from a request body. Its URL has not passed the URL guard yet, and may contain a
 /// password.
@@ -271,7 +271,7 @@ pub fn parse(body: &[u8]) -> Result<ParsedEndpoint, Problem> {
 fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<ParsedEndpoint, Problem> {
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
-    let mut body: EndpointBody = read_ignoring_unknown(body, &mut validator)?;
+    let mut body: EndpointBody = read_allowing_nulls(body, &mut validator)?;
     let polled = BodyKind::Whole.parse_optional(std::mem::take(&mut body.polling), |field| {
         validator.required(field, || "polling".to_owned(), "true or false")
     });
@@ -309,7 +309,7 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
-    let mut body: EndpointBody = read_ignoring_unknown(body, &mut validator)?;
+    let mut body: EndpointBody = read_allowing_nulls(body, &mut validator)?;
     let url = parse_url(&mut validator, std::mem::take(&mut body.url), "url", BodyKind::Change);
     let patch = parse_endpoint_fields(&mut validator, &mut body, BodyKind::Change);
     if let Field::Given(headers) = body.headers {
@@ -436,10 +436,7 @@ pub(super) fn to_common_out(endpoint: EndpointView) -> EndpointCommonOut {
 }
 
 fn has_second_signature_field(body: &[u8]) -> Result<bool, Problem> {
-    Ok(!matches!(
-        read_ignoring_unknown::<EndpointBody>(body, &mut Validator::default())?.second_signature,
-        Field::Absent
-    ))
+    Ok(!matches!(read_allowing_nulls::<EndpointBody>(body, &mut Validator::default())?.second_signature, Field::Absent))
 }
 
 fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {

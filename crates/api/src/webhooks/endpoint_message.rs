@@ -11,7 +11,7 @@ use onceward_core::webhooks::{
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_ignoring_unknown},
+    json::{Field, RawObject, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse},
     problem::{Problem, RequestPart},
 };
@@ -245,7 +245,7 @@ pub async fn send_example(
     call: WriteRequest,
 ) -> Result<Json<MessageOut>, Problem> {
     let mut validator = Validator::default();
-    let body: ExampleBody = read_ignoring_unknown(&call.body, &mut validator)?;
+    let body: ExampleBody = read_allowing_nulls(&call.body, &mut validator)?;
     let event_type = fields::parse_name(&mut validator, body.event_type, "eventType");
     let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
     let payload =

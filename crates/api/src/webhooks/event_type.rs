@@ -15,7 +15,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_ignoring_unknown, truncate_for_error},
+    json::{Field, RawObject, Validator, object, read_allowing_nulls, truncate_for_error},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -41,7 +41,7 @@ use crate::{App, bounds::PAYLOAD_DEPTH_MAX, instant::Instant, webhooks::schemas}
 #[derive(ToSchema)]
 #[schema(as = EventTypeIn)]
 pub struct EventTypeBody {
-    /// Required by POST. Ignored if the path has the name.
+    /// Required by POST. It can't be changed, so otherwise it must be the name in the path.
     #[schema(value_type = String, required = false, max_length = 256, pattern = "^[a-zA-Z0-9\\-_.]+$")]
     name: Field<String>,
     #[schema(value_type = String, max_length = 1024)]
@@ -75,7 +75,7 @@ object!(EventTypeBody {
     group_name: "groupName",
     feature_flag: "featureFlag",
     feature_flags: "featureFlags",
-});
+} read_only ["createdAt", "updatedAt"]);
 
 /// Parses the fields of an event type, except its name.
 fn parse_event_type_fields(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> EventTypePatch {
@@ -161,7 +161,7 @@ fn parse_complete_event_type(validator: &mut Validator, body: EventTypeBody, val
 /// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
-    let mut body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
+    let mut body: EventTypeBody = read_allowing_nulls(body, &mut validator)?;
     let name = fields::parse_name(&mut validator, std::mem::take(&mut body.name), "name");
     let spec = parse_complete_event_type(&mut validator, body, false);
     validator.finish(name.zip(spec))
@@ -175,7 +175,7 @@ pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
 /// Parses a complete event type. `validates` is the default if the body omits `validatePayloads`.
 fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
-    let body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: EventTypeBody = read_allowing_nulls(body, &mut validator)?;
     let spec = parse_complete_event_type(&mut validator, body, validates);
     validator.finish(spec)
 }
@@ -183,9 +183,19 @@ fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Pro
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EventTypePatch, Problem> {
     let mut validator = Validator::default();
-    let body: EventTypeBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: EventTypeBody = read_allowing_nulls(body, &mut validator)?;
     let patch = parse_event_type_fields(&mut validator, body, BodyKind::Change);
     validator.finish(Some(patch))
+}
+
+/// Refuses a body that names another event type than the path does.
+fn check_name_unchanged(body: &[u8], name: &Name) -> Result<(), Problem> {
+    let body: EventTypeBody = read_allowing_nulls(body, &mut Validator::default())?;
+    let mut validator = Validator::default();
+    if validator.optional(body.name, || "name".to_owned(), "a string").is_some_and(|given| given != name.as_str()) {
+        validator.reject("name", "can't be changed; create another event type");
+    }
+    validator.finish(Some(()))
 }
 
 /// An event type.
@@ -394,6 +404,7 @@ pub async fn put_event_type(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
+    check_name_unchanged(&call.body, &name)?;
     let existing: Option<EventTypeView> =
         call.fetch_existing_if_svix_sdk(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
     let spec = parse_with_default(&call.body, existing.is_some_and(|existing| existing.spec.validates))?;
@@ -422,6 +433,7 @@ pub async fn patch_event_type(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
+    check_name_unchanged(&call.body, &name)?;
     let patch = parse_patch(&call.body)?;
     match (&patch.schemas, patch.validates) {
         (Some(schemas), Some(validates)) => check_schemas(&app, schemas.as_deref(), validates)?,

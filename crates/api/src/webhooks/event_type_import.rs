@@ -24,7 +24,7 @@ use onceward_core::webhooks::{
 use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_ignoring_unknown},
+    json::{Field, RawObject, Validator, object, read_allowing_nulls},
     problem::{Problem, RequestPart},
 };
 use onceward_shard::WebhookWrite;
@@ -164,7 +164,7 @@ pub async fn import_openapi(
     let deadline = || Instant::now() + timeout;
     let importing = IMPORT_LOCK.lock().await;
     let mut validator = Validator::default();
-    let body: ImportBody = read_ignoring_unknown(&call.body, &mut validator)?;
+    let body: ImportBody = read_allowing_nulls(&call.body, &mut validator)?;
     let mut flag = |field, name: &str| validator.optional(field, || name.to_owned(), "true or false") == Some(true);
     let (dry_run, replace_all) = (flag(body.dry_run, "dryRun"), flag(body.replace_all, "replaceAll"));
     let source = parse_raw_document(&mut validator, body.spec, body.spec_raw);

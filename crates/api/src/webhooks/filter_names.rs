@@ -1,7 +1,7 @@
-//! Recognizes unknown parameters that were meant as filters. Other unknown parameters, such as the cache buster `_=1`,
-//! are ignored. But a list or a job that ignored a filter would cover more than the caller asked for.
+//! Recognizes unknown query parameters that were meant as filters. Other unknown parameters, such as the cache buster `_=1`,
+//! are ignored. But a list that ignored a filter would cover more than the caller asked for.
 
-/// The names of all filters of lists and jobs, and of the iterator, after [`normalize`].
+/// The names of all filters of lists, and of the iterator, after [`normalize`].
 const FILTERS: [&str; 13] = [
     "after",
     "before",

@@ -8,9 +8,9 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{BoundedList, Field, Validator, object, read_ignoring_unknown},
+    json::{BoundedList, Field, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
-    problem::Problem,
+    problem::{Problem, RequestPart},
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use super::{
     confidential::{decrypt_header, encrypt_headers},
     credentials, fields,
     fields::HeadersIn,
+    invalid_field_problem,
     openapi_types::{AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse},
     request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
@@ -46,14 +47,17 @@ pub struct HeadersBody {
     /// Only for PATCH: the names of headers to remove.
     #[schema(value_type = Vec<String>, required = false, rename = "deleteHeaders")]
     delete_headers: Field<BoundedList<String, HEADERS_MAX>>,
+    /// Only for PUT: the names of headers that keep their values, as a GET returns them.
+    #[schema(value_type = Vec<String>, required = false)]
+    sensitive: Field<BoundedList<String, HEADERS_MAX>>,
 }
 
-object!(HeadersBody { headers, delete_headers: "deleteHeaders" });
+object!(HeadersBody { headers, delete_headers: "deleteHeaders", sensitive });
 
 /// Parses and validates the body of `PUT`.
 pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
-    let body: HeadersBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: HeadersBody = read_allowing_nulls(body, &mut validator)?;
     let headers = fields::parse_headers(&mut validator, body.headers, "headers");
     validator.finish(headers.map(|headers| headers.into_iter().map(|(name, value)| (name, Some(value))).collect()))
 }
@@ -61,23 +65,29 @@ pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
-    let body: HeadersBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: HeadersBody = read_allowing_nulls(body, &mut validator)?;
     let headers = fields::parse_headers_patch(&mut validator, body.headers, "headers");
-    let path = "deleteHeaders";
-    let removed = validator.optional(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
-    let count = removed.count;
-    let removed = removed.into_vec_if_within_limit().unwrap_or_else(|| {
+    let removed = parse_names(&mut validator, body.delete_headers, "deleteHeaders");
+    validator.finish(headers.map(|set| set.into_iter().chain(removed.into_iter().map(|name| (name, None))).collect()))
+}
+
+/// Parses the names in the field `sensitive` of a body.
+fn parse_kept_names(body: &[u8]) -> Result<Vec<String>, Problem> {
+    let mut validator = Validator::default();
+    let body: HeadersBody = read_allowing_nulls(body, &mut validator)?;
+    let names = parse_names(&mut validator, body.sensitive, "sensitive");
+    validator.finish(Some(names))
+}
+
+fn parse_names(validator: &mut Validator, field: Field<BoundedList<String, HEADERS_MAX>>, path: &str) -> Vec<String> {
+    let names = validator.optional(field, || path.to_owned(), "a list of names").unwrap_or_default();
+    let count = names.count;
+    let names = names.into_vec_if_within_limit().unwrap_or_else(|| {
         validator.reject(path, format!("must be at most {HEADERS_MAX} names, not {count}"));
         Vec::new()
     });
-    let mut patch = headers;
-    for (at, name) in removed.into_iter().enumerate() {
-        let name = validator.text(name, || format!("{path}[{at}]"), 256, "a string of 1 to 256 bytes");
-        if let (Some(patch), Some(name)) = (&mut patch, name) {
-            patch.insert(name, None);
-        }
-    }
-    validator.finish(patch)
+    let parse = |(at, name)| validator.text(name, || format!("{path}[{at}]"), 256, "a string of 1 to 256 bytes");
+    names.into_iter().enumerate().filter_map(parse).collect()
 }
 
 #[derive(Serialize, ToSchema)]
@@ -142,7 +152,7 @@ pub async fn get_headers(
     fetch_headers(&app, owner, endpoint, deadline).await.map(Json)
 }
 
-/// Replaces all headers of an endpoint.
+/// Replaces all headers of an endpoint, except those that `sensitive` names.
 #[utoipa::path(
     put, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", tag = "webhooks",
     operation_id = "v1.endpoint.update-headers", request_body = HeadersBody,
@@ -162,7 +172,20 @@ pub async fn put_headers(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
-    store_headers(&app, (owner, endpoint), false, parse(&call.body)?, deadline).await
+    let (mut headers, kept) = (parse(&call.body)?, parse_kept_names(&call.body)?);
+    if kept.is_empty() {
+        return store_headers(&app, (owner, endpoint), false, headers, deadline).await;
+    }
+    // Send a patch that removes all other headers, so that the kept ones aren't touched.
+    let query = WebhookQuery::Headers { app: owner.clone(), endpoint: endpoint.clone() };
+    let mut stored: Headers = run_query(&app, query, deadline).await?;
+    if let Some(name) = kept.iter().find(|name| !stored.keys().any(|it| it.eq_ignore_ascii_case(name))) {
+        let message = format!("names {name:?}, which the endpoint doesn't have; give its value in headers");
+        return Err(invalid_field_problem(RequestPart::Body, "sensitive", message));
+    }
+    stored.retain(|name, _| !kept.iter().chain(headers.keys()).any(|it| it.eq_ignore_ascii_case(name)));
+    headers.extend(stored.into_keys().map(|name| (name, None)));
+    store_headers(&app, (owner, endpoint), true, headers, deadline).await
 }
 
 /// Sets or removes the given headers of an endpoint.

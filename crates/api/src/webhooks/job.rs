@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_rejecting_unknown_if},
+    json::{Field, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
@@ -21,7 +21,6 @@ use utoipa::ToSchema;
 use super::{
     fields,
     fields::{BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
-    filter_names::is_meant_as_filter,
     not_found_problem,
     openapi_types::{
         AppPath, EndpointNotFoundResponse, EndpointPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse,
@@ -101,7 +100,7 @@ object!(BulkBody {
 /// Parses and validates the body of `recover` and `replay-missing`.
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
-    let body: SinceBody = read_rejecting_unknown_if(body, &mut validator, is_meant_as_filter)?;
+    let body: SinceBody = read_allowing_nulls(body, &mut validator)?;
     let filter = parse_time_range(&mut validator, body.since, body.until);
     if filter.after_wall_ms.is_some_and(|since| since < days_ago_ms(DAYS_MAX)) {
         validator.reject("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
@@ -112,7 +111,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 /// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
-    let body: BulkBody = read_rejecting_unknown_if(body, &mut validator, is_meant_as_filter)?;
+    let body: BulkBody = read_allowing_nulls(body, &mut validator)?;
     let times = parse_time_range(&mut validator, body.since, body.until);
     let complete = BodyKind::Whole;
     let event_types =

@@ -17,7 +17,7 @@ use onceward_core::webhooks::{
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, RawObject, Validator, object, read_ignoring_unknown},
+    json::{Field, Object, RawObject, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
@@ -55,7 +55,7 @@ pub struct MessageBody {
     /// Sent to endpoints byte for byte as you wrote it. At most 1 MiB, and 128 levels deep.
     #[schema(value_type = Object)]
     payload: Field<RawObject>,
-    /// An alias for `payload`, used if that is missing.
+    /// An alias for `payload`. Give only one of them.
     #[schema(value_type = Object, required = false)]
     data: Field<RawObject>,
     /// Your id for the message, so that a retry is safe: publishing again with the same id and content returns the
@@ -120,8 +120,12 @@ pub fn parse_message(validator: &mut Validator, body: MessageBody, at: &str, ret
     let payload = match non_null_field(body.transformations_params) {
         Some(params) => parse_raw_payload(validator, params, &path("transformationsParams")),
         None => match (body.payload, non_null_field(body.data)) {
-            (Field::Absent, Some(data)) => parse_payload(validator, data, &path("data")),
-            (field, _) => parse_payload(validator, field, &path("payload")),
+            (Field::Absent | Field::Null, Some(data)) => parse_payload(validator, data, &path("data")),
+            (_, Some(_)) => {
+                validator.reject(path("data"), "is an alias for payload; give only one of them");
+                None
+            }
+            (field, None) => parse_payload(validator, field, &path("payload")),
         },
     };
     let event_id = non_null_field(body.event_id).map(|field| fields::parse_name(validator, field, &path("eventId")));
@@ -224,7 +228,7 @@ pub struct PublishRequest {
 /// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8], retention_us: u64) -> Result<PublishRequest, Problem> {
     let mut validator = Validator::default();
-    let mut body: MessageBody = read_ignoring_unknown(body, &mut validator)?;
+    let mut body: MessageBody = read_allowing_nulls(body, &mut validator)?;
     let application = app::parse_inline_app(&mut validator, std::mem::take(&mut body.application), "");
     let message = parse_message(&mut validator, body, "", retention_us);
     validator.finish(message.map(|message| PublishRequest { message, application }))

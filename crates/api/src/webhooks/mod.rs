@@ -1,9 +1,8 @@
 //! The HTTP handlers for webhooks, compatible with Svix's API at `/api/v1`, one file per resource. They validate
 //! requests and write responses, but make no decisions about webhooks.
 //!
-//! Bodies that describe an object may have unknown fields, because other SDK versions send more of them. Filters are
-//! parsed strictly, because ignoring a filter would select too much. An endpoint belongs to an application or, if it is
-//! an operational endpoint, to the cluster. Both kinds have the same operations, under different paths.
+//! An unknown field of a body is refused unless it is null. An endpoint belongs to an application or, if it is an
+//! operational endpoint, to the cluster. Both kinds have the same operations, under different paths.
 
 pub mod app;
 mod app_filter;

@@ -91,12 +91,12 @@ pub(super) fn parse_options(
         }),
         oauth: parse_removable(oauth, |field| {
             let body = validator.required(field, || "oauth".to_owned(), "an object")?;
-            let body = validator.object(body, "oauth.");
+            let body = validator.object_allowing_nulls(body, "oauth.");
             parse_oauth_client(validator, body).map(Box::new)
         }),
         second_signature: parse_removable(second_signature, |field| {
             let body = validator.required(field, || second_signature::FIELD.to_owned(), "an object")?;
-            let body = validator.object(body, "secondSignature.");
+            let body = validator.object_allowing_nulls(body, "secondSignature.");
             second_signature::parse_second_signature(validator, body).map(Box::new)
         }),
     }

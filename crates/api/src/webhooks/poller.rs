@@ -17,7 +17,7 @@ use onceward_core::{
 use onceward_dispatch::{SigningKey, sign};
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_ignoring_unknown},
+    json::{Field, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
@@ -284,7 +284,7 @@ pub async fn commit(
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     let mut validator = Validator::default();
-    let body: CommitBody = read_ignoring_unknown(&call.body, &mut validator)?;
+    let body: CommitBody = read_allowing_nulls(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
     set_consumer_offset(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
@@ -306,7 +306,7 @@ object!(SeekBody { after, offset });
 
 fn parse_seek(body: &[u8]) -> Result<ConsumerPosition, Problem> {
     let mut validator = Validator::default();
-    let body: SeekBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: SeekBody = read_allowing_nulls(body, &mut validator)?;
     let has_time = !matches!(body.after, Field::Absent | Field::Null);
     let has_number = !matches!(body.offset, Field::Absent | Field::Null);
     let to = match (has_time, has_number) {

@@ -11,7 +11,7 @@ use onceward_core::webhooks::{CreateApp, Name, WebhookAction, WebhookAnswer, Web
 use onceward_http::{
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, Validator, object, read_ignoring_unknown},
+    json::{Field, Object, Validator, object, read_allowing_nulls},
     problem::Problem,
 };
 use serde::Serialize;
@@ -74,7 +74,7 @@ pub struct PortalLinkRequest {
 pub fn parse(body: &[u8]) -> Result<PortalLinkRequest, Problem> {
     const _: () = assert!(FILTER_MAX == 100 && WEEK_S == 604_800);
     let mut validator = Validator::default();
-    let body: PortalAccessBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: PortalAccessBody = read_allowing_nulls(body, &mut validator)?;
     for (name, restricts_link) in [
         ("capabilities", !matches!(body.capabilities, Field::Absent | Field::Null)),
         ("readOnly", !matches!(body.read_only, Field::Absent | Field::Null | Field::Given(false))),

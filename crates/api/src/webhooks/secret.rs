@@ -17,7 +17,7 @@ use onceward_core::{
 use onceward_dispatch::{SigningKey, is_ed25519_pair};
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_ignoring_unknown},
+    json::{Field, Validator, object, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse},
     problem::{Code, Problem},
 };
@@ -100,7 +100,7 @@ object!(RotateBody { key, grace_period_seconds: "gracePeriodSeconds" });
 pub fn parse_rotate_request(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
     const _: () = assert!(GRACE_SECONDS_MAX == 604_800);
     let mut validator = Validator::default();
-    let body: RotateBody = read_ignoring_unknown(body, &mut validator)?;
+    let body: RotateBody = read_allowing_nulls(body, &mut validator)?;
     let key = BodyKind::Whole.parse_optional(body.key, |field| parse_secret(&mut validator, field, "key"));
     let grace = BodyKind::Whole.parse_optional(body.grace_period_seconds, |field| {
         let path = || "gracePeriodSeconds".to_owned();

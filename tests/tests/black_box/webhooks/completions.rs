@@ -76,9 +76,14 @@ async fn a_completion_stores_its_messages_atomically_or_fails_and_names_the_inva
     let nobody = token(api, "nobody", "k").await;
     post(api, &complete("nobody", "k", nobody, std::slice::from_ref(&good))).await.expect_status(404);
 
-    // Unknown fields inside messages are ignored, because SDKs of other versions send them.
+    // An unknown field inside a message is refused, unless it is null.
     let mut extended = message("e2", 2);
     extended["deliverInTheFuture"] = json!(true);
+    refused(400, "deliverInTheFuture", std::slice::from_ref(&extended)).await;
+    extended["deliverInTheFuture"] = Value::Null;
+    let mut nested = message("e2", 2);
+    nested["application"] = json!({ "name": "Shop", "uid": "shop", "meta": {} });
+    refused(400, "application.meta", &[nested]).await;
     let same = json!({ "eventType": "t", "eventId": "taken", "payload": { "n": 0 } });
     let body = complete("shop", "k", held, &[good, extended, same, message("", 3)]);
     let body = body.to_string().replace(r#""eventId":"","#, "");

@@ -19,6 +19,7 @@ mod resends;
 mod sdk;
 mod searches;
 mod second_signature;
+mod unknown_fields;
 mod warnings;
 
 use std::time::Duration;
