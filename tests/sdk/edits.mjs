@@ -134,6 +134,7 @@ const oauth = { tokenUrl: "http://127.0.0.1:9/token", clientId: "id", clientSecr
 const endpoints = [
   endpoint,
   { url: endpoint.url, uid: "archived", eventTypes: ["archived"] },
+  { url: endpoint.url, uid: "groups", eventTypes: ["later.*", "user.*"] },
   { uid: "polled", polling: true },
   { url: "http://127.0.0.1:9/hooks", uid: "shaped", filter: { total: { $gte: 5 } }, template: { text: "paid" }, oauth },
   { url: "http://127.0.0.1:9/hooks", uid: "chat", preset: "slack" },
@@ -172,6 +173,12 @@ async function endpointsSurviveTheirForm() {
     await open(one);
     await unchangedBy(pathOf(one), submit);
   }
+  for (const name of ["user.created", "user.profile.updated"]) await done("POST", "/api/v1/event-type", { name, description: "" });
+  await open({ uid: "groups" });
+  await page.getByRole("checkbox", { name: "user.profile.*" }).check();
+  await picture("groups");
+  await submit();
+  assert.deepEqual((await read(pathOf({ uid: "groups" }))).eventTypes, ["later.*", "user.*", "user.profile.*"]);
   await open(endpoint);
   await picture("unlisted-types");
   await done("PATCH", pathOf(endpoint), { ordering: "fifo" });

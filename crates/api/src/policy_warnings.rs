@@ -183,10 +183,7 @@ pub async fn unsubscribed_event_warnings(
         None => operational_endpoints(app).await,
     };
     let Some(endpoints) = endpoints else { return Vec::new() };
-    let has_subscriber = |event: &str| {
-        let mut types = endpoints.iter().filter(|endpoint| !endpoint.disabled).map(|endpoint| &endpoint.event_types);
-        types.any(|types| types.as_ref().is_none_or(|types| types.iter().any(|it| it.as_str() == event)))
-    };
+    let has_subscriber = |event: &str| endpoints.iter().any(|it| !it.disabled && it.subscribes_to(event));
     let unsubscribed = asked.into_iter().filter(|(_, event, is_asked)| *is_asked && !has_subscriber(event));
     unsubscribed
         .map(|(field, event, _)| {

@@ -36,7 +36,7 @@ pub enum EndpointCommand {
         account: String,
         #[arg(id = "endpoint_url", value_name = "URL")]
         url: String,
-        /// Sends only messages of this type. Can be repeated. Default: all types.
+        /// Sends only messages of this type, or of a group like 'user.*'. Can be repeated. Default: all types.
         #[arg(long = "type", value_name = "EVENT_TYPE")]
         types: Vec<String>,
         #[command(flatten)]

@@ -163,6 +163,8 @@ pub enum Capability {
     StatedCallers,
     /// A 429 can postpone a delivery without using up an attempt of its retry schedule.
     Postponements,
+    /// Endpoints and filters can name a group of event types, like `user.*`.
+    EventTypeGroups,
 }
 
 impl Capability {
@@ -234,7 +236,8 @@ impl Capability {
             | Capability::HeldLapsedKeys
             | Capability::BoundedReplays
             | Capability::StatedCallers
-            | Capability::Postponements => Format::NINE,
+            | Capability::Postponements
+            | Capability::EventTypeGroups => Format::NINE,
         }
     }
 }

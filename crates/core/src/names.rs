@@ -17,7 +17,8 @@ pub const APP_UID_BYTES_MAX: usize = 255;
 pub const LABEL_BYTES_MAX: usize = 128;
 
 /// A uid, an event id or the name of an event type: letters, digits, `-`, `_` and `.`, as in Svix. Only the uid of an
-/// application may have other characters, because it is the name of an account.
+/// application may have other characters, because it is the name of an account. Endpoints and filters may also
+/// name a group of event types, like `user.*`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Name(String);
@@ -31,12 +32,41 @@ pub enum NameError {
     Charset,
     #[error("reads as an id that Onceward generates; choose another")]
     IsId,
+    #[error("may have '*' only at its end, after a dot, like user.*; to get all event types, name none")]
+    Wildcard,
 }
 
 impl Name {
     /// Parses an event type or an event id. Unlike a uid, it may look like a generated id.
     pub fn parse(text: &str) -> Result<Name, NameError> {
         Name::parse_with_max_len(text, NAME_BYTES_MAX)
+    }
+
+    /// Parses an event type, or a group of them, like `user.*`.
+    pub fn parse_type_or_group(text: &str) -> Result<Name, NameError> {
+        match text.strip_suffix(".*") {
+            // A group is decoded as an application's uid is, so it has that limit.
+            Some(_) if text.len() > APP_UID_BYTES_MAX => {
+                Err(NameError::Length { len: text.len(), max: APP_UID_BYTES_MAX })
+            }
+            Some(stem) if !stem.is_empty() && !stem.contains('*') => Name::parse(stem).map(|_| Name(text.to_owned())),
+            _ if text.contains('*') => Err(NameError::Wildcard),
+            _ => Name::parse(text),
+        }
+    }
+
+    /// Returns what the event types of a group begin with: `user.` for `user.*`. It is `None` for a single type.
+    pub fn group_prefix(&self) -> Option<&str> {
+        self.0.strip_suffix('*')
+    }
+
+    pub fn is_group(&self) -> bool {
+        self.group_prefix().is_some()
+    }
+
+    /// Returns whether this is `event_type`, or a group that has it at any depth.
+    pub fn includes_type(&self, event_type: &str) -> bool {
+        self.group_prefix().map_or(self.0 == event_type, |prefix| event_type.starts_with(prefix))
     }
 
     /// Parses the uid of an application, which may be any valid account name.
@@ -186,6 +216,21 @@ mod tests {
         assert!(Name::parse(&"a".repeat(256)).is_ok() && Name::parse_uid(&"a".repeat(256)).is_err());
         for bad in ["a b", "ü", "a/b", "a\0", "a,b", "a%"] {
             assert_eq!(Name::parse(bad), Err(NameError::Charset), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_group_has_the_event_types_below_its_name() {
+        let group = Name::parse_type_or_group("user.*").unwrap();
+        assert!(["user.created", "user.profile.updated"].iter().all(|it| group.includes_type(it)));
+        assert!(!["user", "users.created", "a.user.created", "User.created"].iter().any(|it| group.includes_type(it)));
+        assert!(!Name::parse_type_or_group("user").unwrap().includes_type("user.created"));
+        for bad in ["*", ".*", "user*", "*.created", "user.*.updated", "user.*.*", "user.**"] {
+            assert_eq!(Name::parse_type_or_group(bad), Err(NameError::Wildcard), "{bad}");
+        }
+        for length in 250..260 {
+            let text = format!("{}.*", "a".repeat(length));
+            assert_eq!(Name::parse_type_or_group(&text).ok(), Name::try_from(text).ok(), "what is stored decodes");
         }
     }
 

@@ -180,6 +180,7 @@ impl Query {
 impl WebhookQuery {
     fn required_format(&self) -> Format {
         match self {
+            _ if self.names_type_group() => Capability::EventTypeGroups.format(),
             Self::Inboxes { .. } => Capability::Inboxes.format(),
             Self::ClientSecret { .. } => Capability::EndpointOptions.format(),
             Self::App { app, .. }

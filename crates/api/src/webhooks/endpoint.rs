@@ -71,7 +71,8 @@ pub struct EndpointBody {
     rate_limit: Field<u64>,
     #[schema(value_type = bool, required = false)]
     disabled: Field<bool>,
-    /// The event types that the endpoint gets. With `webhooks.strict_event_types`, they must exist. Default: all.
+    /// The event types that the endpoint gets. `user.*` stands for all that begin with `user.`, also future ones. With
+    /// `webhooks.strict_event_types`, each must match one that exists. Default: all.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "eventTypes")]
     event_types: Field<SetIn<FILTER_MAX>>,
     /// The older name of `eventTypes`.
@@ -251,7 +252,7 @@ fn parse_event_types(
     event_types: Field<SetIn<FILTER_MAX>>,
     filter_types: Field<SetIn<FILTER_MAX>>,
 ) -> RemovableFieldPatch<BTreeSet<Name>> {
-    let mut read = |field, path| parse_removable(field, |field| fields::parse_name_set(validator, field, path));
+    let mut read = |field, path| parse_removable(field, |field| fields::parse_type_set(validator, field, path));
     match (read(event_types, "eventTypes"), read(filter_types, "filterTypes")) {
         (Some(newer), Some(older)) if newer != older => {
             validator

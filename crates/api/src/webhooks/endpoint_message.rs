@@ -79,7 +79,7 @@ fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> En
         LimitQuery,
         IteratorQuery,
         ("status" = Option<u8>, Query, description = "0 (success), 1 (pending), 2 (fail) or 3 (sending)"),
-        ("event_types" = Option<String>, Query, description = "only messages of these types, separated by commas"),
+        ("event_types" = Option<String>, Query, description = "only these types or groups (`a.*`), with commas"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
         ("tag" = Option<String>, Query, description = "only messages with this tag"),
         ("before" = Option<String>, Query, description = "only messages published before this instant (RFC 3339)"),

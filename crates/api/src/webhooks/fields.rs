@@ -182,6 +182,15 @@ pub fn parse_name_set<const MAX: usize>(
     parse_set(validator, field, path, |text| Name::parse(text).map_err(|error| error.to_string()))
 }
 
+/// Parses a set of event types and groups of them.
+pub fn parse_type_set<const MAX: usize>(
+    validator: &mut Validator,
+    field: Field<SetIn<MAX>>,
+    path: &str,
+) -> Option<BTreeSet<Name>> {
+    parse_set(validator, field, path, |text| Name::parse_type_or_group(text).map_err(|error| error.to_string()))
+}
+
 /// Parses a set of channels or tags.
 pub fn parse_label_set<const MAX: usize>(
     validator: &mut Validator,

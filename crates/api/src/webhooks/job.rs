@@ -69,7 +69,7 @@ pub struct BulkBody {
     /// Only messages that were published before this instant. Default: now.
     #[schema(value_type = String, format = "date-time", required = false)]
     until: Field<String>,
-    /// Only messages of these types.
+    /// Only messages of these types, or groups like `user.*`.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "eventTypes")]
     event_types: Field<SetIn<FILTER_MAX>>,
     /// Only messages on this channel.
@@ -115,7 +115,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
     let times = parse_time_range(&mut validator, body.since, body.until);
     let complete = BodyKind::Whole;
     let event_types =
-        complete.parse_optional(body.event_types, |field| fields::parse_name_set(&mut validator, field, "eventTypes"));
+        complete.parse_optional(body.event_types, |field| fields::parse_type_set(&mut validator, field, "eventTypes"));
     let channel = complete
         .parse_optional(body.channel, |field| fields::parse_label(&mut validator, field, "channel", check_channel));
     let tag = complete.parse_optional(body.tag, |field| fields::parse_label(&mut validator, field, "tag", check_tag));

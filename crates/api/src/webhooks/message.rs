@@ -387,7 +387,7 @@ pub(crate) async fn create_application(
         AppPath,
         LimitQuery,
         IteratorQuery,
-        ("event_types" = Option<String>, Query, description = "only messages of these types, separated by commas"),
+        ("event_types" = Option<String>, Query, description = "only these types or groups (`a.*`), with commas"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
         ("tag" = Option<String>, Query, description = "only messages with this tag"),
         ("before" = Option<String>, Query, description = "only messages published before this instant (RFC 3339)"),

@@ -160,7 +160,7 @@ impl QueryParameters {
         }
         let mut names = Vec::new();
         for text in given.iter().take(FILTER_MAX) {
-            match Name::parse(text) {
+            match Name::parse_type_or_group(text) {
                 Ok(name) => names.push(name),
                 Err(error) => self.validator.reject("event_types", error.to_string()),
             }

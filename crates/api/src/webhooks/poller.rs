@@ -140,7 +140,7 @@ async fn poll_messages(
         LimitQuery,
         ("iterator" = Option<String>, Query, description = "the iterator of an earlier response: continues after it"),
         ("after" = Option<String>, Query, description = "begins with the first message since this instant (RFC 3339)"),
-        ("event_type" = Option<String>, Query, description = "only messages of this type"),
+        ("event_type" = Option<String>, Query, description = "only messages of this type, or a group like `user.*`"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
         (
             "wait_ms" = Option<u32>, Query,
@@ -163,7 +163,8 @@ pub async fn poll(
 ) -> Result<Json<PolledOut>, Problem> {
     let wanted = parse_poll_params(&mut parameters);
     let after = parameters.parse_timestamp("after");
-    let event_type = parameters.parse_with("event_type", "an event type", |text| Name::parse(text).ok());
+    let event_type = parameters
+        .parse_with("event_type", "an event type, or a group like user.*", |text| Name::parse_type_or_group(text).ok());
     let channel =
         parameters.parse_with("channel", "a channel", |text| check_channel(text).ok().map(|()| text.to_owned()));
     let filter = MessageFilter { event_types: event_type.map(|name| vec![name]), channel, ..MessageFilter::default() };

@@ -39,6 +39,9 @@ pub const EVENT_TYPE_SCOPE: &str = "event-type";
 const EXTENDED_UID_DESCRIPTION: &str =
     "a uid that reads like an id, or has other characters than letters, digits, '-', '_' and '.',";
 
+/// Describes, for error messages, the event types that need format 9.
+pub(super) const TYPE_GROUP_DESCRIPTION: &str = "an event type that ends in .*";
+
 /// An extractor for the owner of the endpoints or messages in a path: an application that the caller may access, or the
 /// cluster.
 pub struct ResourceOwner(pub AppRef);
@@ -245,6 +248,7 @@ where
     R: TryFrom<WebhookReply, Error = UnexpectedReply>,
 {
     let what = match action {
+        _ if action.names_type_group() => TYPE_GROUP_DESCRIPTION,
         WebhookAction::StartJob(_) => "this filter",
         _ if action.changes_endpoint_options() && action.required_format() == Capability::SecondSignatures.format() => {
             "an endpoint's secondSignature or oauth.resource"

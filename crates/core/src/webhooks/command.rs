@@ -289,6 +289,7 @@ impl WebhookAction {
     /// The format that the cluster must have before the action is sent.
     pub fn required_format(&self) -> Format {
         let uid = match self {
+            _ if self.names_type_group() => return Capability::EventTypeGroups.format(),
             WebhookAction::StartJob(StartJob { which: JobSelection::Chosen { .. }, .. }) => {
                 return Capability::ChosenMessages.format();
             }
@@ -332,6 +333,21 @@ impl WebhookAction {
             | WebhookAction::EventType(_) => None,
         };
         uid.map(Name::required_format_as_app_uid).max(self.app().map(AppRef::required_format)).unwrap_or_default()
+    }
+
+    /// Returns whether the action names a group of event types.
+    pub fn names_type_group(&self) -> bool {
+        match self {
+            WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
+            | WebhookAction::PutEndpoint(PutEndpoint { spec, .. }) => {
+                spec.event_types.iter().flatten().any(Name::is_group)
+            }
+            WebhookAction::PatchEndpoint(PatchEndpoint { patch, .. }) => {
+                patch.event_types.iter().flatten().flatten().any(Name::is_group)
+            }
+            WebhookAction::StartJob(StartJob { filter, .. }) => filter.event_types.iter().flatten().any(Name::is_group),
+            _ => false,
+        }
     }
 
     /// Returns whether the action sets or removes an option of an endpoint.

@@ -143,7 +143,7 @@ impl DeliveryReader<'_> {
             Ok(message) => self.find_delivery(message).await?,
             Err(_) => None,
         };
-        let mut found = match (named, status_code, Name::parse(search)) {
+        let mut found = match (named, status_code, Name::parse_type_or_group(search)) {
             (Some(delivery), ..) => ListPage { items: vec![delivery], done: true, cursor: None },
             (None, Some(code), _) => self.list_by_status_code(code, before).await?,
             (None, None, Err(_)) if !search.is_empty() => ListPage { items: Vec::new(), done: true, cursor: None },

@@ -8,6 +8,7 @@ mod confidential;
 mod credentials;
 mod deliveries;
 mod formats;
+mod groups;
 mod messages;
 mod neighbours;
 mod options;

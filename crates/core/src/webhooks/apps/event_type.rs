@@ -140,7 +140,11 @@ fn store_with_next_revision(tx: &mut WebhookTx<'_>, all: EventTypeTotalsRow) {
 pub(crate) fn find_unknown_names(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, RowsError> {
     let mut unknown = Vec::new();
     for name in names {
-        if rows.get(Table::State, &keys::event_type(name.as_str()))?.is_none() {
+        let exists = match name.group_prefix() {
+            Some(prefix) => !rows.scan(Table::State, &keys::event_type(prefix), None, 1)?.is_empty(),
+            None => rows.get(Table::State, &keys::event_type(name.as_str()))?.is_some(),
+        };
+        if !exists {
             unknown.push(name.clone());
         }
     }

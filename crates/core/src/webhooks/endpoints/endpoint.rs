@@ -49,7 +49,7 @@ pub struct EndpointSpec {
     /// The maximum messages per second to this endpoint.
     pub rate_limit: Option<u32>,
     pub disabled: bool,
-    /// The event types that the endpoint subscribes to, or `None` for all types.
+    /// The event types and groups that the endpoint subscribes to, or `None` for all types.
     pub event_types: Option<BTreeSet<Name>>,
     /// The endpoint only gets messages on one of these channels, or all messages if this is `None`.
     pub channels: Option<BTreeSet<String>>,
@@ -66,8 +66,12 @@ pub struct EndpointSpec {
 impl EndpointSpec {
     /// Returns whether the endpoint subscribes to a message of this type on these channels.
     pub(crate) fn matches(&self, event_type: &Name, channels: &[String]) -> bool {
-        self.event_types.as_ref().is_none_or(|wanted| wanted.contains(event_type))
+        self.subscribes_to(event_type.as_str())
             && self.channels.as_ref().is_none_or(|wanted| channels.iter().any(|channel| wanted.contains(channel)))
+    }
+
+    pub fn subscribes_to(&self, event_type: &str) -> bool {
+        self.event_types.as_ref().is_none_or(|wanted| wanted.iter().any(|it| it.includes_type(event_type)))
     }
 
     fn has_mask_without_password(&self) -> bool {

@@ -48,6 +48,7 @@ pub struct ListPage<T, Cursor = Id> {
 /// A filter for messages, or for attempts by their message. Times are wall-clock times in Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageFilter {
+    /// Event types and groups of them.
     pub event_types: Option<Vec<Name>>,
     pub channel: Option<String>,
     pub tag: Option<String>,
@@ -190,6 +191,23 @@ pub enum WebhookQuery {
         app: AppRef,
         endpoint: EndpointRef,
     },
+}
+
+impl WebhookQuery {
+    /// Returns whether the query names a group of event types.
+    pub(crate) fn names_type_group(&self) -> bool {
+        match self {
+            Self::Messages { filter, .. }
+            | Self::MessagesOfEndpoint { filter, .. }
+            | Self::Poll { filter, .. }
+            | Self::AttemptsOfMessage { filter: AttemptFilter { message: filter, .. }, .. }
+            | Self::AttemptsOfEndpoint { filter: AttemptFilter { message: filter, .. }, .. } => {
+                filter.event_types.iter().flatten().any(Name::is_group)
+            }
+            Self::UnknownEventTypes { names } => names.iter().any(Name::is_group),
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -382,7 +382,9 @@ fn list_endpoint_messages(
 
 impl MessageFilter {
     pub(crate) fn matches(&self, message: &MessageRow) -> bool {
-        self.event_types.as_ref().is_none_or(|types| types.contains(&message.event_type))
+        self.event_types
+            .as_ref()
+            .is_none_or(|types| types.iter().any(|it| it.includes_type(message.event_type.as_str())))
             && self.channel.as_ref().is_none_or(|channel| message.channels.contains(channel))
             && self.tag.as_ref().is_none_or(|tag| message.tags.contains(tag))
             && self.matches_time(message.created_wall_ms)

@@ -1,9 +1,9 @@
 //! The form for a new endpoint, or for changes to one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use onceward_core::webhooks::EventTypeView;
+use onceward_core::webhooks::{EventTypeView, Name};
 use onceward_http::problem::Problem;
 
 use super::endpoint_options;
@@ -24,6 +24,8 @@ const ORDERINGS: [(&str, &str); 3] = [
 
 const PRESETS: [(&str, &str); 4] =
     [("", "None: send the event itself"), ("slack", "Slack"), ("discord", "Discord"), ("teams", "Microsoft Teams")];
+
+const GROUP_DESCRIPTION: &str = "All events of this group, also those that are added later";
 
 /// The fields that show their own errors, with their labels. An error for `oauth` as a whole is shown next to the token
 /// URL.
@@ -101,10 +103,7 @@ pub fn content(
     let problem = if let FormOutcome::Refused(problem) = outcome { Some(problem) } else { None };
     let form_errors = FormErrors(problem);
     let wrong = |field: &str| form_errors.for_field(field);
-    let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.values("eventTypes")));
-    unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
-    let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
-    let choices = choices.chain(unlisted.into_iter().map(|name| (name, "It is not in the list of event types.")));
+    let choices = event_type_choices(types, original.into_iter().chain([form]).flat_map(|it| it.values("eventTypes")));
     html! {
         (ui::back_link("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
@@ -125,9 +124,9 @@ pub fn content(
                 @if let Some(wrong) = wrong("eventTypes") { p.wrong { "It " (wrong) } }
                 div.checks {
                     @for (name, description) in choices {
-                        label {
+                        label.group[name.ends_with('*')] {
                             input type="checkbox" name="eventTypes" value=(name)
-                                checked[form.has_event_type(name)] aria-describedby="types-hint";
+                                checked[form.has_event_type(&name)] aria-describedby="types-hint";
                             span { span.mono { (name) } " " span.quiet { (description) } }
                         }
                     }
@@ -156,6 +155,23 @@ pub fn content(
         }
         @if let FormOutcome::Previewed(all) = outcome { (endpoint_options::preview(all)) }
     }
+}
+
+/// Returns the names and descriptions of the checkboxes: each event type after its groups, and then those of `chosen`
+/// that are neither.
+fn event_type_choices<'t>(types: &'t [EventTypeView], chosen: impl Iterator<Item = &'t str>) -> Vec<(String, &'t str)> {
+    // A group sorts before its types, because `*` is less than any character of a name.
+    let mut listed = BTreeMap::new();
+    for EventTypeView { name, spec, .. } in types {
+        let name = name.as_str();
+        let groups = name.match_indices('.').map(|(at, _)| format!("{}.*", &name[..at]));
+        listed.extend(groups.filter(|it| Name::parse_type_or_group(it).is_ok()).map(|it| (it, GROUP_DESCRIPTION)));
+        listed.insert(name.to_owned(), spec.description.as_str());
+    }
+    let unlisted = BTreeSet::from_iter(chosen.filter(|name| !listed.contains_key(*name)));
+    let describe =
+        |name: &str| if name.ends_with('*') { GROUP_DESCRIPTION } else { "It is not in the list of event types." };
+    listed.into_iter().chain(unlisted.into_iter().map(|name| (name.to_owned(), describe(name)))).collect()
 }
 
 pub fn title(original: Option<&Form>) -> &'static str {
