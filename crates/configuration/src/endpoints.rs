@@ -7,10 +7,7 @@ use onceward_api::{
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
         confidential::{decrypt_client_secret, decrypt_header, decrypt_signing_key},
-        endpoint::{
-            self, ParsedEndpoint,
-            warnings::{self, WriteKind},
-        },
+        endpoint::{self, ParsedEndpoint, effect},
         options::OptionsOut,
         request::{ResourceOwner, run_query},
     },
@@ -84,8 +81,9 @@ pub async fn compare(
             &at,
             endpoint::check_and_encrypt(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
         )?;
-        let write = (WriteKind::Post, entry.text().as_bytes());
-        report.warn(&at, warnings::warnings_for_write(app, &OWNER, write, &wanted.spec, deadline()).await);
+        let before = stored.get(&name).map(|endpoint| &endpoint.spec);
+        report.ok_or_record_errors(&at, effect::check_spec(app, &OWNER, &wanted.spec, before, deadline()).await)?;
+        report.warn(&at, endpoint::warnings_for_spec(app, &OWNER, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;

@@ -1,6 +1,7 @@
 //! Handlers for endpoints, the URLs that receive messages. An endpoint belongs to an application or, if it is an
 //! operational one, to the cluster.
 
+pub mod effect;
 pub mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +14,7 @@ use axum::{
 };
 use onceward_core::webhooks::{
     AppRef, CreateEndpoint, DeleteEndpoint, DeliveryOrder, EndpointId, EndpointPatch, EndpointRef, EndpointSpec,
-    EndpointView, ListPage, Name, OPERATIONAL_TYPES, PatchEndpoint, PutEndpoint, RequestIdempotencyKey, WebhookAction,
-    WebhookAnswer, WebhookQuery,
+    EndpointView, ListPage, Name, PatchEndpoint, PutEndpoint, RequestIdempotencyKey, WebhookAction, WebhookQuery,
     bounds::{DESCRIPTION_BYTES_MAX, ENDPOINT_CHANNELS_MAX, FILTER_MAX, RETRIES_MAX, URL_BYTES_MAX},
     check_channel, has_authorization_header, has_credentials,
 };
@@ -33,7 +33,6 @@ use tokio::time::timeout;
 use url::Url;
 use utoipa::ToSchema;
 
-use self::warnings::WriteKind;
 use super::{
     confidential::{encrypt_headers, encrypt_signing_key, encrypt_url_password},
     credentials, fields,
@@ -56,7 +55,7 @@ use crate::{App, instant::Instant};
 pub struct EndpointBody {
     /// http or https, at most 2048 bytes, to an address that webhooks may reach. A user name and a password are sent as
     /// Basic authentication, so the endpoint can't also have an `Authorization` header. The password is never shown
-    /// again. Ignored if the receiver polls.
+    /// again. A polling endpoint has none.
     #[schema(value_type = String, format = "uri")]
     url: Field<String>,
     #[schema(value_type = String, required = false, max_length = 1024)]
@@ -78,30 +77,30 @@ pub struct EndpointBody {
     /// The older name of `eventTypes`.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "filterTypes")]
     filter_types: Field<SetIn<FILTER_MAX>>,
-    /// The endpoint gets only messages on one of these channels. Null or omitted: all messages. Ignored for operational
+    /// The endpoint gets only messages on one of these channels. Null or omitted: all messages. Not for operational
     /// endpoints.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 10)]
     channels: Field<SetIn<ENDPOINT_CHANNELS_MAX>>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     metadata: Field<MetadataIn>,
-    /// Only for new endpoints: the secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_`
-    /// and an Ed25519 key pair. Default: a new `whsec_`.
+    /// The secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key pair.
+    /// Default: a new `whsec_`. A PUT or PATCH can't change it: rotate it instead.
     #[schema(value_type = String, required = false)]
     secret: Field<String>,
-    /// Only for POST: headers that are added to its deliveries.
+    /// Headers that are added to its deliveries. A PUT or PATCH can't change them: use the endpoint's `/headers`.
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     headers: Field<HeadersIn>,
     /// `best_effort` (default): each message is sent as soon as possible. `fifo`: each is sent after the one before it
     /// was delivered. `fifo_by_key`: the same for messages with the same `orderingKey`. A change applies to messages
-    /// published later. Ignored for operational endpoints.
+    /// published later. Not for operational endpoints.
     #[schema(value_type = String, required = false)]
     ordering: Field<String>,
     /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or omitted: the
     /// cluster's schedule.
     #[schema(value_type = Vec<u32>, required = false, max_items = 32, rename = "retryScheduleSeconds")]
     retry_schedule: Field<BoundedList<u64, RETRIES_MAX>>,
-    /// Only for new endpoints: nothing is sent, and the receiver reads its messages at
-    /// `/api/v1/app/{app_id}/poller/{endpoint_id}`.
+    /// Nothing is sent, and the receiver reads its messages at `/api/v1/app/{app_id}/poller/{endpoint_id}`. It can't be
+    /// changed.
     #[schema(value_type = bool, required = false)]
     polling: Field<bool>,
     /// The endpoint gets only messages whose payloads match, like `{"site": "north", "severity": {"$gte": 3}}`.
@@ -117,7 +116,7 @@ pub struct EndpointBody {
     oauth: Field<Object<OAuthBody>>,
     #[schema(value_type = SecondSignatureBody, required = false, rename = "secondSignature")]
     second_signature: Field<Object<SecondSignatureBody>>,
-    /// Accepted, but has no effect.
+    /// Svix's deprecated label, which changes no delivery. It isn't stored.
     #[schema(value_type = u16, required = false, minimum = 1)]
     version: Field<u64>,
 }
@@ -278,7 +277,10 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
     });
     let polled = polled.unwrap_or(existing.is_some_and(|existing| existing.polled));
     let given = std::mem::take(&mut body.url);
-    let url = if polled { Some(String::new()) } else { parse_url(&mut validator, given, "url", BodyKind::Whole) };
+    let url = match polled {
+        true => Some(validator.optional(given, || "url".to_owned(), "empty").unwrap_or_default()),
+        false => parse_url(&mut validator, given, "url", BodyKind::Whole),
+    };
     let read = parse_endpoint_fields(&mut validator, &mut body, BodyKind::Whole);
     let headers =
         BodyKind::Whole.parse_optional(body.headers, |field| fields::parse_headers(&mut validator, field, "headers"));
@@ -346,26 +348,25 @@ pub(super) async fn check_url_allowed(
     checked.unwrap_or(Ok(())).map_err(|reason| invalid_field_problem(RequestPart::Body, path, reason))
 }
 
-/// Rejects unknown event types if `webhooks.strict_event_types` is set, because a misspelled type would never match a
-/// message.
-async fn check_event_types_exist(
+/// Returns the stored endpoint, if it exists.
+async fn find(
     app: &App,
-    owner: &ResourceOwner,
-    types: Option<&BTreeSet<Name>>,
+    owner: &AppRef,
+    endpoint: &EndpointRef,
     deadline: tokio::time::Instant,
-) -> Result<(), Problem> {
-    let Some(types) = types.filter(|_| app.webhooks.strict_event_types) else { return Ok(()) };
-    let names: Vec<Name> = types.iter().cloned().collect();
-    let unknown: Vec<Name> = match owner.0 {
-        AppRef::Operational => names.into_iter().filter(|name| !OPERATIONAL_TYPES.contains(&name.as_str())).collect(),
-        _ => run_query(app, WebhookQuery::UnknownEventTypes { names }, deadline).await?,
-    };
-    if unknown.is_empty() {
-        return Ok(());
-    }
-    let unknown: Vec<&str> = unknown.iter().map(Name::as_str).collect();
-    let message = format!("has event types that don't exist: {}", truncate_for_error(&unknown.join(", ")));
-    Err(invalid_field_problem(RequestPart::Body, "eventTypes", message))
+) -> Result<Option<EndpointView>, Problem> {
+    let query = WebhookQuery::Endpoint { app: owner.clone(), endpoint: endpoint.clone() };
+    Ok(app.service.webhook_query(query, deadline).await?.try_into().ok())
+}
+
+/// Returns the warnings for the write of a complete endpoint.
+pub async fn warnings_for_spec(
+    app: &App,
+    owner: &AppRef,
+    spec: &EndpointSpec,
+    deadline: tokio::time::Instant,
+) -> Vec<String> {
+    warnings::warnings_for_write(app, owner, spec.options.filter.as_deref(), spec.event_types.as_ref(), deadline).await
 }
 
 /// An endpoint, without its secret.
@@ -379,7 +380,7 @@ pub struct EndpointOut {
     common: EndpointCommonOut,
     #[serde(flatten)]
     options: OptionsOut,
-    /// Only in the response to a write: what in it has no effect, or is probably a mistake.
+    /// Only in the response to a write: what in it is probably a mistake.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -529,8 +530,7 @@ pub async fn create_endpoint(
     let parsed = parse(&call.body)?;
     let request = call.request_key(owner.idempotency_scope());
     let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
-    let warnings =
-        warnings::warnings_for_write(&app, &owner.0, (WriteKind::Post, &call.body), &result.0.spec, deadline).await;
+    let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
     Ok(upsert_response(&caller, result, warnings))
 }
 
@@ -542,6 +542,10 @@ pub async fn create(
     request: Option<RequestIdempotencyKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
+    if spec.polled && !headers.is_empty() {
+        return Err(invalid_field_problem(RequestPart::Body, "headers", effect::POLLS));
+    }
+    effect::check_spec(app, &owner.0, &spec, None, deadline).await?;
     check_and_encrypt(app, &owner, &mut spec, deadline).await?;
     let (headers, secret) =
         (encrypt_headers(app, headers), encrypt_signing_key(app, &secret.unwrap_or_else(secret::generate)));
@@ -560,22 +564,16 @@ pub async fn check_and_encrypt(
     spec: &mut EndpointSpec,
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
-    // Operational messages have no channel, so an endpoint with channels would get none. They have no order either,
-    // because each shard sends its own.
-    if owner.0 == AppRef::Operational {
-        if spec.polled {
-            return Err(invalid_field_problem(
-                RequestPart::Body,
-                "polling",
-                "is only for applications; give a url instead",
-            ));
-        }
-        (spec.channels, spec.ordering) = (None, DeliveryOrder::BestEffort);
+    if owner.0 == AppRef::Operational && spec.polled {
+        return Err(invalid_field_problem(
+            RequestPart::Body,
+            "polling",
+            "is only for applications; give a url instead",
+        ));
     }
     if !spec.polled {
         check_url_allowed(app, &spec.url, "url", deadline).await?;
     }
-    check_event_types_exist(app, owner, spec.event_types.as_ref(), deadline).await?;
     spec.password = encrypt_url_password(app, &mut spec.url);
     second_signature::check_and_encrypt_signature(app, &owner.0, spec.options.second_signature.as_deref_mut())?;
     options::check_and_encrypt_oauth(app, spec.options.oauth.as_deref_mut(), deadline).await
@@ -606,7 +604,7 @@ pub async fn get_endpoint(
 
 /// Replaces an endpoint, or creates it if the path names a new uid.
 ///
-/// An existing endpoint keeps its secret, its headers, and its `secondSignature` if that is omitted. If `User-Agent`
+/// An existing endpoint keeps its `secret`, `headers` and `secondSignature` where they are omitted. If `User-Agent`
 /// begins with `svix-libs/`, it also keeps `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset`
 /// and `oauth` where they are omitted.
 #[utoipa::path(
@@ -633,36 +631,38 @@ pub async fn put_endpoint(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
-    let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
-    let existing: Option<EndpointView> = call.fetch_existing_if_svix_sdk(&app, query.clone(), deadline).await?;
-    let ParsedEndpoint { uid, mut spec, secret, .. } =
-        parse_with_existing(&call.body, existing.as_ref().map(|existing| &existing.spec))?;
+    let stored = find(&app, &owner.0, &endpoint, deadline).await?;
+    let before = stored.as_ref().map(|stored| &stored.spec);
+    let mut parsed = parse_with_existing(&call.body, before.filter(|_| call.is_from_svix_sdk))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
         return Err(invalid_field_problem(RequestPart::Path, EndpointRef::NAME, error.to_string()));
     }
+    // Only the command that creates an endpoint can store its headers with it.
+    if let (None, EndpointRef::Uid(named), false) = (&stored, &endpoint, parsed.headers.is_empty()) {
+        parsed.uid.get_or_insert_with(|| named.clone());
+        let result = create(&app, ResourceOwner(owner.0.clone()), parsed, None, deadline).await?;
+        let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
+        return Ok(upsert_response(&caller, result, warnings));
+    }
+    let ParsedEndpoint { uid, mut spec, secret, .. } = parsed;
+    if let Some(stored) = &stored {
+        effect::check_creation_fields(&app, &owner.0, &call.body, stored, deadline).await?;
+    }
+    effect::check_spec(&app, &owner.0, &spec, before, deadline).await?;
     check_and_encrypt(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url_against_headers(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
-    let keeps_signature = !has_second_signature_field(&call.body)?;
-    if (spec.polled || keeps_signature)
-        && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
+    if let Some(before) = before
+        && !has_second_signature_field(&call.body)?
     {
-        // A body with `polling` has no URL. But an existing endpoint can't be switched to polling, so it still needs
-        // its stored URL.
-        if spec.polled {
-            spec.url = before.spec.url;
-        }
-        if keeps_signature {
-            spec.options.second_signature = before.spec.options.second_signature;
-        }
+        spec.options.second_signature.clone_from(&before.options.second_signature);
     }
     let (secret, retention_us) =
         (encrypt_signing_key(&app, &secret.unwrap_or_else(secret::generate)), app.webhooks.retention_us());
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
     let result: (EndpointView, bool) = submit_action(&app, WebhookAction::PutEndpoint(put), None, deadline).await?;
-    let write = if result.1 { WriteKind::PutOfNew } else { WriteKind::Change };
-    let warnings = warnings::warnings_for_write(&app, &owner.0, (write, &call.body), &result.0.spec, deadline).await;
+    let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
     Ok(upsert_response(&caller, result, warnings))
 }
 
@@ -689,9 +689,13 @@ pub async fn patch_endpoint(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
-    let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
-    let warnings =
-        warnings::warnings_for_write(&app, &owner.0, (WriteKind::Change, &call.body), &result.0.spec, deadline).await;
+    let changes = parse_patch(&call.body)?;
+    if let Some(stored) = find(&app, &owner.0, &endpoint, deadline).await? {
+        effect::check_creation_fields(&app, &owner.0, &call.body, &stored, deadline).await?;
+    }
+    let (filter, types) = (changes.options.filter.clone().flatten(), changes.event_types.clone().flatten());
+    let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, changes, deadline).await?;
+    let warnings = warnings::warnings_for_write(&app, &owner.0, filter.as_deref(), types.as_ref(), deadline).await;
     Ok(upsert_response(&caller, result, warnings))
 }
 
@@ -708,7 +712,9 @@ pub async fn patch(
         patch.password = encrypt_url_password(app, url);
         credentials::check_url_against_headers(app, (&owner.0, &endpoint), url, deadline).await?;
     }
-    check_event_types_exist(app, &owner, patch.event_types.iter().flatten().next(), deadline).await?;
+    if let Some(stored) = find(app, &owner.0, &endpoint, deadline).await? {
+        effect::check_patch(app, &owner.0, &patch, &stored.spec, deadline).await?;
+    }
     second_signature::check_and_encrypt_signature(
         app,
         &owner.0,
@@ -716,9 +722,6 @@ pub async fn patch(
     )?;
     options::check_and_encrypt_oauth(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline)
         .await?;
-    if owner.0 == AppRef::Operational {
-        (patch.channels, patch.ordering) = (None, None);
-    }
     let patch = PatchEndpoint { app: owner.0, endpoint, patch, retention_us: app.webhooks.retention_us() };
     submit_action(app, WebhookAction::PatchEndpoint(patch), None, deadline).await
 }

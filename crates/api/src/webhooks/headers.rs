@@ -18,7 +18,9 @@ use utoipa::ToSchema;
 
 use super::{
     confidential::{decrypt_header, encrypt_headers},
-    credentials, fields,
+    credentials,
+    endpoint::effect,
+    fields,
     fields::HeadersIn,
     invalid_field_problem,
     openapi_types::{AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse},
@@ -125,6 +127,7 @@ pub async fn store_headers(
         headers.into_iter().partition(|(_, value)| value.is_some());
     credentials::check_headers_against_url(app, (&owner, &endpoint), given.keys(), deadline).await?;
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    effect::check_headers(app, (&owner, &endpoint), &given, deadline).await?;
     let given = encrypt_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
     let headers = removed.into_keys().map(|name| (name, None)).chain(given).collect();
     let set = SetHeaders { app: owner, endpoint, patch, headers };

@@ -162,7 +162,7 @@ async fn path_param(parts: &mut Parts, app: &App, name: &str) -> Result<Option<S
 /// fingerprint.
 pub struct WriteRequest {
     pub body: Bytes,
-    is_from_svix_sdk: bool,
+    pub(super) is_from_svix_sdk: bool,
     /// The permit for a large body, held as long as any part of the body is in memory.
     _body_permit: Option<OwnedSemaphorePermit>,
     key: Option<Key>,

@@ -83,6 +83,7 @@ async fn write_endpoint(client: &Client, change: &EntryChange, entry: &YamlNode)
     let differs = |name: &str| change.fields.is_empty() || change.fields.iter().any(|it| it.field.starts_with(name));
     let given = |name: &str| entry.get(name).filter(|node| !node.is_null()).cloned();
     let object = |name: &str, node: YamlNode| YamlNode::map(vec![(name.to_owned(), node)]);
+    endpoint.retain(|name, _| !["secret", "headers"].contains(&name));
     call(Method::PUT, &[id], &endpoint).await?.error_for_status()?;
     if differs("headers") {
         let headers = given("headers").unwrap_or(YamlNode::map(Vec::new()));

@@ -1,10 +1,10 @@
-//! Tests that every field written to an endpoint takes effect, or gets a warning.
+//! Tests that every field written to an endpoint takes effect or is refused, and that a probable mistake gets a warning.
 
 use onceward_tests::{client::ApiClient, receiver::Receiver};
 use serde_json::{Value, json};
 
 use super::cluster;
-use crate::command;
+use crate::{WAIT_MAX, command};
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 const OWN: &str = "/app/ann/endpoint";
@@ -21,7 +21,7 @@ async fn write(api: &ApiClient, method: &str, path: &str, body: Value, words: &[
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_field_without_effect_is_accepted_with_a_warning() {
+async fn a_value_without_effect_is_refused_and_a_probable_mistake_gets_a_warning() {
     let (cluster, receiver) = (cluster().nodes(1).data_shards(1).start().await, Receiver::start().await);
     let (api, url) = (cluster.api(1), receiver.url("/"));
     api.create_app("ann").await;
@@ -33,32 +33,49 @@ async fn a_field_without_effect_is_accepted_with_a_warning() {
     api.create_event_type("order.paid").await;
 
     for (path, body, words) in [
-        (&sent, json!({ "events": ["order.paid"] }), "\"events\" is ignored"),
+        (&sent, json!({ "events": ["order.paid"] }), "nearest is eventTypes"),
         (&sent, json!({ "polling": true }), "create another endpoint"),
         (&sent, json!({ "secret": SECRET }), "/secret/rotate"),
         (&sent, json!({ "headers": { "x-a": "b" } }), "/headers"),
-        (&sent, json!({ "filter": { "$or": [{ "order.id": 1 }] } }), r#"write {"order": {"id": …}}"#),
-        (&sent, json!({ "filterTypes": ["limit.credits.low"] }), "only to operational endpoints"),
-        (&sent, json!({ "eventTypes": ["order.paid", "order.payed"] }), "no event type \"order.payed\""),
-        (&polled, json!({ "polling": false }), "create another endpoint"),
-        (&polled, json!({ "url": url }), "url is ignored"),
-        (&polled, json!({ "headers": { "x-a": "b" } }), "sends no requests"),
-        (&polled, json!({ "rateLimit": 1 }), "throttleRate is ignored"),
-        (&polled, json!({ "retryScheduleSeconds": [1] }), "retryScheduleSeconds is ignored"),
-        (&ops, json!({ "channels": ["a"] }), "channels is ignored"),
-        (&ops, json!({ "ordering": "fifo" }), "ordering is ignored"),
-        (&ops, json!({ "eventTypes": ["order.paid"] }), "no operational event \"order.paid\""),
-        (&ops, json!({ "filter": { "$not": { "policy": "api" } } }), r#"write {"data": {"policy": …}}"#),
+        (&polled, json!({ "polling": false, "url": url }), "create another endpoint"),
+        (&polled, json!({ "url": url }), "sends no requests"),
+        (&polled, json!({ "headers": { "x-a": "b" } }), "/headers"),
+        (&polled, json!({ "throttleRate": 1 }), "sends no requests"),
+        (&polled, json!({ "retryScheduleSeconds": [1] }), "sends no requests"),
+        (&ops, json!({ "channels": ["a"] }), "have no channel"),
+        (&ops, json!({ "ordering": "fifo" }), "each shard"),
+        (&ops, json!({ "eventTypes": ["order.paid"], "filterTypes": ["order.paid"] }), "don't exist: order.paid"),
+        (&ops, json!({ "filter": { "$not": { "policy": "api" } } }), r#"write {\"data\": {\"policy\": …}}"#),
         (&ops, json!({ "template": { "text": "{payload.key} is low" } }), "write {payload.data.key}"),
     ] {
-        // What a read returns can be written back.
         let stored = api.webhooks_get(path).await.json();
-        write(&api, "PATCH", path, body, &[words]).await;
-        write(&api, "PATCH", path, json!({ "description": "" }), &[]).await;
+        let mut whole = stored.clone();
+        whole.as_object_mut().unwrap().extend(body.as_object().unwrap().clone());
+        for (method, body) in [("PATCH", body), ("PUT", whole)] {
+            let answer = api.webhooks(method, path, &body).await;
+            assert!(answer.status == 422 && answer.body.contains(words), "{method} {path} {body}: {answer:?}");
+        }
+        assert_eq!(api.webhooks_get(path).await.json(), stored);
         write(&api, "PUT", path, stored, if path == &sent { &["\"any.type\""] } else { &[] }).await;
     }
-    write(&api, "POST", OWN, json!({ "url": url, "secret": SECRET, "headers": { "x-a": "b" } }), &[]).await;
-    write(&api, "POST", OWN, json!({ "url": url, "polling": true }), &["url is ignored"]).await;
+    for (method, path, body) in [
+        ("POST", OWN, json!({ "polling": true, "url": url })),
+        ("POST", OWN, json!({ "polling": true, "headers": { "x-a": "b" } })),
+        ("POST", OWN, json!({ "polling": true, "rateLimit": 1 })),
+        ("PUT", &format!("{polled}/headers"), json!({ "headers": { "x-a": "b" } })),
+    ] {
+        assert!(api.webhooks(method, path, &body).await.expect_status(422).body.contains("sends no requests"));
+    }
+    write(&api, "PATCH", &ops, json!({ "template": ["{{payload.key}"] }), &[]).await;
+    for (body, words) in [
+        (json!({ "filter": { "$or": [{ "order.id": 1 }] } }), r#"write {"order": {"id": …}}"#),
+        (json!({ "filterTypes": ["limit.credits.low"] }), "only to operational endpoints"),
+        (json!({ "eventTypes": ["order.paid", "order.payed"] }), "no event type \"order.payed\""),
+        (json!({ "eventTypes": ["order.*", "orders.*"] }), "no event type \"orders.*\""),
+    ] {
+        write(&api, "PATCH", &sent, body, &[words]).await;
+        write(&api, "PATCH", &sent, json!({ "description": "" }), &[]).await;
+    }
 
     let (status, said) = command(&cluster, 1, &["endpoint", "add", "ann", &url, "--type", "order.payed"]);
     assert!(status == 0 && said.contains("warning: there is no event type"), "{said}");
@@ -67,14 +84,25 @@ async fn a_field_without_effect_is_accepted_with_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_sets_a_new_endpoints_secret_and_never_leaves_an_endpoint_without_a_url() {
-    let cluster = cluster().nodes(1).data_shards(1).start().await;
+async fn put_sets_a_new_endpoints_secret_and_headers_and_can_be_repeated() {
+    let (mut cluster, receiver) = (cluster().data_shards(1).start().await, Receiver::start().await);
     let (api, path) = (cluster.api(1), format!("{OWN}/new"));
     api.create_app("ann").await;
-    let new = write(&api, "PUT", &path, json!({ "url": "http://ann:pass@127.0.0.1:9/", "secret": SECRET }), &[]).await;
-    let changed = api.webhooks("PUT", &path, &json!({ "polling": true })).await.expect_status(200).json();
-    assert_eq!(
-        json!([api.secret("ann", "new").await, changed["url"], changed["polling"]]),
-        json!([SECRET, new["url"], false])
-    );
+    let body = json!({ "url": receiver.url("/"), "secret": SECRET, "headers": { "Authorization": "Bearer a" } });
+    api.webhooks("PUT", &path, &body).await.expect_status(201);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    api.publish("ann", "paid", &json!({})).await;
+    let delivery = &receiver.wait("/", 1, WAIT_MAX).await[0];
+    assert!(delivery.is_signed_with(SECRET) && delivery.header("authorization") == "Bearer a");
+    for method in ["PUT", "PATCH"] {
+        api.webhooks(method, &path, &body).await.expect_status(200);
+    }
+    for other in [json!({ "Authorization": "Bearer b" }), json!({})] {
+        api.webhooks("PATCH", &path, &json!({ "headers": other })).await.expect_status(422);
+    }
+    // A secret in its grace period is no longer the endpoint's.
+    api.webhooks("POST", &format!("{path}/secret/rotate"), &json!({})).await.expect_status(200);
+    api.webhooks("PUT", &path, &body).await.expect_status(422);
 }

@@ -245,10 +245,10 @@ async fn operational_endpoints_are_managed_without_an_application() {
     let api = api();
     let path = "/operational-webhook/endpoint";
     let body = json!({"url": "https://example.com/ops", "uid": "ops", "filterTypes": ["endpoint.disabled"],
-        "channels": ["x"], "secret": WHSEC});
-    let mut endpoint = expect_json(call(&api, "POST", path, body).await, 201);
-    let warnings = endpoint.as_object_mut().unwrap().remove("warnings").unwrap();
-    assert!(warnings[0].as_str().unwrap().starts_with("channels is ignored"), "{warnings}");
+        "secret": WHSEC});
+    let with_channels = json!({"url": "https://example.com/ops", "channels": ["x"]});
+    call(&api, "POST", path, with_channels).await.assert_error(422, "invalid_request");
+    let endpoint = expect_json(call(&api, "POST", path, body).await, 201);
     assert_eq!((&endpoint["eventTypes"], &endpoint["channels"]), (&json!(["endpoint.disabled"]), &Value::Null));
     assert_eq!(expect_json(get(&api, &format!("{path}/{}", id(&endpoint))).await, 200), endpoint);
     assert_eq!(ids(&expect_json(get(&api, path).await, 200)), [id(&endpoint)]);

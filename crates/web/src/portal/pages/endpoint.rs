@@ -78,7 +78,7 @@ impl EndpointPage<'_> {
     fn warnings(&self) -> Vec<String> {
         let is_saved = ["created", "changed"].contains(&self.shown.done.as_str());
         let filter = self.endpoint.spec.options.filter.as_ref().filter(|_| is_saved);
-        filter.map(|filter| warnings::filter_warnings(filter, false)).unwrap_or_default()
+        filter.map(|filter| warnings::filter_warnings(filter)).unwrap_or_default()
     }
 
     fn render_action_buttons(&self) -> Markup {
