@@ -365,14 +365,21 @@ const RESERVED_HEADERS: [&str; 16] = [
     "user-agent",
     "via",
 ];
-const RESERVED_PREFIXES: [&str; 6] = ["webhook-", "svix-", "x-svix-", "onceward-", "proxy-", "sec-"];
+const RESERVED_PREFIXES: [&str; 3] = ["onceward-", "proxy-", "sec-"];
+/// The prefixes of signature headers. An endpoint's own headers may not have them, but its second signature may.
+const SIGNATURE_PREFIXES: [&str; 3] = ["webhook-", "svix-", "x-svix-"];
 
-pub(super) fn check_header_name(name: &str) -> Result<(), String> {
+/// Returns whether deliveries or connections use a header whatever the settings are. `name` is in lower case.
+pub(super) fn is_reserved_header(name: &str) -> bool {
+    RESERVED_HEADERS.contains(&name) || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn check_header_name(name: &str) -> Result<(), String> {
     if HeaderName::try_from(name).is_err() {
         return Err("is not a header's name: letters, digits and any of !#$%&'*+-.^_`|~".to_owned());
     }
     let lower = name.to_ascii_lowercase();
-    if RESERVED_HEADERS.contains(&lower.as_str()) || RESERVED_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
+    if is_reserved_header(&lower) || SIGNATURE_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
         return Err("is a header that deliveries or connections use themselves; choose another name".to_owned());
     }
     Ok(())

@@ -16,7 +16,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::{
-    fields::{BodyKind, check_header_name},
+    fields::{BodyKind, is_reserved_header},
     invalid_field_problem,
 };
 use crate::App;
@@ -83,18 +83,14 @@ fn validated_scheme(signed_by: &SignedBy) -> Result<SigningScheme, String> {
     scheme.check_for_sending(signed_by)?;
     let names = Vec::from_iter(scheme.delivery_header_names());
     for (at, name) in names.iter().enumerate() {
-        if check_header_name(name.as_str()).is_err() || name == "authorization" || name == "traceparent" {
-            return Err(reserved_header_error(name.as_str()));
+        if is_reserved_header(name.as_str()) || name == "authorization" || name == "traceparent" {
+            return Err(format!("would replace {name}, a header that deliveries or connections use themselves"));
         }
         if names[..at].contains(name) {
             return Err(format!("has the header {name} twice"));
         }
     }
     Ok(scheme)
-}
-
-fn reserved_header_error(name: &str) -> String {
-    format!("would replace {name}, a header that deliveries or connections use themselves")
 }
 
 /// Runs the checks that depend on the endpoint's owner and on the settings, and encrypts the secret.
@@ -113,11 +109,10 @@ pub(super) fn check_and_encrypt_signature(
         split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))
     };
     if let Some(name) = scheme.delivery_header_names().find(|name| is_standard(name.as_str())) {
-        return Err(invalid_field_problem(
-            RequestPart::Body,
-            &scheme_field_path(signed_by),
-            reserved_header_error(name.as_str()),
-        ));
+        let message = format!(
+            "would replace {name}, a header of the standard signature; to use it, give webhooks.header_prefixes only other prefixes"
+        );
+        return Err(invalid_field_problem(RequestPart::Body, &scheme_field_path(signed_by), message));
     }
     if let Some(SealedSecret::Clear(clear)) = secret {
         *secret = Some(app.vault.seal(SecretPurpose::SecondSignature, clear));

@@ -95,7 +95,8 @@ async fn second_signature_is_unchanged_by_portal_tokens_and_sdk_updates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_second_signature_settings_are_rejected() {
-    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.header_prefixes", vec!["acme"]).start().await;
+    let cluster =
+        cluster().nodes(1).data_shards(1).set("webhooks.header_prefixes", vec!["acme", "webhook"]).start().await;
     let api = cluster.api(1);
     api.create_app("shop").await;
     let stripe = json!({ "url": "http://127.0.0.1:9/", "secondSignature": { "provider": "stripe", "secret": "s" } });
@@ -118,6 +119,26 @@ async fn invalid_second_signature_settings_are_rejected() {
         let refusal = api.webhooks("PATCH", ENDPOINT, &json!({ "secondSignature": signature })).await;
         assert!(refusal.status == 422 && refusal.body.contains(words), "{signature}: {refusal:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_signature_can_have_the_headers_that_deliveries_do_not_use() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.header_prefixes", vec!["svix"]).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    let scheme = json!({ "signature_header": "Webhook-Signature", "event_type": "{header.Webhook-Event}" });
+    let more = json!({ "uid": "e", "secondSignature": { "scheme": scheme, "secret": "key" } });
+    api.create_endpoint("shop", &receiver, "/", more).await;
+    api.publish("shop", "paid", &json!({})).await;
+    let delivery = &receiver.wait("/", 1, WAIT_MAX).await[0];
+    // From `printf '{}' | openssl dgst -sha256 -hmac key`.
+    assert_eq!(
+        delivery.header("webhook-signature"),
+        "a777724d943eb48dc69bca8a4a6d57a04db3f9ec7e1de4e581e860265bdf3032"
+    );
+    assert!(delivery.header("webhook-event") == "paid" && delivery.header("svix-signature").starts_with("v1,"));
+    let taken = json!({ "secondSignature": { "scheme": { "signature_header": "Svix-Signature" }, "secret": "key" } });
+    assert!(api.webhooks("PATCH", ENDPOINT, &taken).await.expect_status(422).body.contains("header_prefixes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
