@@ -47,7 +47,8 @@ impl Location {
             folders.push(String::new());
         }
         let reading: Vec<_> = folders.into_iter().map(|folder| self.read_entry(folder)).collect();
-        let mut listed: Vec<CatalogEntry> = stream::iter(reading).buffered(CONCURRENT_MANIFEST_READS).collect().await;
+        let listed: Vec<_> = stream::iter(reading).buffered(CONCURRENT_MANIFEST_READS).collect().await;
+        let mut listed: Vec<CatalogEntry> = listed.into_iter().flatten().collect();
         // The time in an id has a resolution of one second, so `began_ms` breaks ties.
         listed.sort_by_cached_key(|it| {
             let time = name::parse_id(it.id()).map(|(time, _)| time.to_owned());
@@ -105,8 +106,11 @@ impl Location {
         }
     }
 
-    async fn read_entry(&self, folder: String) -> CatalogEntry {
-        CatalogEntry { manifest: self.manifest(&folder).await, folder }
+    /// Returns `None` for a backup that is deleted.
+    async fn read_entry(&self, folder: String) -> Option<CatalogEntry> {
+        let entry = CatalogEntry { manifest: self.manifest(&folder).await, folder };
+        let is_deleted = entry.is_incomplete() && self.files.is_deleted(&entry.folder).await;
+        (!is_deleted).then_some(entry)
     }
 
     async fn manifest(&self, folder: &str) -> Result<Manifest, Error> {

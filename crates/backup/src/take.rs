@@ -22,6 +22,9 @@ use crate::{
 };
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+/// A step gets this many attempts however long they take. While an upload stalls, the shard's leader may give up on its
+/// reader, and in a large shard that can happen again much later.
+const ATTEMPTS_MIN: u32 = 3;
 /// The time limit for removing the files of a failed backup.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -88,7 +91,7 @@ pub async fn take_backup(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -
     };
     if written.is_err() {
         // If the clean-up fails, the remaining files either have no manifest or are a complete backup.
-        let _ = timeout(CLEAN_UP_TIMEOUT, plan.location.delete(&id)).await;
+        let _ = timeout(CLEAN_UP_TIMEOUT, plan.location.delete_unless_locked(&id)).await;
     }
     let manifest = written?;
     let recorded = tokio::select! {
@@ -199,11 +202,13 @@ impl BackupJob<'_> {
     }
 
     async fn with_retries<T, F: Future<Output = Result<T, Error>>>(&self, step: impl Fn() -> F) -> Result<T, Error> {
-        let mut first_failure = None;
+        let (mut first_failure, mut attempts) = (None, 0);
         loop {
+            attempts += 1;
             match step().await {
                 Err(error @ Error::Unavailable(_))
-                    if first_failure.get_or_insert_with(Instant::now).elapsed() < self.retry_for =>
+                    if first_failure.get_or_insert_with(Instant::now).elapsed() < self.retry_for
+                        || attempts < ATTEMPTS_MIN =>
                 {
                     (self.progress)(BackupProgress::Retrying(&error));
                 }

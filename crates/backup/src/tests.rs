@@ -153,14 +153,15 @@ async fn corrupt_shard_stream_is_retried_and_the_system_shard_is_copied_last() {
 #[tokio::test]
 async fn failed_or_cancelled_backup_removes_only_its_own_files() {
     let store = TestLocation::new();
-    for (fault, cause) in
-        [(StreamFault::EndsEarly, "stopped sending"), (StreamFault::OtherCluster, "different clusters")]
-    {
-        let source = FakeCluster { faults: vec![fault].into(), ..FakeCluster::default() };
+    for (fault, cause, calls) in [
+        (StreamFault::EndsEarly, "stopped sending", "1 2 2 2"),
+        (StreamFault::OtherCluster, "different clusters", "1 2"),
+    ] {
+        let source = FakeCluster { faults: vec![fault; 3].into(), ..FakeCluster::default() };
         let error =
             take_backup(&BackupJob { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
-        assert_eq!(source.calls.lock().unwrap().join(" "), "1 2");
+        assert_eq!(source.calls.lock().unwrap().join(" "), calls);
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
     }
 
@@ -260,7 +261,7 @@ async fn retention_counts_only_complete_scheduled_backups_of_its_own_cluster() {
     assert!(store.file(&newest, "notes.txt").exists());
 }
 
-/// A location in which one folder's files can't be deleted, as under S3 Object Lock.
+/// A location in which one folder's files can't be deleted.
 struct LockedFolder(Arc<dyn FileStore>, String);
 
 #[async_trait]
@@ -287,11 +288,12 @@ impl FileStore for LockedFolder {
 }
 
 #[tokio::test]
-async fn retention_skips_a_backup_that_cannot_be_deleted() {
+async fn retention_reports_and_skips_a_backup_that_cannot_be_deleted() {
     let mut store = TestLocation::new();
     let (oldest, locked, newest) = (store.take(1, 1).await, store.take(1, 2).await, store.take(1, 3).await);
     store.location.files = Arc::new(LockedFolder(store.location.files.clone(), locked.id.clone()));
-    assert_eq!(store.location.prune(&newest, 1).await, Ok(vec![oldest.id]));
+    assert_eq!(store.location.prune(&newest, 1).await, Err(Error::Refused("it is locked".to_owned())));
+    assert!(!store.ids().await.contains(&oldest.id));
     assert_eq!(store.verify(Some(&locked.id)).await, Ok(locked));
 }
 

@@ -27,10 +27,10 @@ impl StallReasons {
     }
 }
 
-/// The last scheduled backup that has failed on this node.
+/// The last scheduled backup that has failed on this node, or whose retention has.
 #[derive(Debug, Clone)]
 pub(crate) struct FailedBackup {
-    pub why: String,
+    pub notice: String,
     /// When the last successful backup had begun, as of this failure. A later successful backup makes the failure
     /// obsolete.
     pub last_good_ms: Option<u64>,

@@ -336,9 +336,8 @@ async fn collect_node_notices(router: &Router, layout: &Layout) -> Vec<String> {
 
 /// Returns the notices that only this node knows: its stalled moves, and its failed backup.
 pub(crate) fn local_stall_and_backup_notices(router: &Router) -> Vec<String> {
-    let (me, failed) = (router.context.me.node, router.context.stats.failed_backup.lock().clone());
-    let failed = failed.filter(|failed| failed.last_good_ms == last_backup_ms(router));
-    let failed = failed.map(|failed| format!("The last scheduled backup of node {me} has failed: {}.", failed.why));
+    let failed = router.context.stats.failed_backup.lock().clone();
+    let failed = failed.filter(|failed| failed.last_good_ms == last_backup_ms(router)).map(|failed| failed.notice);
     stalls::local_notices(router).into_iter().chain(failed).collect()
 }
 

@@ -1,7 +1,9 @@
 //! Backups in an S3 bucket.
 
+mod object_lock;
+
 use std::{
-    env, mem,
+    env, fmt, mem,
     path::PathBuf,
     sync::{
         Arc,
@@ -14,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
-    GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+    BackoffConfig, GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, Checksum},
     path::Path,
 };
@@ -28,8 +30,13 @@ use crate::Error;
 /// Files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts, so a shard's file can have up to
 /// 156 GiB.
 const PART_BYTES: usize = 16 << 20;
-/// A failed request is retried for this long, which gives the S3 server time to restart.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+/// A request that fails at once is retried for 15 to 30 s, which gives the S3 server time to restart.
+const RETRIES_MAX: usize = 15;
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// No retry begins later than this after the first attempt began. So a request that stalls for a minute each time gets
+/// three attempts.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The connection settings for S3. They don't implement `Debug`, because they contain a secret.
 #[derive(Clone, Default)]
@@ -118,6 +125,7 @@ pub(super) struct Bucket {
     /// A client that sends a checksum with each upload, which a bucket with Object Lock requires.
     store_with_checksums: AmazonS3,
     refuses_checksums: Arc<AtomicBool>,
+    http: S3HttpConnector,
     name: String,
     prefix: Path,
 }
@@ -125,7 +133,7 @@ pub(super) struct Bucket {
 impl Bucket {
     /// Creates the clients for `location`, which is `bucket` or `bucket/prefix`.
     pub(super) fn open(location: &str, s3: &S3Config) -> Result<Bucket, Error> {
-        let refused = |why: &dyn std::fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
+        let refused = |why: &dyn fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if !is_valid_name(name) {
             return Err(refused(&"it must be like s3://bucket/prefix"));
@@ -134,14 +142,22 @@ impl Bucket {
         let builder = s3.builder(name).map_err(|why| refused(&why))?;
         let no_proxy = || refused(&"the proxy must be like http://proxy.example:3128 or socks5://proxy.example:1080");
         let proxy = s3.proxy.as_deref().map(|url| OutboundProxy::parse(url).ok_or_else(no_proxy)).transpose()?;
-        let connector = S3HttpConnector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
-        let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let http = S3HttpConnector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
+        let backoff = BackoffConfig { init_backoff: BACKOFF_MIN, max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+        let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT };
         // Not every S3 server supports bulk deletes.
-        let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
+        let builder = builder.with_http_connector(http.clone()).with_retry(retry).with_disable_bulk_delete(true);
         let store_with_checksums =
             builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(|error| refused(&error))?;
         let store = builder.build().map_err(|error| refused(&error))?;
-        Ok(Bucket { store, store_with_checksums, refuses_checksums: Arc::default(), name: name.to_owned(), prefix })
+        Ok(Bucket {
+            store,
+            store_with_checksums,
+            refuses_checksums: Arc::default(),
+            http,
+            name: name.to_owned(),
+            prefix,
+        })
     }
 
     /// Sends the first request of an upload with a checksum. If the server rejects checksums, it retries without one,
@@ -180,7 +196,7 @@ impl Bucket {
         parts.iter().filter(|part| !part.is_empty()).fold(self.prefix.clone(), |path, part| path.join(*part))
     }
 
-    fn store_error(&self, path: &Path, error: object_store::Error) -> Error {
+    fn store_error(&self, path: &Path, error: impl fmt::Display) -> Error {
         Error::Store { location: format!("s3://{}/{path}", self.name), detail: error.to_string() }
     }
 }
@@ -198,6 +214,11 @@ impl FileStore for Bucket {
         })
     }
 
+    /// MinIO lists a folder as long as it has old versions of deleted files.
+    async fn is_deleted(&self, folder: &str) -> bool {
+        self.list(folder).await.is_ok_and(|listed| listed.files.is_empty())
+    }
+
     async fn read(&self, folder: &str, name: &str) -> Result<Option<ByteStream>, Error> {
         let path = self.path(&[folder, name]);
         let Some(parts) = self.download(&path, 0).await? else { return Ok(None) };
@@ -212,8 +233,13 @@ impl FileStore for Bucket {
             path,
             unsent: Vec::new(),
             unsent_bytes: 0,
+            total_bytes: 0,
             multipart: MultipartUploadGuard(None),
         }))
+    }
+
+    async fn is_any_locked(&self, folder: &str, names: &[String]) -> Result<bool, Error> {
+        self.has_locked_file(names.iter().map(|name| self.path(&[folder, name])).collect()).await
     }
 
     async fn remove(&self, folder: &str, name: &str) -> Result<(), Error> {
@@ -262,6 +288,7 @@ struct Upload {
     path: Path,
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
+    total_bytes: u64,
     /// The multipart upload, which is started only once the file fills a part.
     multipart: MultipartUploadGuard,
 }
@@ -302,7 +329,16 @@ impl Upload {
         if !is_empty {
             upload.put_part(rest).await?;
         }
-        upload.complete().await?;
+        match upload.complete().await {
+            Ok(_) => {}
+            // If the response to a completion is lost, its retry may find the upload gone, and the file there.
+            Err(error @ object_store::Error::NotFound { .. }) => {
+                if !self.bucket.store.head(&self.path).await.is_ok_and(|file| file.size == self.total_bytes) {
+                    return Err(error);
+                }
+            }
+            Err(error) => return Err(error),
+        }
         self.multipart.0 = None;
         Ok(())
     }
@@ -311,6 +347,7 @@ impl Upload {
 #[async_trait]
 impl NewFile for Upload {
     async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        self.total_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
             // Some S3 servers require all parts but the last to have the same size.
             let fitting = bytes.split_to(bytes.len().min(PART_BYTES - self.unsent_bytes));

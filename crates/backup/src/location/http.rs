@@ -1,4 +1,5 @@
-//! The HTTP client through which the S3 library sends its requests.
+//! The HTTP client through which the S3 library sends its requests. The library does the retrying, and this client
+//! reports each transient failure in a form that the library retries.
 
 use std::{
     error::Error,
@@ -12,8 +13,8 @@ use std::{
 
 use async_trait::async_trait;
 use futures::{future::BoxFuture, stream};
-use http_body_util::{BodyExt, StreamBody};
-use hyper::{Uri, body::Incoming};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::{Method, Uri, body::Incoming};
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
     client::legacy::{Client, connect},
@@ -34,6 +35,10 @@ use tower::Service;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending a request and receiving the response headers, and again for each frame of the response body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size limit for a response that is not a download. A page of a listing has at most about 2 MiB.
+const BUFFERED_BYTES_MAX: usize = 16 << 20;
+/// S3's codes for transient errors that come with a 4xx status.
+const TRANSIENT_CODES: [&str; 3] = ["RequestTimeout", "IncompleteBody", "OperationAborted"];
 
 #[derive(Debug, Clone)]
 pub(super) struct S3HttpConnector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
@@ -98,29 +103,42 @@ impl HttpConnector for S3HttpConnector {
 #[async_trait]
 impl HttpService for S3HttpConnector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = timeout(READ_TIMEOUT, self.0.request(request)).await;
-        let response = response.map_err(|error| http_error(HttpErrorKind::Timeout, &error))?;
-        // `object_store` retries after both kinds of error, and all our requests are safe to retry.
-        let response = response.map_err(|error| {
-            http_error(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
-        })?;
-        Ok(response.map(with_read_timeout))
+        let is_listing = request.uri().query().is_some_and(|query| query.split('&').any(|it| it == "list-type=2"));
+        let is_download = request.method() == Method::GET && !is_listing;
+        let response = timeout(READ_TIMEOUT, self.0.request(request)).await.map_err(|error| transient(&error))?;
+        let (mut head, body) = response.map_err(|error| transient(&error))?.into_parts();
+        // `object_store` passes a response's extensions on to its caller, but not the headers.
+        head.extensions.insert(head.headers.clone());
+        let body = with_read_timeout(body);
+        if is_download && head.status.is_success() {
+            return Ok(HttpResponse::from_parts(head, body));
+        }
+        // `object_store` resumes a download that breaks off, but retries no other response once it has the headers.
+        let body = Limited::new(body, BUFFERED_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| transient(&*error))?.to_bytes();
+        if head.status.is_client_error() {
+            let text = String::from_utf8_lossy(&body);
+            if TRANSIENT_CODES.iter().any(|code| text.contains(&format!("<Code>{code}</Code>"))) {
+                return Err(transient(&io::Error::other(format!("{}: {text}", head.status))));
+            }
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
 
 fn with_read_timeout(body: Incoming) -> HttpResponseBody {
     HttpResponseBody::new(StreamBody::new(stream::try_unfold(body, |mut body| async move {
-        let frame =
-            timeout(READ_TIMEOUT, body.frame()).await.map_err(|error| http_error(HttpErrorKind::Timeout, &error))?;
-        let frame = frame.transpose().map_err(|error| http_error(HttpErrorKind::Interrupted, &error))?;
+        let frame = timeout(READ_TIMEOUT, body.frame()).await.map_err(|error| transient(&error))?;
+        let frame = frame.transpose().map_err(|error| transient(&error))?;
         Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
     })))
 }
 
-/// Converts an error, and appends its chain of causes, which the HTTP client's own message omits.
-fn http_error(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
+/// Converts an error, and appends its chain of causes, which the HTTP client's own message omits. `object_store` retries
+/// this kind of error whatever the method, and all our requests are safe to retry.
+fn transient(error: &(dyn Error + 'static)) -> HttpError {
     let causes: Vec<String> = successors(Some(error), |&error| error.source()).map(ToString::to_string).collect();
-    HttpError::new(kind, io::Error::other(causes.join(": ")))
+    HttpError::new(HttpErrorKind::Request, io::Error::other(causes.join(": ")))
 }
 
 #[test]

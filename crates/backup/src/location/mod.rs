@@ -36,9 +36,17 @@ pub(crate) struct FolderListing {
 pub(crate) trait FileStore: Send + Sync {
     /// Lists a folder. One that doesn't exist is listed as empty.
     async fn list(&self, folder: &str) -> Result<FolderListing, Error>;
+    /// Returns whether a folder is deleted, although it is still listed.
+    async fn is_deleted(&self, _folder: &str) -> bool {
+        false
+    }
     /// Opens a file for reading. Returns `None` if it doesn't exist.
     async fn read(&self, folder: &str, name: &str) -> Result<Option<ByteStream>, Error>;
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error>;
+    /// Returns whether a lock protects any of these files from deletion. Fails if that can't be known.
+    async fn is_any_locked(&self, _folder: &str, _names: &[String]) -> Result<bool, Error> {
+        Ok(false)
+    }
     /// Deletes a file, and succeeds if it doesn't exist. Deleting a folder's last file also deletes the folder.
     async fn remove(&self, folder: &str, name: &str) -> Result<(), Error>;
 }

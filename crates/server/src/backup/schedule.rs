@@ -133,9 +133,9 @@ impl BackupScheduler {
     }
 
     async fn prune(&self, newest: &Manifest) {
-        match self.schedule.location.prune(newest, self.schedule.settings.keep).await {
-            Ok(deleted) => deleted.iter().for_each(|id| info!(id, "an old backup is deleted")),
-            Err(error) => warn!(%error, "old backups were not deleted"),
+        if let Err(error) = self.schedule.location.prune(newest, self.schedule.settings.keep).await {
+            warn!(%error, "old backups were not deleted");
+            self.service.record_failed_retention(newest.began_ms, error.to_string());
         }
     }
 

@@ -67,6 +67,9 @@ pub trait ClusterCalls {
     /// Records why a scheduled backup has failed on this node. The status shows the reason until the cluster's next
     /// successful backup.
     fn record_failed_backup(&self, why: String);
+    /// Records why this node could not delete old backups after the one that began at `began_ms`. The status shows the
+    /// reason until the cluster's next successful backup.
+    fn record_failed_retention(&self, began_ms: u64, why: String);
     /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
     /// finding the shard's leader.
     fn export_shard(
@@ -148,7 +151,13 @@ impl ClusterCalls for Node {
 
     fn record_failed_backup(&self, why: String) {
         let last_good_ms = self.serving_node().ok().and_then(|serving| status::last_backup_ms(&serving.router));
-        *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
+        let notice = format!("The last scheduled backup of node {} has failed: {why}.", self.local.config.node);
+        *self.local.stats.failed_backup.lock() = Some(FailedBackup { notice, last_good_ms });
+    }
+
+    fn record_failed_retention(&self, began_ms: u64, why: String) {
+        let notice = format!("Node {} can't delete old backups: {why}.", self.local.config.node);
+        *self.local.stats.failed_backup.lock() = Some(FailedBackup { notice, last_good_ms: Some(began_ms) });
     }
 
     fn export_shard(

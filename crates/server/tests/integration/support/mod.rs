@@ -614,6 +614,8 @@ impl ClusterCalls for FakeService {
 
     fn record_failed_backup(&self, _: String) {}
 
+    fn record_failed_retention(&self, _: u64, _: String) {}
+
     fn stats(&self) -> NodeStats {
         NodeStats::default()
     }
