@@ -84,9 +84,11 @@ serviceMonitor:
   interval: 15s
   labels: {}
 
-# What happens to a pod that can't be spread evenly over the hosts or zones: ScheduleAnyway or DoNotSchedule.
 spread:
-  hosts: ScheduleAnyway
+  # DoNotSchedule: each pod needs a host of its own, and is Pending without one. ScheduleAnyway lets pods share a host,
+  # whose loss can then stop the cluster. That is for tests, as on kind or minikube.
+  hosts: DoNotSchedule
+  # What happens to a pod that can't be spread evenly over the zones: ScheduleAnyway or DoNotSchedule.
   zones: ScheduleAnyway
 # How long a stopping pod still takes requests, so that Kubernetes can take it out of the Service (0 to 60000).
 drainMs: 5000

@@ -26,7 +26,15 @@ spec:
       {{- include "onceward.pod" . | nindent 6 }}
       # A node that stops finishes its calls to APIs and its deliveries, which take up to 30 s each by default.
       terminationGracePeriodSeconds: 90
-      affinity: {{ toJson .Values.affinity }}
+      {{- $affinity := deepCopy (.Values.affinity | default dict) }}
+      {{- if eq .Values.spread.hosts "DoNotSchedule" }}
+      {{- /* A spread constraint alone allows two pods on a host once every host has one. */}}
+      {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "onceward.nodeLabels" . | fromYaml)) }}
+      {{- $anti := $affinity.podAntiAffinity | default dict }}
+      {{- $rules := append ($anti.requiredDuringSchedulingIgnoredDuringExecution | default list) $rule }}
+      {{- $_ := set $affinity "podAntiAffinity" (set $anti "requiredDuringSchedulingIgnoredDuringExecution" $rules) }}
+      {{- end }}
+      affinity: {{ toJson $affinity }}
       topologySpreadConstraints:
         {{- range $key, $unsatisfiable := dict "kubernetes.io/hostname" .Values.spread.hosts "topology.kubernetes.io/zone" .Values.spread.zones }}
         - topologyKey: {{ $key }}

@@ -250,6 +250,20 @@ fn invalid_helm_values_are_rejected_by_name_and_valid_ones_render_consistently()
 }
 
 #[test]
+fn pods_need_different_hosts_in_addition_to_the_users_affinity_unless_that_is_relaxed() {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    require!("helm");
+    let spec = |more| of_kind(&render(&values(more)).unwrap(), "StatefulSet").unwrap()["spec"].clone();
+    let affinity = |more| spec(more)["template"]["spec"]["affinity"].clone();
+    let apart = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": spec(json!({}))["selector"] });
+    assert_eq!(affinity(json!({})), json!({ "podAntiAffinity": { REQUIRED: [apart] } }));
+    let with_rules = |rules| json!({ "nodeAffinity": {}, "podAntiAffinity": { REQUIRED: rules } });
+    let own = json!({ "topologyKey": "rack" });
+    assert_eq!(affinity(json!({ "affinity": with_rules(json!([own])) })), with_rules(json!([own, apart])));
+    assert_eq!(affinity(json!({ "spread": { "hosts": "ScheduleAnyway" } })), json!({}));
+}
+
+#[test]
 fn chart_works_as_a_subchart_with_a_condition_custom_names_and_ipv6() {
     require!("helm");
     let parent = tempfile::tempdir().unwrap();
