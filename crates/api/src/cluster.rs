@@ -36,6 +36,8 @@ pub struct ClusterBody {
     /// shard depends on, slow links, a damaged file, a replacement, a healing, a failed backup, a log that nobody
     /// reads, or a setting that differs between nodes.
     notices: Vec<String>,
+    /// Whether the cluster has never had a good backup. Always false if `backup.warn_if_none` is off.
+    needs_first_backup: bool,
     /// A sentence for each link that fails although both its nodes are up.
     broken_links: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
@@ -129,7 +131,7 @@ pub struct StateHashBody {
     hash: String,
 }
 
-fn cluster_body(status: ClusterStatus) -> ClusterBody {
+fn cluster_body(app: &App, status: ClusterStatus) -> ClusterBody {
     let layout = status.layout.as_deref();
     let member = |id| layout?.nodes.get(&id);
     let replicas = |shard| layout.iter().flat_map(|layout| &layout.shard(shard).replicas).map(replica_body).collect();
@@ -172,6 +174,7 @@ fn cluster_body(status: ClusterStatus) -> ClusterBody {
         format: status.format.map(|format| format.0),
         warnings: status.warnings,
         notices: status.notices,
+        needs_first_backup: status.never_backed_up && app.warns_without_backup,
         broken_links: status.broken_links,
         nodes: nodes.collect(),
         shards: shards.collect(),
@@ -216,7 +219,7 @@ pub async fn cluster(State(app): State<App>, RawQuery(query): RawQuery) -> Resul
         Some("state_hash=true") => true,
         Some(_) => return Err(Problem::invalid("the query must be state_hash=true or state_hash=false")),
     };
-    Ok(Json(cluster_body(app.service.cluster_status(state_hash).await)))
+    Ok(Json(cluster_body(&app, app.service.cluster_status(state_hash).await)))
 }
 
 /// The progress of a replacement.

@@ -73,6 +73,8 @@ pub struct ApiState {
     pub vault: Vault,
     /// The rate limit for backups that are streamed through this node.
     backup_bytes_per_s: u64,
+    /// The setting `backup.warn_if_none`.
+    pub warns_without_backup: bool,
     /// Decides which URLs endpoints may have.
     url_guard: Arc<dyn UrlGuard>,
     /// The source of the timestamps for signing polled messages and verifying received ones.
@@ -101,6 +103,7 @@ impl App {
             dispatch: Arc::default(),
             vault: settings.webhooks.build_vault(),
             backup_bytes_per_s: settings.backup.bytes_per_s,
+            warns_without_backup: settings.backup.warn_if_none,
             url_guard,
             clock,
         }))

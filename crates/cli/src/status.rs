@@ -34,6 +34,8 @@ pub struct ClusterStatus {
     #[serde(default)]
     notices: Vec<String>,
     #[serde(default)]
+    needs_first_backup: bool,
+    #[serde(default)]
     broken_links: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     shards: Vec<ShardStatus>,
@@ -132,9 +134,11 @@ fn render_status(response: &ApiResponse) -> Result<(String, ExitCode), CliError>
         .chain(cluster.broken_links.iter().cloned())
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
         .collect();
+    let no_backup = "The cluster has never been backed up. Schedule backups with backup.to, or run `onceward backup`.";
     let notes: Vec<String> = describe_format(&cluster)
         .into_iter()
         .chain(describe_layout_changes(&cluster))
+        .chain(cluster.needs_first_backup.then(|| no_backup.to_owned()))
         .chain(problems.iter().cloned())
         .collect();
     if !notes.is_empty() {

@@ -17,6 +17,8 @@ section! {
         every_s: u32 = 3_600, in 1..=31_536_000;
         /// This many scheduled backups of this cluster stay.
         keep: u32 = 24, in 1..=10_000;
+        /// The status and the console say so if the cluster has never had a backup.
+        warn_if_none: bool = true;
         /// A backup through this node reads rows no faster than this.
         bytes_per_s: u64 = 32 << 20, in 1 << 20..=16 << 30;
         s3_endpoint: Option<String> = None;

@@ -53,6 +53,8 @@ pub struct ClusterStatus {
     /// date, a stalled move, a zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a
     /// failed backup, log output that nothing reads, or a setting that differs between nodes.
     pub notices: Vec<String>,
+    /// Whether this node knows that the cluster has never had a good backup.
+    pub never_backed_up: bool,
     /// A message for each link that is broken although both its nodes are up.
     pub broken_links: Vec<String>,
     pub nodes: Vec<NodeStatus>,
@@ -201,6 +203,7 @@ impl ClusterStatus {
             format: None,
             warnings: Vec::new(),
             notices: Vec::new(),
+            never_backed_up: false,
             broken_links: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
@@ -230,6 +233,7 @@ pub(crate) async fn cluster_status(node: &LocalNode, router: &Arc<Router>, state
         format: Some(router.cluster_format()),
         warnings: [node.peer_config_warnings(&layout), missing_key_warnings(&settings)].concat(),
         notices: [notices(router), of_nodes, critical_zone_notices(&layout), mismatch_notices(&settings)].concat(),
+        never_backed_up: is_never_backed_up(router),
         broken_links: context.mesh.broken_links(),
         nodes,
         shards,
@@ -344,6 +348,12 @@ pub(crate) fn local_stall_and_backup_notices(router: &Router) -> Vec<String> {
 /// Returns when the last good backup began, as far as this node knows.
 pub(crate) fn last_backup_ms(router: &Router) -> Option<u64> {
     Some(router.local_replica(ShardId::SYSTEM)?.group.read(|rows| read_backup_state(rows)).ok()?.last?.began_ms)
+}
+
+/// Returns `false` while this node's replica of the system shard catches up, because it may lack the last backup.
+fn is_never_backed_up(router: &Router) -> bool {
+    let system = router.settled_replica(ShardId::SYSTEM);
+    system.is_some_and(|shard| shard.catch_up.is_reached(&shard.group.status())) && last_backup_ms(router).is_none()
 }
 
 async fn collect_common_settings(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {

@@ -171,6 +171,30 @@ async fn scheduled_backups_survive_a_broken_store_and_a_dead_node_and_prune_old_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_and_console_warn_until_the_first_backup_and_the_status_still_succeeds() {
+    const WARNING: &str = "The cluster has never been backed up.";
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    let all_show = async |cluster: &Cluster, is_shown: bool| {
+        for node in 1..=3 {
+            until("the status and the console agree", WAIT_MAX, async || {
+                let (status, said) = command(cluster, node, &["status"]);
+                let page = cluster.api(node).get("/console").await;
+                (status, page.status, said.contains(WARNING), page.body.contains(WARNING))
+                    == (0, 200, is_shown, is_shown)
+            })
+            .await;
+        }
+    };
+    all_show(&cluster, true).await;
+    assert_eq!(command(&cluster, 1, &["backup", "--to", text(&cluster.dir().join("backups"))]).0, 0);
+    all_show(&cluster, false).await;
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    all_show(&cluster, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_backup_names_the_cause_and_works_once_it_is_fixed() {
     let token = |name: &str, rights: &[&str]| {
         let token = json!({ "name": name, "secret": format!("the-secret-of-{name}"), "rights": rights });

@@ -148,6 +148,7 @@ fn dev_starts_a_usable_cluster_and_cleans_up_when_stopped() {
     assert_eq!(dev.welcome.lines().nth(2).unwrap().trim(), format!("Open the console:  {first_node}/console"));
     let (status, text) = user.run_with_output(&["status"]);
     assert!(status == 0 && text.starts_with("3 of 3 nodes are up"), "{text}");
+    assert!(!text.contains("backed up"), "{text}");
     assert!(user.run_with_output(&["policy", "list"]).1.contains("onceward policy set"));
     let (status, text) = user.run_with_output(&["limit", "check", "api", "alice"]);
     assert!(status == 3 && text.contains("onceward policy set api 10/min"), "{text}");

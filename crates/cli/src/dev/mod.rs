@@ -240,6 +240,7 @@ impl NodeProcesses {
         let log = File::options().create(true).append(true).open(self.log_path(node)).map_err(error)?;
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
+        command.arg("--set=backup.warn_if_none=false");
         command.args(self.settings.iter().map(SettingOverride::to_cli_argument));
         // Don't pass on `ONCEWARD_*` variables, which may be meant for another node.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ONCEWARD_")) {

@@ -53,6 +53,7 @@ pub async fn collect_findings(
         link: Some((pages::CLUSTER.address.into(), "View cluster")),
     });
     let backup = last_backup_ms(console, session).and_then(|began_ms| backup_finding(began_ms, now_ms()));
+    let backup = backup.or_else(|| first_backup_finding(console, status));
     let mut all: Vec<AttentionItem> = nodes.chain(keys).chain(inboxes).chain(endpoints).chain(backup).collect();
     all.sort_by_key(|finding| finding.tone);
     all
@@ -70,6 +71,14 @@ fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
     Some(AttentionItem {
         tone: Tone::Warning,
         text: format!("The last good backup is {} old.", format_duration(age_ms)),
+        link: None,
+    })
+}
+
+fn first_backup_finding(console: &Console, status: &ClusterStatus) -> Option<AttentionItem> {
+    (status.never_backed_up && console.api.warns_without_backup).then(|| AttentionItem {
+        tone: Tone::Warning,
+        text: "The cluster has never been backed up. Schedule backups with the setting backup.to.".to_owned(),
         link: None,
     })
 }

@@ -489,6 +489,7 @@ impl ClusterCalls for FakeService {
             format: Some(Format::TWO),
             warnings: Vec::new(),
             notices: Vec::new(),
+            never_backed_up: false,
             broken_links: Vec::new(),
             layout: None,
             awaited: BTreeMap::new(),

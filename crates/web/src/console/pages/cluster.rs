@@ -293,6 +293,7 @@ mod tests {
             format: Some(Capability::MovingReplicas.format()),
             warnings: Vec::new(),
             notices: Vec::new(),
+            never_backed_up: false,
             broken_links: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
