@@ -89,6 +89,8 @@ struct Endpoint {
     disabled: bool,
     event_types: Option<Vec<String>>,
     filter: Option<Value>,
+    template: Option<Value>,
+    preset: Option<Value>,
     oauth: Option<Value>,
     #[serde(default)]
     warnings: Vec<String>,
@@ -199,7 +201,10 @@ async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, C
         let types = endpoint.event_types.map_or("all".to_owned(), |types| types.join(", "));
         let types = if endpoint.filter.is_some() { types + " (filtered)" } else { types };
         let state = if endpoint.disabled { "disabled" } else { "enabled" };
-        [endpoint.id, endpoint.url, state.to_owned(), types]
+        let is_chat = endpoint.template.is_some() || endpoint.preset.is_some();
+        let url =
+            if is_chat { Vec::from_iter(endpoint.url.split('/').take(3)).join("/") + "/…" } else { endpoint.url };
+        [endpoint.id, url, state.to_owned(), types]
     });
     Ok(format_table(["ID", "URL", "STATE", "TYPES"], rows))
 }

@@ -6,7 +6,7 @@ use onceward_api::{
     App,
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
-        confidential::{decrypt_client_secret, decrypt_header, decrypt_signing_key},
+        confidential::{decrypt_client_secret, decrypt_header, decrypt_secret_path, decrypt_signing_key},
         endpoint::{self, ParsedEndpoint, effect},
         options::OptionsOut,
         request::{ResourceOwner, run_query},
@@ -88,7 +88,7 @@ pub async fn compare(
         if let Some(endpoint) = stored.get(&name) {
             let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
             // The webhook URL of a chat service is itself a credential, so it is masked.
-            let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_custom_body());
+            let hides_url = [&before, &wanted].iter().any(|it| it.spec.has_secret_path());
             fields = Some(changed_fields(
                 &comparable_settings(app, &before, hides_url)?,
                 &comparable_settings(app, &wanted, hides_url)?,
@@ -144,6 +144,8 @@ fn comparable_settings(
     ParsedEndpoint { spec, headers, secret: key, .. }: &ParsedEndpoint,
     hides_url: bool,
 ) -> Result<Value, Problem> {
+    let mut spec = spec.clone();
+    decrypt_secret_path(app, &mut spec);
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
     if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
         options["oauth"]["clientSecret"] = secret_placeholder(&decrypt_client_secret(app, sealed)?);

@@ -163,6 +163,8 @@ pub enum Capability {
     StatedCallers,
     /// A 429 can postpone a delivery without using up an attempt of its retry schedule.
     Postponements,
+    /// The URL of an endpoint with a preset or a template is sealed from its path on.
+    SealedPaths,
     /// Endpoints and filters can name a group of event types, like `user.*`.
     EventTypeGroups,
 }
@@ -237,6 +239,7 @@ impl Capability {
             | Capability::BoundedReplays
             | Capability::StatedCallers
             | Capability::Postponements
+            | Capability::SealedPaths
             | Capability::EventTypeGroups => Format::NINE,
         }
     }

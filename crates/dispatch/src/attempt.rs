@@ -207,7 +207,7 @@ impl DispatchContext {
         let signature = sign(&decrypted.keys, &message_id, wall_ms / 1_000, &body);
         if let Some(second) = &target.options.second_signature {
             let (url, event_type) =
-                (&url_seen_by_receiver(&target.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
+                (&url_seen_by_receiver(&decrypted.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
             let sent = DeliveryToSign { url, message_id: &message_id, event_type, body: &body, now_s: wall_ms / 1_000 };
             add_second_signature(&mut decrypted.headers, second, &sent, &self.config.vault)
                 .map_err(|why| format!("its second signature can't be made: {why}"))?;
@@ -300,11 +300,12 @@ impl DispatchContext {
                     headers: decrypted.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
                     body,
                 };
-                let answered = match &decrypted.grant {
+                let mut answered = match &decrypted.grant {
                     // Boxed to keep this future small, because most endpoints don't use OAuth.
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), renewal)).await,
                     None => self.sender.post(&post).await,
                 };
+                mask_secret_path(&mut answered.body, decrypted.url.strip_prefix(&target.url).unwrap_or_default());
                 (apply_chat_service_rules(answered, target.options.preset), true)
             }
             AttemptRequest::ToUpstream(inbox, request) => {
@@ -362,6 +363,15 @@ impl DispatchContext {
         }
         let urgency = OutcomeUrgency::of(verdict, delivery.is_ordered);
         AttemptResult::Completed { outcome: Box::new(outcome), urgency, refused_for }
+    }
+}
+
+/// Masks the path and the query of a chat's URL in a response, because error pages often repeat them.
+fn mask_secret_path(body: &mut String, path: &str) {
+    /// A shorter text is no secret, and may occur by chance.
+    const SECRET_BYTES_MIN: usize = 8;
+    for part in path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET_BYTES_MIN) {
+        *body = body.replace(part, "****");
     }
 }
 

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use onceward_core::webhooks::{Headers, SealedSecret, Secret, split_password};
+use onceward_core::{
+    format::Capability,
+    webhooks::{EndpointSpec, Headers, SealedSecret, Secret, split_password, unmask_password},
+};
 use onceward_dispatch::{SecretPurpose, SigningKey, VaultError};
 use onceward_http::problem::Problem;
 use tracing::error;
@@ -18,6 +21,21 @@ pub fn encrypt_url_password(app: &App, url: &mut String) -> Option<SealedSecret>
     let sealed = app.vault.seal(SecretPurpose::Password, password?.as_bytes());
     *url = shown.into_owned();
     Some(sealed)
+}
+
+/// Encrypts the path of a chat's URL, once the cluster can store that.
+pub fn encrypt_secret_path(app: &App, spec: &mut EndpointSpec) {
+    if app.service.format().supports(Capability::SealedPaths) {
+        spec.seal_path(|path| app.vault.seal(SecretPurpose::Password, path));
+    }
+}
+
+/// Restores the whole URL of a chat, for those who may edit its endpoint. If its key is lost, they see the origin, so
+/// that they can still find the endpoint and give it a new URL.
+pub fn decrypt_secret_path(app: &App, spec: &mut EndpointSpec) {
+    if let Some(Ok(path)) = spec.sealed_path().map(|path| app.vault.open(SecretPurpose::Password, path)) {
+        spec.url = unmask_password(&spec.url, &String::from_utf8_lossy(&path));
+    }
 }
 
 pub fn encrypt_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {

@@ -64,13 +64,15 @@ pub struct DeliveryOut {
 /// is known about it.
 fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
     let status = SvixStatus::from_delivery(delivery.status, delivery.next_attempt_wall_ms);
+    let mut endpoint = delivery.endpoint?;
+    endpoint.spec.url = endpoint.spec.public_url().to_owned();
     Some(DeliveryOut {
         id: delivery.endpoint_id.to_string(),
         status: status.number,
         status_text: status.text,
         next_attempt: delivery.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: delivery.blocks,
-        common: to_common_out(delivery.endpoint?),
+        common: to_common_out(endpoint),
     })
 }
 

@@ -34,7 +34,9 @@ use url::Url;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::{encrypt_headers, encrypt_signing_key, encrypt_url_password},
+    confidential::{
+        decrypt_secret_path, encrypt_headers, encrypt_secret_path, encrypt_signing_key, encrypt_url_password,
+    },
     credentials, fields,
     fields::{BodyKind, HeadersIn, MetadataIn, RemovableFieldPatch, SetIn, parse_removable},
     invalid_field_problem,
@@ -448,7 +450,8 @@ fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-fn to_endpoint_out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
+fn to_endpoint_out(app: &App, caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
+    decrypt_secret_path(app, &mut endpoint.spec);
     endpoint.spec.options.second_signature.take_if(|_| caller.portal_token_id().is_some());
     EndpointOut {
         id: endpoint.id.to_string(),
@@ -459,9 +462,14 @@ fn to_endpoint_out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
     }
 }
 
-fn upsert_response(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
+fn upsert_response(
+    app: &App,
+    caller: &Caller,
+    (endpoint, created): (EndpointView, bool),
+    warnings: Vec<String>,
+) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(EndpointOut { warnings, ..to_endpoint_out(caller, endpoint) })).into_response()
+    (status, Json(EndpointOut { warnings, ..to_endpoint_out(app, caller, endpoint) })).into_response()
 }
 
 /// Lists endpoints, newest first.
@@ -492,7 +500,13 @@ pub async fn list_endpoints(
     let page = parameters.finish(page)?;
     let found: ListPage<EndpointView> = run_query(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
-    Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| to_endpoint_out(&caller, it))))
+    Ok(Json(ListBody::new(
+        found,
+        page.backwards,
+        text,
+        |endpoint| endpoint.id.0,
+        |it| to_endpoint_out(&app, &caller, it),
+    )))
 }
 
 /// Creates an endpoint.
@@ -531,7 +545,7 @@ pub async fn create_endpoint(
     let request = call.request_key(owner.idempotency_scope());
     let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
     let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
-    Ok(upsert_response(&caller, result, warnings))
+    Ok(upsert_response(&app, &caller, result, warnings))
 }
 
 /// Validates and stores a new endpoint.
@@ -575,6 +589,7 @@ pub async fn check_and_encrypt(
         check_url_allowed(app, &spec.url, "url", deadline).await?;
     }
     spec.password = encrypt_url_password(app, &mut spec.url);
+    encrypt_secret_path(app, spec);
     second_signature::check_and_encrypt_signature(app, &owner.0, spec.options.second_signature.as_deref_mut())?;
     options::check_and_encrypt_oauth(app, spec.options.oauth.as_deref_mut(), deadline).await
 }
@@ -597,6 +612,7 @@ pub async fn get_endpoint(
     Deadline(deadline): Deadline,
 ) -> Result<Json<EndpointOut>, Problem> {
     Ok(Json(to_endpoint_out(
+        &app,
         &caller,
         run_query(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?,
     )))
@@ -644,7 +660,7 @@ pub async fn put_endpoint(
         parsed.uid.get_or_insert_with(|| named.clone());
         let result = create(&app, ResourceOwner(owner.0.clone()), parsed, None, deadline).await?;
         let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
-        return Ok(upsert_response(&caller, result, warnings));
+        return Ok(upsert_response(&app, &caller, result, warnings));
     }
     let ParsedEndpoint { uid, mut spec, secret, .. } = parsed;
     if let Some(stored) = &stored {
@@ -663,7 +679,7 @@ pub async fn put_endpoint(
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
     let result: (EndpointView, bool) = submit_action(&app, WebhookAction::PutEndpoint(put), None, deadline).await?;
     let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
-    Ok(upsert_response(&caller, result, warnings))
+    Ok(upsert_response(&app, &caller, result, warnings))
 }
 
 /// Changes the given fields of an endpoint.
@@ -696,7 +712,7 @@ pub async fn patch_endpoint(
     let (filter, types) = (changes.options.filter.clone().flatten(), changes.event_types.clone().flatten());
     let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, changes, deadline).await?;
     let warnings = warnings::warnings_for_write(&app, &owner.0, filter.as_deref(), types.as_ref(), deadline).await;
-    Ok(upsert_response(&caller, result, warnings))
+    Ok(upsert_response(&app, &caller, result, warnings))
 }
 
 /// Validates and stores changes to an endpoint.
@@ -714,6 +730,7 @@ pub async fn patch(
     }
     if let Some(stored) = find(app, &owner.0, &endpoint, deadline).await? {
         effect::check_patch(app, &owner.0, &patch, &stored.spec, deadline).await?;
+        encrypt_patched_path(app, &mut patch, stored.spec);
     }
     second_signature::check_and_encrypt_signature(
         app,
@@ -724,6 +741,16 @@ pub async fn patch(
         .await?;
     let patch = PatchEndpoint { app: owner.0, endpoint, patch, retention_us: app.webhooks.retention_us() };
     submit_action(app, WebhookAction::PatchEndpoint(patch), None, deadline).await
+}
+
+/// Lets a patch store the URL's path encrypted, if the patch sets a chat's URL or makes the endpoint a chat.
+fn encrypt_patched_path(app: &App, patch: &mut EndpointPatch, stored: EndpointSpec) {
+    let (url, options) = (patch.url.clone().unwrap_or(stored.url), patch.options.clone().apply_to(stored.options));
+    let mut after = EndpointSpec { url, password: None, options, ..stored };
+    encrypt_secret_path(app, &mut after);
+    if after.password.is_some() {
+        (patch.url, patch.password) = (Some(after.url), after.password);
+    }
 }
 
 /// Deletes an endpoint and its pending deliveries.

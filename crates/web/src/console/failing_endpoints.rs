@@ -120,7 +120,7 @@ async fn recheck_report(
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
-    if has_recovered || found.spec.url != report.url {
+    if has_recovered || (found.spec.url != report.url && found.spec.public_url() != report.url) {
         return Ok(None);
     }
     let view: AppView = run_query(api, WebhookQuery::App { app }, deadline).await?;

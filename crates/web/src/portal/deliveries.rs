@@ -5,7 +5,10 @@
 use futures::future::try_join_all;
 use onceward_api::{
     App, now_ms,
-    webhooks::request::{query_page, run_query},
+    webhooks::{
+        confidential::decrypt_secret_path,
+        request::{query_page, run_query},
+    },
 };
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
@@ -86,7 +89,7 @@ impl DeliveryReader<'_> {
     /// Returns the endpoint's last attempt, unless that went to a previous URL.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest_first_page(None, 1)).await?;
-        Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.url))
+        Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.public_url()))
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
@@ -281,7 +284,8 @@ pub async fn list_endpoints_with_health(
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest_first_page(before, ENDPOINTS) };
-    let found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
+    let mut found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
+    found.items.iter_mut().for_each(|endpoint| decrypt_secret_path(app, &mut endpoint.spec));
     let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { app, owner, endpoint, deadline }));
     let (attempts, slowed) = tokio::join!(
         try_join_all(all.iter().map(|it| it.last_attempt())),

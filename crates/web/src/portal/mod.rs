@@ -22,6 +22,7 @@ use maud::Markup;
 use onceward_api::{
     App,
     webhooks::{
+        confidential::decrypt_secret_path,
         endpoint, endpoint_message, event_type, headers,
         request::{ResourceOwner, run_query, submit_action},
         secret,
@@ -199,8 +200,10 @@ async fn fetch_endpoint(
     endpoint: &str,
     deadline: Instant,
 ) -> Result<EndpointView, Problem> {
-    run_query(app, WebhookQuery::Endpoint { app: session.app_ref(), endpoint: parse_endpoint_ref(endpoint)? }, deadline)
-        .await
+    let query = WebhookQuery::Endpoint { app: session.app_ref(), endpoint: parse_endpoint_ref(endpoint)? };
+    let mut found: EndpointView = run_query(app, query, deadline).await?;
+    decrypt_secret_path(app, &mut found.spec);
+    Ok(found)
 }
 
 async fn edit_page(

@@ -3,15 +3,20 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use memchr::memmem;
-use onceward_tests::{cluster::Cluster, receiver::Receiver};
+use onceward_tests::{
+    cluster::Cluster,
+    receiver::{Behaviour, Receiver},
+};
 use serde_json::json;
 
 use super::{SOON, cluster};
-use crate::command;
+use crate::{WAIT_MAX, command, until};
 
-/// The secrets to search for: a signing key as its bytes and in base64, the value of a header, and a password.
-const CONFIDENTIAL: [&str; 4] =
-    ["raw-signing-key-24-bytes", "cmF3LXNpZ25pbmcta2V5LTI0LWJ5dGVz", "value-of-a-header", "a-password-in-a-url"];
+/// The secrets to search for: a signing key as its bytes and in base64, the value of a header, a password, and the
+/// secret in a chat's URL.
+const CONFIDENTIAL: [&str; 5] =
+    ["raw-signing-key-24-bytes", "cmF3LXNpZ25pbmcta2V5LTI0LWJ5dGVz", "value-of-a-header", "a-password-in-a-url", CHAT];
+const CHAT: &str = "Zq8xK2vLm4TnB7wRy1";
 
 /// Adds to `found` each secret of `CONFIDENTIAL` that occurs in a file below `dir`.
 fn search(dir: &Path, found: &mut BTreeSet<&'static str>) {
@@ -120,5 +125,90 @@ async fn after_reencrypt_no_value_is_plaintext_and_none_needs_an_old_key() {
     assert!(came.is_signed_with(&former) && came.is_signed_with(&api.secret("shop", &endpoint.id).await));
     api.create_endpoint("shop", &receiver, "/another", json!({})).await;
     receiver.wait("/operations", 1, SOON).await;
+    cluster.assert_equal_state().await;
+}
+
+/// Publishes a message, and checks that it reaches these paths, and that no list of its attempts has a chat's secret.
+async fn deliver_to_chats(cluster: &Cluster, receiver: &Receiver, paths: &[String]) -> String {
+    let (api, before) = (cluster.api(2), Vec::from_iter(paths.iter().map(|path| receiver.count(path))));
+    let message = api.publish("shop", "t", &json!({})).await.id;
+    for (path, before) in paths.iter().zip(before) {
+        receiver.wait(path, before + 1, SOON).await;
+    }
+    api.wait_attempts("shop", &message, paths.len(), SOON).await;
+    message
+}
+
+async fn assert_secret_is_not_shown(cluster: &Cluster, message: &str) {
+    let api = cluster.api(3);
+    let attempt = api.attempts("shop", message).await.remove(0);
+    let (attempt, endpoint) = (attempt["id"].as_str().unwrap(), attempt["endpointId"].as_str().unwrap());
+    for path in [
+        format!("attempt/msg/{message}"),
+        format!("attempt/endpoint/{endpoint}"),
+        format!("msg/{message}/attempt/{attempt}"),
+        format!("msg/{message}/endpoint"),
+    ] {
+        let shown = api.webhooks_get(&format!("/app/shop/{path}")).await.expect_status(200).body;
+        assert!(shown.contains("http://127.0.0.1") && !shown.contains(CHAT), "{path}: {shown}");
+    }
+    let (code, listed) = command(cluster, 1, &["endpoint", "list", "shop"]);
+    assert!(code == 0 && listed.contains("http://127.0.0.1") && !listed.contains(CHAT), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn url_of_a_chat_is_in_no_file_and_no_attempt_however_it_is_written() {
+    let mut cluster = cluster().data_shards(1).set("webhooks.keys", keys(&[1])).start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    api.create_app("shop").await;
+    let paths = ["post", "put", "patch", "read"].map(|name| format!("/{name}/{CHAT}"));
+    let echo = format!("Cannot POST {}", paths[0]).into_bytes();
+    receiver.behave(&paths[0], Behaviour::AnswerWith { status: 200, headers: Vec::new(), body: echo });
+    let chat = |uid: &str, path: &str| json!({ "uid": uid, "url": receiver.url(path), "preset": "teams" });
+    let template = json!({ "url": receiver.url(&paths[1]), "template": { "text": "{event.type}" } });
+    for (method, path, body) in [
+        ("POST", "", chat("post", &paths[0])),
+        ("PUT", "/put", template),
+        ("POST", "", chat("patch", "/other")),
+        ("PATCH", "/patch", json!({ "url": receiver.url(&paths[2]) })),
+        ("PATCH", "/patch", json!({ "preset": null })),
+        ("POST", "", chat("read", &paths[3])),
+    ] {
+        assert!(api.webhooks(method, &format!("/app/shop/endpoint{path}"), &body).await.status < 300);
+    }
+    let read = cluster.api(3).webhooks_get("/app/shop/endpoint/read").await.json();
+    assert_eq!(read["url"], receiver.url(&paths[3]));
+    api.webhooks("PUT", "/app/shop/endpoint/read", &read).await.expect_status(200);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    assert_secret_is_not_shown(&cluster, &deliver_to_chats(&cluster, &receiver, &paths).await).await;
+    cluster.stop_all().await;
+    let mut found = BTreeSet::new();
+    search(cluster.dir(), &mut found);
+    assert!(found.is_empty(), "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn url_that_was_stored_whole_is_hidden_in_old_attempts_and_sealed_by_reencrypt() {
+    let mut cluster = cluster().data_shards(1).set("webhooks.keys", keys(&[1])).set("node.max_format", 8).start().await;
+    let (receiver, api, paths) = (Receiver::start().await, cluster.api(1), [format!("/{CHAT}")]);
+    api.create_app("shop").await;
+    api.create_endpoint("shop", &receiver, &paths[0], json!({ "uid": "chat" })).await;
+    let message = deliver_to_chats(&cluster, &receiver, &paths).await;
+    api.webhooks("PATCH", "/app/shop/endpoint/chat", &json!({ "preset": "teams" })).await.expect_status(200);
+    assert_secret_is_not_shown(&cluster, &message).await;
+    assert!(command(&cluster, 1, &["reencrypt"]).1.starts_with("0 values"));
+
+    cluster.kill_all();
+    (1..=3).for_each(|node| cluster.set(node, "node.max_format", 9));
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    let is_sealed = async || command(&cluster, 2, &["reencrypt"]).1.starts_with("1 value");
+    until("the shard has the format, and the URL is sealed", WAIT_MAX, is_sealed).await;
+    assert!(command(&cluster, 3, &["reencrypt"]).1.starts_with("0 values"));
+    assert_eq!(api.webhooks_get("/app/shop/endpoint/chat").await.json()["url"], receiver.url(&paths[0]));
+    assert_secret_is_not_shown(&cluster, &deliver_to_chats(&cluster, &receiver, &paths).await).await;
     cluster.assert_equal_state().await;
 }

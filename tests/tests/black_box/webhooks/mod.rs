@@ -14,6 +14,7 @@ mod neighbours;
 mod options;
 mod ordering;
 mod outages;
+mod pace;
 mod portal;
 mod recovery;
 mod resends;

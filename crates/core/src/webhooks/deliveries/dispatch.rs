@@ -72,7 +72,7 @@ pub struct DueDelivery {
 /// The current configuration for sending to an endpoint: its URL, credentials, secrets and limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeliveryTarget {
-    /// The endpoint's URL, with any password masked.
+    /// The endpoint's URL, with any password masked, and without a secret path.
     pub url: String,
     pub password: Option<SealedSecret>,
     pub headers: Headers,
@@ -174,7 +174,7 @@ pub fn read_delivery_target(
         return Ok(None);
     }
     let row: Option<EndpointRow> = read(rows, &keys::endpoint(endpoint))?;
-    let Some(row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
+    let Some(mut row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
     let app: Option<AppRow> = match endpoint.app {
         AppId::OPERATIONAL => None,
         app => match read(rows, &keys::app(app))? {
@@ -183,6 +183,7 @@ pub fn read_delivery_target(
         },
     };
     let secrets = row.valid_secrets(now);
+    row.spec.split_off_path();
     let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, options, .. } = row.spec;
     Ok(Some(DeliveryTarget {
         url,

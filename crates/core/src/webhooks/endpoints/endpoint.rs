@@ -42,8 +42,8 @@ const DELETED_RETENTION_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
 pub struct EndpointSpec {
     /// The URL, with any password masked. It is empty for a polled endpoint.
     pub url: String,
-    /// The URL's password, which the API never shows. A command omits it if the URL has none, or to keep the stored
-    /// one.
+    /// The URL's password, which the API never shows, or its [secret path](EndpointSpec::sealed_path). A command omits it
+    /// if the URL has none, or to keep the stored one.
     pub password: Option<SealedSecret>,
     pub description: String,
     /// The maximum messages per second to this endpoint.
@@ -117,11 +117,11 @@ pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
     }
 }
 
-/// Puts the password back into a URL that [`split_password`] has masked.
+/// Puts the password back into a URL that [`split_password`] has masked, or the path that was sealed in its place.
 pub fn unmask_password(url: &str, password: &str) -> String {
     match password_range(url) {
         Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
-        None => url.to_owned(),
+        None => format!("{}{password}", origin(url)),
     }
 }
 
@@ -168,6 +168,7 @@ fn reject_conflicting_credentials<'n>(
 }
 
 /// An endpoint as the API shows it. It never contains the signing secret, and the password in its URL is masked.
+/// A secret path is still sealed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointView {
     pub id: EndpointId,
@@ -509,7 +510,11 @@ impl EndpointRow {
         EndpointView {
             id,
             uid: self.uid.clone(),
-            spec: EndpointSpec { password: None, options: spec.options.without_secret(), ..spec },
+            spec: EndpointSpec {
+                password: spec.sealed_path().cloned(),
+                options: spec.options.without_secret(),
+                ..spec
+            },
             created_wall_ms: self.created_wall_ms,
             updated_wall_ms: self.updated_wall_ms,
         }
@@ -533,7 +538,7 @@ mod tests {
         ] {
             let (hidden, taken) = split_password(url);
             assert_eq!((hidden.as_ref(), taken), (shown, password));
-            assert_eq!(unmask_password(&hidden, taken.unwrap_or("****")), url);
+            assert!(taken.is_none_or(|taken| unmask_password(&hidden, taken) == url));
         }
     }
 }

@@ -13,7 +13,12 @@ use crate::{
     rows::{ReadRows, RowsError, Table, decode, read},
     sealed::{SealedSecret, SecretPurpose, SecretReplacement},
     system,
-    webhooks::{EndpointKey, old_formats::format2, rows::EndpointRow, transaction::WebhookTx},
+    webhooks::{
+        EndpointKey,
+        old_formats::{format2, format8},
+        rows::EndpointRow,
+        transaction::WebhookTx,
+    },
 };
 
 const PAGE_ROWS: usize = 256;
@@ -46,6 +51,7 @@ impl Reencrypt {
         };
         for (endpoint, replacements) in &self.endpoints {
             let Some(mut row) = read::<EndpointRow>(tx.rows, &keys::endpoint(*endpoint))? else { continue };
+            split_off_path(tx.rows, &mut row)?;
             for (of, value) in secrets_mut(&mut row) {
                 if let Some(replacement) = replacements.iter().find(|replacement| replacement.applies_to(of, value)) {
                     *value = replacement.new.clone();
@@ -67,6 +73,14 @@ impl SecretReplacement {
     pub(crate) fn applies_to(&self, of: SecretPurpose, value: &SealedSecret) -> bool {
         self.of == of && self.old == *value && self.new.value_len() == value.value_len()
     }
+}
+
+/// Makes a secret path that was stored as a part of the URL one of the row's secrets.
+fn split_off_path(rows: &dyn ReadRows, row: &mut EndpointRow) -> Result<(), RowsError> {
+    if !format8::lacks_sealed_paths(rows)? {
+        row.spec.split_off_path();
+    }
+    Ok(())
 }
 
 fn secrets_mut(row: &mut EndpointRow) -> impl Iterator<Item = (SecretPurpose, &mut SealedSecret)> {
@@ -95,7 +109,9 @@ pub fn list_secrets(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<S
     let after: Option<Bytes> = after.map(keys::endpoint);
     let (mut endpoints, mut bytes) = (Vec::new(), 0);
     for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {
-        let found = secrets_mut(&mut decode(&key, &value)?).map(|(of, value)| (of, value.clone())).collect();
+        let mut row = decode(&key, &value)?;
+        split_off_path(rows, &mut row)?;
+        let found = secrets_mut(&mut row).map(|(of, value)| (of, value.clone())).collect();
         endpoints.push((EndpointKey::from_row_key(&key)?, found));
         bytes += value.len();
         if bytes >= PAGE_BYTES {

@@ -9,3 +9,8 @@ use crate::{
 pub fn lacks_postponements(rows: &dyn ReadRows) -> Result<bool, RowsError> {
     Ok(!Format::load(rows)?.supports(Capability::Postponements))
 }
+
+/// Returns whether an endpoint's row must keep the whole URL.
+pub(crate) fn lacks_sealed_paths(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::load(rows)?.supports(Capability::SealedPaths))
+}

@@ -29,7 +29,10 @@ use crate::{
             outcome::{AttemptStatus, AttemptView, DeliveryStatus},
             polling::{self, public_status},
         },
-        endpoints::operational,
+        endpoints::{
+            endpoint::{EndpointView, origin},
+            operational,
+        },
         messages::{message::MessageView, payload},
         receiving::{inbox, received_request::ReceivedRequest},
         rows::{AttemptRow, DeliveryRow, EndpointRow, MessageRow},
@@ -296,7 +299,7 @@ fn list_endpoints(
     rows: &CountingReader<'_>,
     app: AppId,
     wanted: &PageRequest,
-) -> Result<ListPage<crate::webhooks::EndpointView>, RowsError> {
+) -> Result<ListPage<EndpointView>, RowsError> {
     read_page(rows, &keys::app_rows_prefix(Kind::Endpoint, app), wanted, |id, key, value| {
         Ok(Some((decode::<EndpointRow>(key, value)?.view(EndpointId(id)), 0)))
     })
@@ -416,7 +419,7 @@ fn list_message_attempts(
         let row: AttemptRow = decode(key, value)?;
         let is_wanted =
             endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.matches(rows, app, message, &row)?;
-        Ok(is_wanted.then(|| (row.view(message, id), 0)))
+        is_wanted.then(|| Ok((row.view_in_app(rows, app, message, id)?, 0))).transpose()
     })?)
 }
 
@@ -437,7 +440,7 @@ fn list_endpoint_attempts(
         let bytes = attempt.len();
         let attempt: AttemptRow = decode(&row, &attempt)?;
         let is_wanted = filter.matches(rows, app, message, &attempt)?;
-        Ok(is_wanted.then(|| (attempt.view(message, id), bytes)))
+        Ok(is_wanted.then(|| (attempt.view(found.row.spec.has_secret_path(), message, id), bytes)))
     })?)
 }
 
@@ -466,8 +469,27 @@ impl AttemptFilter {
 }
 
 impl AttemptRow {
-    fn view(self, message: MessageId, id: Id) -> AttemptView {
-        let AttemptRow { endpoint, status, is_asked, response: answer } = self;
+    fn view_in_app(
+        self,
+        rows: &dyn ReadRows,
+        app: AppId,
+        message: MessageId,
+        id: Id,
+    ) -> Result<AttemptView, RowsError> {
+        let key = EndpointKey { app, endpoint: self.endpoint };
+        let spec = match read::<EndpointRow>(rows, &keys::endpoint(key))? {
+            Some(row) => Some(row.spec),
+            None => read::<EndpointView>(rows, &keys::deleted_endpoint(key))?.map(|deleted| deleted.spec),
+        };
+        Ok(self.view(spec.is_some_and(|spec| spec.has_secret_path()), message, id))
+    }
+
+    /// An attempt has the whole URL if it is older than format 9, or than its endpoint's preset or template.
+    fn view(self, has_secret_path: bool, message: MessageId, id: Id) -> AttemptView {
+        let AttemptRow { endpoint, status, is_asked, response: mut answer } = self;
+        if has_secret_path {
+            answer.url.truncate(origin(&answer.url).len());
+        }
         AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, response: answer }
     }
 }
@@ -480,7 +502,7 @@ fn get_attempt(
 ) -> ReadResult<AttemptView> {
     let (message, _) = find_message(rows, app, message)?;
     let row: Option<AttemptRow> = read(rows, &keys::attempt(app, message, attempt))?;
-    Ok(row.map(|row| row.view(message, attempt.0)).ok_or(MissingObject::Attempt)?)
+    Ok(row.ok_or(MissingObject::Attempt)?.view_in_app(rows, app, message, attempt.0)?)
 }
 
 fn list_deliveries(

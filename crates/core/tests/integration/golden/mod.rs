@@ -17,6 +17,7 @@ mod ledger;
 mod logins;
 mod payloads;
 mod plans;
+mod postponements;
 mod responses;
 mod retired_attempts;
 mod webhooks;

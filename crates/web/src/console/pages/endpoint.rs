@@ -35,7 +35,7 @@ pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
 /// Returns the endpoint's URL for display. Its path can be a secret, so only the origin is shown to a session that may
 /// not see URLs, and to every session for a chat endpoint.
 pub fn display_url(endpoint: &EndpointView, sees_urls: bool) -> String {
-    match (sees_urls && !endpoint.spec.options.has_custom_body()) || endpoint.spec.polled {
+    match (sees_urls && !endpoint.spec.has_secret_path()) || endpoint.spec.polled {
         true => endpoints::display_url(endpoint).to_owned(),
         false => origin(&endpoint.spec.url),
     }

@@ -1,0 +1,35 @@
+//! The URL of a chat is its password. So an endpoint with a preset or a template is stored with only the origin as its
+//! URL, and with the rest sealed as its password. A URL with credentials has a password of its own, and stays as it is.
+
+use super::endpoint::{EndpointSpec, has_credentials, origin};
+use crate::sealed::SealedSecret;
+
+impl EndpointSpec {
+    /// Returns the sealed rest of the URL, from its path on.
+    pub fn sealed_path(&self) -> Option<&SealedSecret> {
+        self.password.as_ref().filter(|_| !has_credentials(&self.url))
+    }
+
+    /// Returns whether only those who may edit the endpoint may see more than the origin of its URL.
+    pub fn has_secret_path(&self) -> bool {
+        self.options.has_custom_body() || self.sealed_path().is_some()
+    }
+
+    /// Returns the URL as attempts and deliveries show it.
+    pub fn public_url(&self) -> &str {
+        if self.has_secret_path() { origin(&self.url) } else { &self.url }
+    }
+
+    /// Moves a secret path from the URL to the password. Storing the result requires format 9.
+    pub fn seal_path(&mut self, seal: impl FnOnce(&[u8]) -> SealedSecret) {
+        let start = self.public_url().len();
+        if start < self.url.len() && !has_credentials(&self.url) {
+            self.password = Some(seal(self.url.split_off(start).as_bytes()));
+        }
+    }
+
+    /// Like [`EndpointSpec::seal_path`], for an endpoint that was stored before format 9, where no key is at hand.
+    pub(crate) fn split_off_path(&mut self) {
+        self.seal_path(|path| SealedSecret::Clear(path.to_vec().into()));
+    }
+}
