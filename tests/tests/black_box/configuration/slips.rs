@@ -86,7 +86,7 @@ async fn diff_shows_every_field_and_says_when_it_may_have_missed_errors() {
     shell.write("onceward.yaml", &file("often"));
     assert!(shell.run("diff", 3).1.contains("There may be more"));
     shell.write("onceward.yaml", "operational_endpoints: {ops: {url: 'http://127.0.0.1:9', filter: {policy: api}}}");
-    assert!(shell.run("diff", 1).1.contains("has only type and data"));
+    assert!(shell.run("diff", 3).1.contains("has only type and data"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

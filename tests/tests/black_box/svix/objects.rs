@@ -82,7 +82,8 @@ async fn event_types_are_managed(svix: &SvixFixture) {
         json!({ "archived": true }),
     ];
     svix.changes("/event-type/moved/", &changes).await;
-    svix.call("PUT", "/event-type/other/", json!({ "name": "moved", "description": "made by its path" }), 201).await;
+    svix.call("PUT", "/event-type/other/", json!({ "name": "moved", "description": "made by its path" }), 422).await;
+    svix.call("PUT", "/event-type/other/", json!({ "description": "made by its path" }), 201).await;
     let invalid = json!({ "name": "bad-schema", "description": "", "schemas": { "1": { "readOnly": 15 } } });
     svix.call("POST", "/event-type/", invalid, 422).await;
 }

@@ -45,7 +45,8 @@ async fn publishing_recovery_and_filters_agree_on_a_group_after_a_crash() {
     let attempts = api.webhooks_get("/app/shop/attempt/endpoint/all?event_types=user.*").await.json();
     assert_eq!(attempts["data"].as_array().unwrap().len(), wanted.len());
 
-    api.create_endpoint("shop", &receiver, "/late", json!({ "uid": "late", "eventTypes": ["user.*"] })).await;
+    let late = json!({ "url": receiver.url("/late"), "eventTypes": ["user.*"] });
+    api.webhooks("PUT", "/app/shop/endpoint/late", &late).await.expect_status(201);
     assert!(receiver.wait("/ops", 1, WAIT_MAX).await[0].text().contains("endpoint.created"));
     for (job, body, path, before) in [
         ("late/replay-missing", json!({ "since": since }), "/late", 0),

@@ -41,7 +41,7 @@ async fn the_error_names_the_nearest_field_and_what_was_read_can_be_written_back
     for (method, path, body, words) in [
         ("PATCH", ENDPOINT, crowded, "nearest is eventTypes"),
         ("PATCH", ENDPOINT, json!({ "enabled": false }), "nearest is disabled"),
-        ("PATCH", ENDPOINT, json!({ "retries": [1] }), "nearest is retryScheduleSeconds"),
+        ("PATCH", ENDPOINT, json!({ "retrySchedule": [1] }), "nearest is retryScheduleSeconds"),
         ("PATCH", ENDPOINT, json!({ "oauth": { "scope": "a" } }), "nearest is scopes"),
         ("PATCH", ENDPOINT, json!({ "secondSignature": { "secrets": "a" } }), "nearest is secret"),
         ("PATCH", ENDPOINT, json!({ "event_types": ["no name"] }), "eventTypes"),

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn application_is_created_once_read_by_id_or_uid_updated_and_deleted() {
     let api = api();
-    let body = json!({"name": "Acme", "uid": "acme", "throttleRate": 7, "metadata": {"a": "b"}, "from": {"later": 1}});
+    let body = json!({"name": "Acme", "uid": "acme", "throttleRate": 7, "metadata": {"a": "b"}, "later": null});
     let app = expect_json(call(&api, "POST", "/app", body).await, 201);
     assert!(id(&app).starts_with("app_") && id(&app).len() == 31, "{app}");
     let expected = json!({"id": id(&app), "uid": "acme", "name": "Acme", "throttleRate": 7, "rateLimit": 7,

@@ -151,7 +151,7 @@ async fn complete_accepts_messages_and_reports_their_outcome() {
         script.complete =
             Ok(CompleteReply::Completed { completed_wall_ms: WALL_MS, expires_wall_ms: WALL_MS, messages });
     });
-    let two = r#"[{"eventType": "a", "payload": { "x" : 1.0 }, "eventId": "e", "later": 1}, {"eventType": "b", "payload": {}}]"#;
+    let two = r#"[{"eventType": "a", "payload": { "x" : 1.0 }, "eventId": "e", "later": null}, {"eventType": "b", "payload": {}}]"#;
     let answer = complete("acme", two).await;
     let expected = json!([{"id": id.to_string(), "eventId": "e"}, {"id": id.to_string(), "eventId": null}]);
     assert_eq!((answer.status, &answer.json()["messages"]), (200, &expected));

@@ -70,14 +70,14 @@ async fn post_retried_with_its_idempotency_key_gets_the_same_response_and_runs_o
         let request = Request::post(format!("/api/v1{path}")).header("content-type", "application/json");
         api.send(request.header("idempotency-key", key).body(body.to_string()).unwrap()).await
     };
-    let other = json!({"name": "another", "eventType": "x", "description": "x", "payload": {"other": 1}, "url": "https://example.com/x", "gracePeriodSeconds": 7});
-    for (path, body) in [
-        ("/app", json!({"name": "x"})),
-        ("/app/acme/endpoint", json!({"url": "https://example.com"})),
-        ("/app/acme/msg", json!({"eventType": "a", "payload": {"n": 1}})),
-        ("/app/acme/endpoint/one/secret/rotate", json!({})),
-        ("/event-type", json!({"name": "a", "description": "b"})),
-        ("/operational-webhook/endpoint", json!({"url": "https://example.com"})),
+    let (url, other_url) = (json!({"url": "https://example.com"}), json!({"url": "https://example.com/x"}));
+    for (path, body, other) in [
+        ("/app", json!({"name": "x"}), json!({"name": "another"})),
+        ("/app/acme/endpoint", url.clone(), other_url.clone()),
+        ("/app/acme/msg", json!({"eventType": "a", "payload": {"n": 1}}), json!({"eventType": "x", "payload": {}})),
+        ("/app/acme/endpoint/one/secret/rotate", json!({}), json!({"gracePeriodSeconds": 7})),
+        ("/event-type", json!({"name": "a", "description": "b"}), json!({"name": "another", "description": "x"})),
+        ("/operational-webhook/endpoint", url, other_url),
     ] {
         let key = format!("auto_{}", path.len());
         let first = send(path, &key, &body).await;
