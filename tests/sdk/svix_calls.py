@@ -196,7 +196,8 @@ def endpoints(resource, *owner):
     """The endpoints of an application, or the operational ones."""
 
     def fields(uid, rate, disabled):
-        named = {"url": url(f"/{uid}"), "description": uid, "uid": uid, "event_types": [uid], "metadata": {"of": uid}}
+        types = [uid, f"{uid}.*"] if owner else [{"made": "endpoint.blocked", "put": "limit.*"}[uid]]
+        named = {"url": url(f"/{uid}"), "description": uid, "uid": uid, "event_types": types, "metadata": {"of": uid}}
         return {**named, "throttle_rate": rate, "disabled": disabled, **({"channels": [uid]} if owner else {})}
 
     given = fields("made", 5, True)

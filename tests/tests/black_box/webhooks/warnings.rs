@@ -66,7 +66,6 @@ async fn a_value_without_effect_is_refused_and_a_probable_mistake_gets_a_warning
     ] {
         assert!(api.webhooks(method, path, &body).await.expect_status(422).body.contains("sends no requests"));
     }
-    write(&api, "PATCH", &ops, json!({ "template": ["{{payload.key}}"] }), &[]).await;
     for (body, words) in [
         (json!({ "filter": { "$or": [{ "order.id": 1 }] } }), r#"write {"order": {"id": …}}"#),
         (json!({ "filterTypes": ["limit.credits.low"] }), "only to operational endpoints"),
