@@ -170,8 +170,7 @@ fn missing_members(spec: &EndpointSpec) -> BTreeSet<(&'static str, String)> {
         let nested = nested_filter(&format!("data.{}", name.trim_start_matches("data.")));
         ("filter", format!("names {name:?}, but {OPERATIONAL_MEMBERS_HINT}; write {nested}"))
     });
-    // `{{` is a literal brace, and begins no placeholder.
-    let template = spec.options.template.as_deref().unwrap_or_default().replace("{{", "");
+    let template = spec.options.template.as_deref().unwrap_or_default();
     let names = template.split("{payload.").skip(1).filter_map(|rest| rest.split(['.', '}']).next());
     let of_template = names.map(|name| truncate_for_error(name.trim())).filter(is_missing).map(|name| {
         ("template", format!("names {{payload.{name}}}, but {OPERATIONAL_MEMBERS_HINT}; write {{payload.data.{name}}}"))
