@@ -72,10 +72,11 @@ async fn invalid_raw_completion_leaves_the_key_held_and_messages_may_use_snake_c
         let answer = send(api, start, rest).await;
         assert!(answer.status == status && answer.body.contains(advice), "{}", answer.body);
     }
-    // The call is made again without the field that is refused.
     completion["messages"] =
         json!([{ "eventType": "paid", "event_id": "e1", "payload": {}, "payload_retention_period": "x" }]);
     let body = r#"{"event_type":"kept"}"#;
+    send(api, format!("{completion}\n"), body.as_bytes()).await.expect_status(400);
+    completion["messages"][0]["payload_retention_period"] = 1.into();
     send(api, format!("{completion}\n"), body.as_bytes()).await.expect_status(200);
     api.webhooks_get("/app/ann/msg/e1").await.expect_status(200);
     assert_eq!(begin(api, "k").await["response"]["body"], body);

@@ -10,7 +10,7 @@ use super::{SOON, cluster, until};
 
 /// A message with this text as its payload.
 fn message(event_id: &str, payload: &str) -> String {
-    format!(r#"{{ "payload":{payload}, "eventId": "{event_id}", "eventType": "t", "unheardOf": 1 }}"#)
+    format!(r#"{{ "payload":{payload}, "eventId": "{event_id}", "eventType": "t", "unheardOf": null }}"#)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
