@@ -17,6 +17,11 @@ pub const KEEP_ENTRIES: u64 = 10_000;
 pub const KEEP_BYTES: u64 = 64 << 20;
 /// A purge keeps only this many bytes of the log when the disk is nearly full.
 pub(crate) const KEEP_BYTES_LOW: u64 = 1 << 20;
+/// A purge keeps no entry that is older than this, even for a member that is down. Entries have the payloads of
+/// messages, which must leave the disk within a week of their erasure.
+pub(crate) const KEEP_AGE: Duration = Duration::from_secs(86_400);
+/// A log is purged once it has an entry of this age. It is above [`KEEP_AGE`], so that such purges are a day apart.
+pub(crate) const PURGE_AGE: Duration = Duration::from_secs(2 * 86_400);
 /// A log counts as idle if it grows by less than [`KEEP_BYTES_LOW`] in this time.
 pub(crate) const LOG_IDLE_AFTER: Duration = Duration::from_secs(20);
 /// For a member that lags or is down, the leader keeps extra log up to this multiple of the bytes that a purge keeps

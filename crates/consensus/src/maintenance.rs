@@ -1,4 +1,4 @@
-//! A group's background tasks: one flushes applied rows, and one purges the log when it has grown.
+//! A group's background tasks: one flushes applied rows, and one purges the log when it has grown or aged.
 //!
 //! openraft counts only entries, but entries differ a thousandfold in size, so this module also counts bytes.
 
@@ -13,7 +13,9 @@ use tokio::{
 
 use crate::{
     blocking::spawn_blocking_or_inline,
-    config::{GroupConfig, KEEP_BYTES_LOW, LAGGING_KEEP_FACTOR, LOG_IDLE_AFTER, SMALL_STATE_BYTES},
+    config::{
+        GroupConfig, KEEP_AGE, KEEP_BYTES_LOW, LAGGING_KEEP_FACTOR, LOG_IDLE_AFTER, PURGE_AGE, SMALL_STATE_BYTES,
+    },
     lagging::LaggingFollowers,
     log::{LogOffset, RaftLog},
     state::{Raft, ReplicaState},
@@ -63,8 +65,21 @@ async fn wait_until_log_outgrows_state(log: &RaftLog, state: &Arc<ReplicaState>)
     }
 }
 
-/// Purges the log whenever it has grown enough, is far larger than the rows, or `requested` is notified. Returns `None`
-/// when the group stops, or an error, which is fatal.
+/// Waits until the log has an entry of [`PURGE_AGE`].
+async fn wait_until_log_is_old(log: &RaftLog) {
+    let mut oldest = None;
+    while !oldest.is_some_and(|stamp| log.has_age(stamp, PURGE_AGE)) {
+        sleep(LOG_IDLE_AFTER).await;
+        if oldest.is_none() {
+            let log = log.clone();
+            // The store reports its own errors.
+            oldest = spawn_blocking_or_inline(move || log.first_stamp_from(0).ok()?).await.unwrap_or_default();
+        }
+    }
+}
+
+/// Purges the log whenever it has grown enough, is far larger than the rows, is old, or `requested` is notified.
+/// Returns `None` when the group stops, or an error, which is fatal.
 pub(crate) async fn purge_log_loop(
     raft: Raft,
     log: RaftLog,
@@ -80,6 +95,7 @@ pub(crate) async fn purge_log_loop(
         tokio::select! {
             now = grown.wait_for(|now| is_purge_due(cut, *now, &config)) => cut = *now.ok()?,
             () = requested.notified() => {}
+            () = wait_until_log_is_old(&log) => {}
             worth_bytes = wait_until_log_outgrows_state(&log, &state) => keep_bytes = keep_bytes.min(worth_bytes),
         }
         // openraft purges only what a snapshot covers. Building a snapshot here merely flushes the applied rows.
@@ -137,7 +153,10 @@ fn last_purgeable_index(
     let disk_space = state.disk_space();
     let keep_bytes = if disk_space.is_low() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
     let by_entries = written.checked_sub(config.keep_entries);
-    let Some(wanted) = by_entries.max(log.index_bytes_before(written, keep_bytes)?) else { return Ok(None) };
+    let by_age = log.last_index_of_age(written, KEEP_AGE)?;
+    let Some(wanted) = by_entries.max(by_age).max(log.index_bytes_before(written, keep_bytes)?) else {
+        return Ok(None);
+    };
     let purged = log.purged().map_or(0, |id| id.index);
     let through = lagging.purge_cutoff(purged, wanted, matched, |needed| {
         let held_back = log.total_bytes_through(Some(wanted))?.saturating_sub(log.total_bytes_through(Some(needed))?);
@@ -145,7 +164,7 @@ fn last_purgeable_index(
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();
         let bound = config.keep_bytes.saturating_mul(LAGGING_KEEP_FACTOR).max(state_bytes);
-        Ok::<_, io::Error>(held_back <= bound && !disk_space.is_low())
+        Ok::<_, io::Error>(held_back <= bound && Some(needed) >= by_age && !disk_space.is_low())
     })?;
     Ok(Some(through))
 }

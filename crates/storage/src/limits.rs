@@ -87,6 +87,10 @@ pub const RECLAIM_BYTES: usize = 64 << 20;
 /// Deleted rows are not worth reclaiming if they take fewer bytes than this.
 pub const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 
+/// The interval at which the bytes of all deleted rows are erased from the files. An erased payload must leave the disk
+/// within a week: the Raft log keeps it for two days, the next erasure begins within three, and two remain for its work.
+pub const ERASE_EVERY: Duration = Duration::from_secs(3 * 86_400);
+
 /// A write reads at most this many of the rows that it deletes, to estimate the total size of all of them.
 pub const DELETIONS_SAMPLED: usize = 16;
 

@@ -18,8 +18,18 @@ use crate::{StorageError, reserve::free_bytes};
 pub(crate) const MOVING: &str = "damaged.moving";
 const MOVED_PREFIX: &str = "damaged-";
 /// The files of a store that have no number in their name. `LOCK` and the reserve file are not moved.
-const NAMED_FILES: [&str; 9] =
-    ["CURRENT", "IDENTITY", "VERSION", "SYNCED", "LOST_WRITES", "DAMAGED", "DELETED", "BLOB_SIZES", "VERIFIED"];
+const NAMED_FILES: [&str; 10] = [
+    "CURRENT",
+    "IDENTITY",
+    "VERSION",
+    "SYNCED",
+    "LOST_WRITES",
+    "DAMAGED",
+    "DELETED",
+    "BLOB_SIZES",
+    "VERIFIED",
+    "ERASED",
+];
 
 /// Marks the store in `dir` for quarantine at its next open. The store may be open during this call.
 pub fn mark_pending(dir: &Path) -> Result<(), StorageError> {

@@ -32,6 +32,7 @@ mod edits;
 mod elections;
 mod encrypted_links;
 mod envoy;
+mod erasure;
 mod event_types;
 mod expiry;
 mod failure_modes;

@@ -8,7 +8,7 @@ mod reader;
 mod tail;
 pub(crate) mod value;
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use onceward_core::{
     cluster::{MemberId, ShardId},
@@ -180,6 +180,37 @@ impl RaftLog {
             if bytes_through(middle)? > target { high = middle } else { low = middle + 1 }
         }
         Ok(low.checked_sub(1).filter(|index| *index >= first))
+    }
+
+    /// Returns the timestamp of the first entry from `index` on that has one, which are those with commands.
+    pub(crate) fn first_stamp_from(&self, mut index: u64) -> io::Result<Option<ShardTime>> {
+        while let Some(entry) = self.shared.read(index, u64::MAX, 1)?.into_iter().next() {
+            if let Payload::Normal(batch) = entry.payload {
+                return Ok(Some(batch.stamp));
+            }
+            index = entry.log_id.index + 1;
+        }
+        Ok(None)
+    }
+
+    /// Returns whether `age` has passed since `stamp` on the shard clock.
+    pub(crate) fn has_age(&self, stamp: ShardTime, age: Duration) -> bool {
+        Duration::from_micros(self.shared.clock.estimate_shard_time().since_us(stamp)) >= age
+    }
+
+    /// Returns the index of the last entry up to `through` that has this age, or `None` if the log has none.
+    pub(crate) fn last_index_of_age(&self, through: u64, age: Duration) -> io::Result<Option<u64>> {
+        let is_old = |index| Ok::<_, io::Error>(self.first_stamp_from(index)?.is_some_and(|it| self.has_age(it, age)));
+        let first = self.shared.lock().positions.first;
+        if first > through || !is_old(first)? {
+            return Ok(None);
+        }
+        let (mut old, mut young) = (first, through + 1);
+        while young - old > 1 {
+            let middle = old + (young - old) / 2;
+            if is_old(middle)? { old = middle } else { young = middle }
+        }
+        Ok(Some(old))
     }
 
     /// Returns the id of the last entry. A reading of the shard clock after this call takes that entry's timestamp into

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     blob_file::{BlobFile, BlobReader},
-    database::Database,
+    database::{Database, ReclaimGoal},
 };
 use crate::limits::{RECLAIM_BYTES_MIN, REWRITE_BYTES};
 use crate::{Family, StorageError, wal::mark_writer::WalControl};
@@ -66,8 +66,8 @@ impl BlobGarbageCollector {
 /// Rewrites the live rows of a blob file, so that the file becomes all garbage. Returns whether it did.
 ///
 /// A row that was overwritten with an equal value looks live here, and rewriting it would only make garbage in another
-/// file. So the file is skipped unless at least half of its garbage is confirmed.
-pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
+/// file. So the file is skipped unless at least half of its garbage is confirmed, or any of it for an erasure.
+pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile, goal: ReclaimGoal) -> Result<bool, StorageError> {
     // RocksDB may have deleted the file. Damage is reported only when RocksDB itself reads a row.
     let Ok(mut records) = BlobReader::open(&engine.dir, file.number) else { return Ok(false) };
     let (family, failed) = (records.family, |error| engine.report_error(&error));
@@ -81,7 +81,11 @@ pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile) -> Result<boo
             live_bytes += record.bytes();
         }
     }
-    if live_bytes + file.garbage_bytes / 2 > file.bytes {
+    let dead_bytes_min = match goal {
+        ReclaimGoal::Space => file.garbage_bytes / 2,
+        ReclaimGoal::Erasure => 1,
+    };
+    if live_bytes + dead_bytes_min > file.bytes {
         return Ok(false);
     }
     for keys in batches.iter().filter(|keys| !keys.is_empty()) {

@@ -4,13 +4,25 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions,
+    WriteBatch, properties,
+};
 
 use super::{
     blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted_bytes::DeletedBytes, errors::storage_error,
 };
 use crate::limits::{DELETIONS_SAMPLED, LOG_GROWTH_BYTES_MAX, RECLAIM_BYTES, RECLAIM_BYTES_MIN};
 use crate::{Family, StorageError, WriteOp, WriteSet, error::OnFatal, wal::mark_writer::WalControl};
+
+/// Why the bytes of deleted rows are removed from the files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReclaimGoal {
+    /// To free space. What frees little is skipped.
+    Space,
+    /// To leave no such byte on the disk.
+    Erasure,
+}
 
 pub(super) struct Database {
     pub db: DB,
@@ -147,7 +159,7 @@ impl Database {
     }
 
     /// Compacts about [`RECLAIM_BYTES`] of table files. Returns the key at which to continue, or `None` at the end.
-    pub(super) fn compact_from(&self, family: Family, from: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn compact_from(&self, family: Family, from: &[u8], goal: ReclaimGoal) -> Option<Vec<u8>> {
         let mut files: Vec<_> = self.db.live_files().ok()?;
         files.retain(|file| file.column_family_name == family.name() && file.end_key.as_deref() >= Some(from));
         files.sort_by(|one, other| one.end_key.cmp(&other.end_key));
@@ -157,7 +169,12 @@ impl Database {
             bytes >= RECLAIM_BYTES
         });
         let through = last.filter(|last| last + 1 < files.len()).and_then(|last| files.swap_remove(last).end_key);
-        self.db.compact_range_cf(self.family(family), Some(from), through.as_deref());
+        let mut options = CompactOptions::default();
+        if goal == ReclaimGoal::Erasure {
+            // A file of the last level has deleted rows if a snapshot still saw them when it was written.
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
+        self.db.compact_range_cf_opt(self.family(family), Some(from), through.as_deref(), &options);
         through.map(|key| [&key[..], &[0]].concat())
     }
 

@@ -9,6 +9,7 @@ mod blob_sizes;
 mod damaged_file;
 mod database;
 mod deleted_bytes;
+mod erasure_schedule;
 mod errors;
 mod free_space;
 mod hint_file;
@@ -35,7 +36,7 @@ use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOpti
 pub use self::options::StoreOptions;
 pub(crate) use self::{blob_file::copy_with_repaired_framing, damaged_file::is_data_file};
 use self::{
-    database::Database,
+    database::{Database, ReclaimGoal},
     errors::{open_error, storage_error},
     free_space::FreeSpace,
     options::{BLOB_FAMILIES, database_options, family_options},
@@ -174,7 +175,8 @@ impl RocksStore {
 
     /// Compacts all table files of a family, and returns when that is done.
     pub fn compact(&self, family: Family) {
-        std::iter::successors(Some(Vec::new()), |from| self.engine.compact_from(family, from)).for_each(drop);
+        std::iter::successors(Some(Vec::new()), |from| self.engine.compact_from(family, from, ReclaimGoal::Space))
+            .for_each(drop);
     }
 
     /// Sets a callback that gets every RocksDB error, regardless of how the caller of the failed operation handles it.

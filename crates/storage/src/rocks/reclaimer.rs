@@ -3,6 +3,10 @@
 //! RocksDB compacts only as new rows arrive, so a store whose rows expire would keep its size. This thread compacts a
 //! family once enough of it was deleted to be worth the cost, and [empties](super::blob_gc) blob files. Until then, it
 //! only reads counters.
+//!
+//! Every few days it does both whatever they free, so that erased payloads leave the disk. RocksDB's periodic
+//! compaction is no substitute: it doesn't flush the write-ahead log, it moves a deletion down by only one level in
+//! each period, and it frees blobs only with a garbage collector that also rewrites the files without garbage.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -14,12 +18,13 @@ use rocksdb::properties;
 use super::{
     blob_file,
     blob_gc::{self, BlobGarbageCollector},
-    database::Database,
+    database::{Database, ReclaimGoal},
+    erasure_schedule::ErasureSchedule,
     free_space::FreeSpace,
     options::BLOB_FAMILIES,
 };
-use crate::Family;
 use crate::limits::RECLAIM_BYTES_MIN;
+use crate::{Family, wal::mark_writer::WalControl};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a round of reclaiming, because each round flushes the memtables.
@@ -33,7 +38,9 @@ pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 impl Reclaimer {
     pub(super) fn start(engine: Arc<Database>, space: Arc<FreeSpace>) -> Reclaimer {
         let (open, shutdown) = channel();
-        let worker = ReclaimerWorker { engine, space, shutdown, blob_bytes: [u64::MAX; 2], collectors: <_>::default() };
+        let erasures = ErasureSchedule::load(&engine.dir);
+        let (blob_bytes, collectors) = ([u64::MAX; 2], <_>::default());
+        let worker = ReclaimerWorker { engine, space, shutdown, blob_bytes, collectors, erasures, was_low: false };
         let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
         Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
     }
@@ -57,34 +64,75 @@ struct ReclaimerWorker {
     /// after that size changes.
     blob_bytes: [u64; 2],
     collectors: [BlobGarbageCollector; Family::ALL.len()],
+    erasures: ErasureSchedule,
+    /// Whether the disk was low on space in the last round.
+    was_low: bool,
 }
 
 impl ReclaimerWorker {
     fn run(mut self) -> Option<()> {
-        let (mut delay, mut was_low) = (POLL_INTERVAL, false);
         loop {
-            self.sleep(std::mem::replace(&mut delay, POLL_INTERVAL))?;
-            let (is_low, damaged) = (self.space.is_low(), self.engine.damaged_file());
-            // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
-            // files don't matter, because compactions don't read them.
-            if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_low {
-                was_low = false;
-                continue;
+            self.sleep(POLL_INTERVAL)?;
+            self.free_space()?;
+            if let Some(began_s) = self.erasures.due_at_s()
+                && self.erase(Family::RaftLog)?
+                && self.erase(Family::State)?
+            {
+                self.erasures.record(began_s);
+                tracing::info!("the bytes of deleted rows are erased from the files");
             }
-            for family in [Family::RaftLog, Family::State, Family::Expiry] {
-                // Overwritten rows are not counted as deleted, so always compact once when the disk becomes low on
-                // space.
-                if is_low && !was_low || self.is_worth_compacting(family, is_low) {
-                    delay = ROUND_DELAY;
-                    self.compact(family)?;
-                }
-                if (damaged.is_none() || is_low) && self.collect_blob_garbage(family, is_low)? {
-                    delay = ROUND_DELAY;
-                    self.compact(family)?;
-                }
-            }
-            was_low = is_low;
         }
+    }
+
+    /// Does the compactions and the garbage collection that are worth their cost.
+    fn free_space(&mut self) -> Option<()> {
+        let (is_low, damaged) = (self.space.is_low(), self.engine.damaged_file());
+        let was_low = std::mem::replace(&mut self.was_low, is_low);
+        // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
+        // files don't matter, because compactions don't read them.
+        if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_low {
+            return Some(());
+        }
+        let mut has_compacted = false;
+        for family in [Family::RaftLog, Family::State, Family::Expiry] {
+            // Overwritten rows are not counted as deleted, so always compact once when the disk becomes low on space.
+            if is_low && !was_low || self.is_worth_compacting(family, is_low) {
+                has_compacted = true;
+                self.compact(family, ReclaimGoal::Space)?;
+            }
+            if (damaged.is_none() || is_low) && self.collect_blob_garbage(family, is_low)? {
+                has_compacted = true;
+                self.compact(family, ReclaimGoal::Space)?;
+            }
+        }
+        if has_compacted { self.sleep(ROUND_DELAY - POLL_INTERVAL) } else { Some(()) }
+    }
+
+    /// Removes the bytes of the rows that were deleted from `family` so far from all files. Returns `false` if it
+    /// stopped because a file is damaged.
+    fn erase(&mut self, family: Family) -> Option<bool> {
+        if self.engine.damaged_file().is_some() {
+            return Some(false);
+        }
+        self.engine.retire_logs().ok()?;
+        self.compact(family, ReclaimGoal::Erasure)?;
+        let mut files = self.engine.blob_files(family);
+        files.retain(|file| file.garbage_bytes > 0);
+        while !files.is_empty() {
+            // Only the compaction deletes the emptied files, so until then their live rows take space twice.
+            let mut space_bytes = Some(self.space_for_rewrites(false));
+            while let Some((left, file)) = space_bytes.and_then(|left| Some((left, files.pop()?))) {
+                self.run_throttled(|engine| blob_gc::rewrite_live_rows(engine, file, ReclaimGoal::Erasure))?.ok()?;
+                space_bytes = left.checked_sub(file.bytes.saturating_sub(file.garbage_bytes));
+                // An erasure may take hours, and the disk must not fill meanwhile.
+                self.free_space()?;
+                if self.engine.damaged_file().is_some() {
+                    return Some(false);
+                }
+            }
+            self.compact(family, ReclaimGoal::Erasure)?;
+        }
+        Some(true)
     }
 
     /// Returns whether enough was deleted from `family` to justify a compaction. Blob files weigh less than table
@@ -98,7 +146,7 @@ impl ReclaimerWorker {
         }
     }
 
-    fn compact(&mut self, family: Family) -> Option<()> {
+    fn compact(&mut self, family: Family, goal: ReclaimGoal) -> Option<()> {
         let (deleted, mut next) = (self.engine.deleted.get(family), Some(Vec::new()));
         // Wait for older snapshots, such as a backup's, because the rows that they still see would survive the
         // compaction.
@@ -107,7 +155,7 @@ impl ReclaimerWorker {
             self.sleep(POLL_INTERVAL)?;
         }
         while let Some(from) = next {
-            next = self.run_throttled(|engine| engine.compact_from(family, &from))?;
+            next = self.run_throttled(|engine| engine.compact_from(family, &from, goal))?;
         }
         self.remove_damaged_blob_if_unused();
         self.engine.deleted.subtract(family, deleted);
@@ -130,15 +178,20 @@ impl ReclaimerWorker {
             Family::RaftLog => 66,
             _ => 25,
         };
-        // Limit the rewritten rows, so that they neither push the disk below its watermark nor fill a disk that is
-        // already below it.
-        let kept_bytes = if is_low { 0 } else { self.space.watermark_bytes };
-        let space_bytes = self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4;
+        let space_bytes = self.space_for_rewrites(is_low);
         let mut has_emptied = false;
         for file in self.collectors[family.index()].choose_files(&self.engine, family, garbage_percent, space_bytes) {
-            has_emptied |= self.run_throttled(|engine| blob_gc::rewrite_live_rows(engine, file))?.ok()?;
+            has_emptied |=
+                self.run_throttled(|engine| blob_gc::rewrite_live_rows(engine, file, ReclaimGoal::Space))?.ok()?;
         }
         Some(has_emptied)
+    }
+
+    /// Returns how many bytes of live rows may be rewritten before the next compaction, so that they neither push the
+    /// disk below its watermark nor fill a disk that is already below it.
+    fn space_for_rewrites(&self, is_low: bool) -> u64 {
+        let kept_bytes = if is_low { 0 } else { self.space.watermark_bytes };
+        self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4
     }
 
     fn run_throttled<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
