@@ -57,9 +57,12 @@ pub enum GateCommand {
         #[command(flatten)]
         target: ClusterOptions,
     },
-    /// Deletes a gate, and reports how many received events are still pending.
+    /// Deletes a gate, unless events that it has received still wait.
     Delete {
         name: String,
+        /// Deletes it even if events wait, and reports how many. Their attempts then fail.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         target: ClusterOptions,
     },
@@ -205,9 +208,9 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
             format.print(&response, &render_gate(&response)?)?;
             Ok(ExitCode::SUCCESS)
         }
-        GateCommand::Delete { name, target } => {
+        GateCommand::Delete { name, force, target } => {
             let client = target.client()?;
-            let response = client.send(&ApiRequest::delete(&["v1", "gates", &name])).await?;
+            let response = client.send(&ApiRequest::delete(&["v1", "gates", &name]).query("force", force)).await?;
             let pending = if require_success(&response)?.status == 202 {
                 format!("; {PENDING_NODES_NOTICE}")
             } else {

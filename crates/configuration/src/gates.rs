@@ -42,6 +42,9 @@ pub async fn compare(
         let deletion = Change { loses, ..Change::delete(SECTION, gate.name.as_str()) };
         match listed {
             Some(_) if report.prunes && report.owners.may_prune(SECTION, gate.name.as_str()) => {
+                let hazards =
+                    gates::stranded_events::hazards(gateway, &gate.name, &gate.spec, None, deadline()).await?;
+                report.record_hazards(&SECTION.entry_path(gate.name.as_str()), hazards);
                 steps.push((deletion, Vec::new()));
                 continue;
             }

@@ -46,6 +46,9 @@ async fn write_entry(client: &Client, change: &EntryChange, configuration: &Conf
         put = put.query("force", true);
     }
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
+        None if change.section == Section::Gates => {
+            client.send_with_retries(&ApiRequest::delete(&path).query("force", true)).await?
+        }
         None => client.send_with_retries(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {
             return write_endpoint(client, change, endpoint).await;

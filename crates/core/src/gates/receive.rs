@@ -43,52 +43,17 @@ pub struct SecretSuccession {
     pub named: Vec<(usize, usize)>,
     /// The fingerprints of removed secrets, each with the index of its successor, most recently removed first.
     pub retired: Vec<(u32, usize)>,
-    /// The possible replacements for each secret, by fingerprint. A current secret has no entry if any other secret may
-    /// replace it.
+    /// Formats 6 to 8 store guesses here at what may sign for a secret without a successor. Nothing reads them.
     pub candidates: Vec<(u32, SuccessorCandidates)>,
 }
 
-/// The fingerprints of the secrets that may sign in place of one that is removed without a successor. Some of them may
-/// have moved to other routes since.
+/// An entry of [`SecretSuccession::candidates`], which stored gates may have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SuccessorCandidates {
-    /// Secrets that are added to the route also become candidates.
     Open(BTreeSet<u32>),
-    /// Some secrets moved to another route. New secrets may then belong to another handler, so they don't become
-    /// candidates.
     Closed(BTreeSet<u32>),
-    /// There are no candidates, because the secret moved to another route.
     SplitOff,
-    /// There are no candidates, because the secret was removed together with a change of the path or the inbox. The
-    /// value is a hash of the previous path and inbox, by which a later write detects that it undoes the change.
     InDoubt(u64),
-}
-
-impl SuccessorCandidates {
-    pub fn secrets(&self) -> impl Iterator<Item = u32> {
-        let list = match self {
-            SuccessorCandidates::Open(list) | SuccessorCandidates::Closed(list) => Some(list),
-            SuccessorCandidates::SplitOff | SuccessorCandidates::InDoubt(_) => None,
-        };
-        list.into_iter().flatten().copied()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.secrets().next().is_none()
-    }
-
-    /// Combines the candidates of two routes that are merged into one.
-    pub fn merge(self, other: SuccessorCandidates) -> SuccessorCandidates {
-        let all = self.secrets().chain(other.secrets()).collect();
-        match (self, other) {
-            (SuccessorCandidates::Closed(_), _) | (_, SuccessorCandidates::Closed(_)) => {
-                SuccessorCandidates::Closed(all)
-            }
-            (SuccessorCandidates::Open(_), _) | (_, SuccessorCandidates::Open(_)) => SuccessorCandidates::Open(all),
-            (first @ SuccessorCandidates::InDoubt(_), SuccessorCandidates::InDoubt(_)) => first,
-            _ => SuccessorCandidates::SplitOff,
-        }
-    }
 }
 
 impl SecretSuccession {

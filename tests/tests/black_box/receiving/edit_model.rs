@@ -12,7 +12,7 @@ use super::*;
 const STORIES: u64 = 60;
 /// The number of steps in a scenario. All nodes are killed after the first half.
 const STEPS: usize = 20;
-/// The handler of each subscriber. Only the first one's secret is also rotated without a successor.
+/// The handler of each subscriber.
 const HANDLERS: [&str; 3] = ["test", "test", "deploy"];
 
 /// The last segment and the subscribers of each route. `None` is a wildcard.
@@ -26,10 +26,8 @@ const LAYOUTS: [RouteLayout; 3] = [
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Rotation {
     Over,
-    /// The routes have the new secret and the one before it.
-    Running {
-        has_successor: bool,
-    },
+    /// The routes have the new secret and the one that it succeeds.
+    Running,
 }
 
 #[derive(Debug)]
@@ -63,9 +61,9 @@ impl Routes {
         let (mut secrets, mut successors) = (Vec::new(), Vec::new());
         for &subscriber in subscribers {
             let new = self.newest(subscriber);
-            if let Rotation::Running { has_successor } = self.rotations[subscriber] {
+            if self.rotations[subscriber] == Rotation::Running {
                 let old = secret(subscriber, self.generations[subscriber] - 1);
-                successors.extend(has_successor.then(|| json!({ "secret": old, "successor": new })));
+                successors.push(json!({ "secret": old, "successor": new }));
                 secrets.push(old);
             }
             secrets.push(new);
@@ -112,7 +110,7 @@ impl EditScenario {
             is_shared: draw.chance(30),
         };
         let (name, moves) = (format!("story-{seed}"), draw.chance(40));
-        let (names_inboxes, paths) = (moves || draw.chance(50), if moves && draw.chance(50) { "exact" } else { "any" });
+        let (names_inboxes, paths) = (draw.chance(50), if moves && draw.chance(50) { "exact" } else { "any" });
         let mut story =
             EditScenario { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], trace: vec![] };
         story.write_gate(cluster).await;
@@ -153,9 +151,7 @@ impl EditScenario {
             }
             2..6 if routes.rotations[rotated] == Rotation::Over => {
                 routes.generations[rotated] += 1;
-                if rotated > 0 || draw.chance(50) {
-                    routes.rotations[rotated] = Rotation::Running { has_successor: rotated > 0 || draw.chance(40) };
-                }
+                routes.rotations[rotated] = Rotation::Running;
                 if self.moves {
                     routes.mount = *draw.pick(&["hooks", "v2"]);
                 }

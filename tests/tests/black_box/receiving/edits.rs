@@ -6,7 +6,7 @@ use futures::future::join_all;
 use super::*;
 
 /// A case: the successive writes of a gate, and the path and the secrets that the event is then delivered with. With
-/// `None`, it keeps waiting.
+/// `None`, it keeps waiting, which only a forced write can cause.
 ///
 /// A route is written as its path and its secrets. With `*` it has the inbox `kept`, and `S>N` names a successor.
 type Case<'w> = (&'w [&'w str], Option<(&'static str, &'static str)>);
@@ -33,10 +33,11 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
     let (name, host, api) = (format!("case-{number}"), format!("case-{number}.test"), cluster.api(1));
     let (app, last_app) = (Receiver::start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
+    let mut was_forced = false;
     for (at, write) in writes.iter().enumerate() {
         let upstream = if at + 1 < writes.len() { app.url("") } else { last_app.url("") };
-        put_on_all_nodes(cluster, &name, &json!({ "upstream": upstream, "hosts": [host], "routes": routes(write) }))
-            .await;
+        let gate = json!({ "upstream": upstream, "hosts": [host], "routes": routes(write) });
+        was_forced |= put_on_all_nodes(cluster, &name, &gate).await;
         if at == 0 {
             let headers = [("stripe-signature", &*stripe(&secret("S"), now_s(), &event("1"))), ("host", &host)];
             cluster.gates()[0].send("POST", "/h/t", &headers, event("1")).await.unwrap().expect_status(200);
@@ -65,6 +66,7 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
     };
     let got = last_app.new_deliveries(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
     assert_eq!(got.as_ref().map(|(path, letters)| (&**path, &**letters)), expected, "{writes:?}");
+    assert!(was_forced || expected.is_some(), "no write was refused: {writes:?}");
     let allowed = |letter| letter == 'S' || letter == 'N' && writes[1].contains('N') || expected.is_some();
     assert!(
         app.new_deliveries(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)),
@@ -95,46 +97,54 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S,D; /b S", "/h/t* D; /B S; /b/ S"], None),
         (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
         (&["/h/t* S>N", "/h/t* N", "/v* N; /h/t T"], Some(("/v", "N"))),
-        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
+        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], None),
         (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* S>N; /t S"], Some(("/h/t", "N"))),
         // A different spelling of a path is not a move.
-        (&["/h/{n}* S,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
-        (&["/h/{n}* S,D", "/h/{id}* S,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
-        (&["/h/t* S,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),
+        (&["/h/{n}* S>N,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
+        (&["/h/{n}* S,D", "/h/{id}* S>N,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
+        (&["/h/t* S>N,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),
         (&["/h/t* S>N; /h/t/ S>D", "/H/t* N,D"], Some(("/H/t", "N"))),
-        (&["/h/t* S,N", "/h/t/* N"], Some(("/h/t/", "N"))),
+        (&["/h/t* S,N", "/h/t/* N"], None),
         (&["/h/{n} S", "/h/{id} N"], Some(("/h/t", "N"))),
         (&["/h/{n} S>N", "/H/{id} N"], Some(("/H/t", "N"))),
         (&["/h/t* S; /b S", "/h/t* N; /B S"], Some(("/h/t", "N"))),
         (&["/h/t S; /b* S", "/h/t N; /c* S"], Some(("/h/t", "N"))),
-        (&["/h/{n}* S,D; /b S", "/h/{id}* N,D; /b S"], Some(("/h/t", "N"))),
+        (&["/h/{n}* S>N,D; /b S", "/h/{id}* N,D; /b S"], Some(("/h/t", "N"))),
         (&["/h/t* S,D; /h/t/ T", "/h/t/* T"], None),
         (&["/h/{n} S; /h/{id}/ D", "/h/{id}/ D"], None),
         (&["/h/{n} S", "/z T", "/h/{id} D"], None),
         (&["/h/{n}* S,D", "/h/{id}* N; /t T"], None),
         // Moves.
-        (&["/h/t* S,D", "/v* N,D"], Some(("/v", "N"))),
-        (&["/h/t* S,N", "/h/t* N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t S; /b D", "/c D; /v S", "/c D; /v N"], Some(("/v", "N"))),
+        (&["/h/{n} S", "/v/{n} S>N", "/w/{n} N"], Some(("/w/t", "N"))),
+        (&["/h/t S; /b S", "/v S; /c S"], None),
+        (&["/h/t S", "/v N"], None),
+        (&["/h/{n} S", "/h/t S; /h/d S", "/v S; /h/d S"], None),
+        (&["/h/{n} S", "/h/t S; /h/{n} S", "/h/t D,E; /h/{n} S"], None),
+        (&["/h/t* S>N,D", "/v* N,D"], Some(("/v", "N"))),
+        (&["/h/t* S>N", "/h/t* N", "/v* N"], Some(("/v", "N"))),
         (&["/h/t* S", "/v* S; /h/t T", "/v* N; /h/t T"], Some(("/v", "N"))),
         (&["/h/t* S", "/v* N; /h/t T"], None),
         (&["/h/t* S,D", "/d* D"], None),
-        (&["/h/t* S", "/h/t* S; /v N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t* S", "/h/t* S; /v N", "/v* N"], None),
+        (&["/h/t S; /b D", "/h/t D; /b D"], None),
+        (&["/h/t S; /b S", "/h/t S; /b N", "/h/t N; /b N"], Some(("/h/t", "N"))),
         (&["/h/t* S; /h/{n} S", "/v* S; /h/{n} D"], Some(("/v", "S"))),
         (&["/h/t* S; /h/{n} S", "/v* N; /h/{n} D"], Some(("/v", "N"))),
         (&["/h/t* S,D", "/v* S; /h/t S,D", "/v* S; /h/t D"], Some(("/v", "S"))),
         (&["/h/t* S; /h/{n} S>D", "/h/t* S; /h/{n} D", "/v* S; /h/{n} D"], Some(("/v", "S"))),
         (&["/h/t* S; /h/{n} S", "/v* N; /h/{n} S"], Some(("/v", "N"))),
         // Mistakes that are corrected.
-        (&["/h/t S; /b D", "/h/t E; /b N", "/h/t N; /b E"], Some(("/h/t", "N"))),
+        (&["/h/t S; /b D", "/h/t E; /b N", "/h/t E>N; /b E"], Some(("/h/t", "N"))),
         (&["/h/t* S", "/h/t N", "/h/t* N"], Some(("/h/t", "N"))),
-        (&["/h/{n}* S", "/w* N", "/h/{n}* N"], Some(("/h/t", "N"))),
-        (&["/h/t* S,N", "/v* N", "/h/t* N"], Some(("/h/t", "N"))),
+        (&["/h/{n}* S", "/w* N", "/h/{n}* N"], None),
+        (&["/h/t* S,N", "/v* N", "/h/t* N"], None),
         (&["/h/t* S", "/h/t* N", "/h/t M", "/h/t* M"], Some(("/h/t", "M"))),
         (&["/h/t* S", "/v* S", "/v N", "/v* N"], Some(("/v", "N"))),
         (&["/h/t* S", "/h/t N", "/h/t* N", "/h/t/* N"], Some(("/h/t/", "N"))),
         (&["/h/t* S,D", "/d* D", "/h/t* D; /t S"], None),
         // A route with another inbox and other secrets is a new one.
-        (&["/h/t* S", "/h/t D"], None),
+        (&["/h/t S", "/h/t* D"], None),
         (&["/h/t S", "/h/{n} D"], None),
         (&["/h/t S; /h/d* D", "/h/{n}* E"], None),
         // Splits and merges.
@@ -142,26 +152,26 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t S,D", "/h/t N,D", "/h/t D; /t N", "/h/t E; /t N"], None),
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/h/t D; /h/d* N"], None),
         (&["/h/t* S,D", "/h/t* N,D", "/h/t* D; /t N"], None),
-        (&["/h/{n}* S", "/h/d* S", "/h/d* D"], None),
+        (&["/h/{n}* S", "/h/d* S", "/h/d* D"], Some(("/h/t", "D"))),
         (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D>E; /t S"], None),
         (&["/h/t S; /h/{n} D", "/h/{id} D"], None),
         (&["/h/t S,D", "/h/t N,D", "/h/t N,D; /t N", "/h/t D; /t N"], None),
         (&["/h/{n} S,D", "/h/{n} N,D", "/h/t D; /h/d N", "/h/t E; /h/d N"], None),
         (&["/h/{n} S,D", "/h/{n} N,D", "/h/d N; /h/{n} E"], None),
-        (&["/h/t S; /h/{n} S", "/h/t S; /h/{n} D", "/v S; /h/{n} D"], None),
-        (&["/h/t S,D,E", "/h/t D,E", "/h/t D; /e E", "/h/t D,N; /e E"], Some(("/h/t", "N"))),
-        (&["/h/t* S; /h/d D", "/h/{n}* N,D"], Some(("/h/t", "N"))),
-        (&["/h/{n} S,D", "/h/t T; /h/{n} D", "/h/{n} T,D"], Some(("/h/t", "T"))),
-        (&["/h/{n} S,D", "/h/{n} N,E", "/h/t N; /h/d E"], Some(("/h/t", "N"))),
+        (&["/h/t S; /h/{n} S", "/h/t S; /h/{n} D", "/v S; /h/{n} D"], Some(("/v", "S"))),
+        (&["/h/t S,D,E", "/h/t D,E", "/h/t D; /e E", "/h/t D,N; /e E"], None),
+        (&["/h/t* S; /h/d D", "/h/{n}* N,D"], None),
+        (&["/h/{n} S,D", "/h/t T; /h/{n} D", "/h/{n} T,D"], None),
+        (&["/h/{n} S>N,D", "/h/{n} N,E", "/h/t N; /h/d E"], Some(("/h/t", "N"))),
         (&["/h/t S", "/h/t N", "/h/t N,D", "/h/t N; /d D"], Some(("/h/t", "N"))),
-        (&["/h/t S,N,D", "/h/t N; /d D"], Some(("/h/t", "N"))),
-        (&["/h/t S; /h/d D", "/h/{n} S,D", "/h/{n} S>M,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
-        (&["/h/t* S; /h/d D", "/h/{n}* D"], Some(("/h/t", "D"))),
-        (&["/h/t S,N; /h/d D", "/h/{n} S,N,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
+        (&["/h/t S>N,D", "/h/t N; /d D"], Some(("/h/t", "N"))),
+        (&["/h/t S; /h/d D", "/h/{n} S,D", "/h/{n} S>M,D", "/h/{n} M,D"], Some(("/h/t", "M"))),
+        (&["/h/t* S; /h/d D", "/h/{n}* D"], None),
+        (&["/h/t S>N; /h/d D", "/h/{n} S>N,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
         // Rotations in several steps.
-        (&["/h/t* S,D", "/h/t* D", "/h/t* N,D"], Some(("/h/t", "N"))),
-        (&["/h/t* S", "/h/t* X", "/h/t* X,N"], Some(("/h/t", "NX"))),
-        (&["/h/t* S,D", "/h/t* N,D>E"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D", "/h/t* D", "/h/t* N,D"], None),
+        (&["/h/t* S", "/h/t* X", "/h/t* X,N"], Some(("/h/t", "X"))),
+        (&["/h/t* S,D", "/h/t* N,D>E"], None),
         (&["/h/t* S", "/h/t* S; /b S", "/h/t* N; /b N"], Some(("/h/t", "N"))),
     ];
     check_all(builder(), cases).await;
@@ -170,9 +180,9 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_5_distinguishes_a_secret_rotation_from_a_route_split_by_the_current_routes() {
     let cases: &[Case] = &[
-        (&["/h/t* S,N", "/h/t/* N"], Some(("/h/t/", "N"))),
-        (&["/h/t* S,D", "/h/t* N,D", "/v* N,D"], Some(("/v", "N"))),
-        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
+        (&["/h/t* S", "/h/t/* N"], Some(("/h/t/", "N"))),
+        (&["/h/t* S", "/h/t* N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], None),
         (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
         (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
         (&["/h/t* S,D", "/d* D; /t T"], None),

@@ -7,6 +7,7 @@ mod edits;
 mod limits;
 mod model;
 mod secrets;
+mod stranding;
 mod subscribers;
 mod waiting;
 mod writing;
@@ -55,14 +56,33 @@ async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResp
     known.unwrap()
 }
 
-/// Writes a gate, even if that leaves waiting events without a route.
-async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) {
+/// Writes a gate, even if that leaves waiting events without a route. Returns whether that had to be forced.
+async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) -> bool {
+    let mut is_forced = false;
     until("all nodes have the gate", WAIT_MAX, async || {
-        let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}?force=true"), gate).await;
+        let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}?force={is_forced}"), gate).await;
         answer.is_ok_and(|answer| {
-            assert!(!(400..500).contains(&answer.status), "{answer:?}");
+            let strands = !is_forced && answer.status == 409 && answer.body.contains("events wait");
+            assert!(strands || !(400..500).contains(&answer.status), "{answer:?}");
+            is_forced |= strands;
             matches!(answer.status, 200 | 201)
         })
+    })
+    .await;
+    is_forced
+}
+
+/// Writes the gate `api` with routes that are refused unless they are forced.
+async fn force_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResponse {
+    let gate = json!({ "upstream": app.url(""), "routes": routes });
+    assert!(put_routes(cluster, app, routes).await.expect_status(409).body.contains("events wait"));
+    cluster.api(1).try_json("PUT", "/v1/gates/api?force=true", &gate).await.unwrap().expect_status(200)
+}
+
+async fn wait_until_no_event_waits(cluster: &Cluster) {
+    until("no event waits", WAIT_MAX, async || {
+        let all = read(&cluster.api(1), "/v1/gates/api/inboxes").await;
+        all["inboxes"].as_array().unwrap().iter().all(|inbox| inbox["waiting"] == 0)
     })
     .await;
 }
@@ -210,9 +230,7 @@ async fn events_of_a_deleted_route_fail_visibly_and_resume_when_a_route_has_thei
     put_routes(&cluster, &app, json!([route("/old", json!({}))])).await.expect_status(201);
     app.stop().await;
     send(gate, "/old", SECRET, event("evt_1")).await.expect_status(200);
-    put_routes(&cluster, &app, json!([route("/new", json!({}))])).await.expect_status(409);
-    let moved = json!({ "upstream": app.url(""), "routes": [route("/new", json!({}))] });
-    let moved = cluster.api(1).try_json("PUT", "/v1/gates/api?force=true", &moved).await.unwrap().expect_status(200);
+    let moved = force_routes(&cluster, &app, json!([{ "path": "/**", "exempt": true }])).await;
     assert!(moved.body.contains("no route has the inbox old any more"), "{moved:?}");
     app.listen().await;
     let left = inbox(&cluster.api(1), "old").await;

@@ -59,10 +59,12 @@ async fn route_secret_is_never_shown_and_writing_back_its_mask_keeps_it_during_r
 
     let masks = &rotating["routes"][0]["receive"]["secrets"];
     assert_ne!(masks[0], masks[1]);
+    wait_until_no_event_waits(&cluster).await;
     with(json!([masks[0]])).await.expect_status(200);
     send(gate, "/hooks", SECRET, event("3")).await.expect_status(401);
     send(gate, "/hooks", NEW, event("3")).await.expect_status(200);
 
+    wait_until_no_event_waits(&cluster).await;
     let as_token = async |secret: &Value| {
         let receive = json!({ "provider": "telegram", "secrets": [secret] });
         put_routes(&cluster, &app, json!([{ "path": "/hooks", "receive": receive }])).await

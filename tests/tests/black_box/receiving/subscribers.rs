@@ -90,6 +90,7 @@ async fn replacing_a_routes_only_secret_keeps_event_order_and_deduplication() {
     order.dedup();
     assert_eq!(order, ["paid", "created", "deleted"]);
 
+    wait_until_no_event_waits(&cluster).await;
     let rotating = json!({ "secrets": [NEW, SECRET], "successors": [{ "secret": NEW, "successor": SECRET }] });
     for (receive, is_unclear) in [
         (rotating, false),
@@ -139,7 +140,7 @@ async fn after_a_route_split_an_event_is_signed_only_with_its_secret_or_a_succes
         ),
         route("/hooks/build", json!({})),
     ]);
-    let split = put_routes(&cluster, &app, routes).await.expect_status(200);
+    let split = force_routes(&cluster, &app, routes).await;
     assert!(split.body.contains("/hooks/test has left the inbox hooks-name"), "{split:?}");
     let id = inbox(&api, "hooks-name").await["app_id"].take();
     for event in ["copied", "unrouted"] {
@@ -161,14 +162,14 @@ async fn format_5_event_follows_a_route_rename_with_a_rotation_but_not_a_split()
     let (mut cluster, app) = (builder().set("node.max_format", 5).start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
     let with = |path: &str, secrets: &[&str]| route(path, json!({ "inbox": path[1..2], "secrets": secrets }));
-    let routes = json!([with("/a/{name}", &["whsec_moved", OTHER]), with("/b/{name}", &[SECRET, OTHER])]);
+    let routes = json!([with("/a/{name}", &["whsec_moved", OTHER]), with("/b/{name}", &[SECRET])]);
     put_routes(&cluster, &app, routes).await.expect_status(201);
     for (path, secret) in [("/a/t", "whsec_moved"), ("/b/t", SECRET)] {
         send(&cluster.gates()[0], path, secret, event("1")).await.expect_status(200);
     }
     let id = inbox(&cluster.api(1), "a").await["app_id"].take();
-    let routes = json!([with("/a/{id}", &[NEW]), with("/t", &["whsec_moved"]), with("/b/{id}", &[NEW, OTHER])]);
-    put_routes(&cluster, &app, routes).await.expect_status(200);
+    let routes = json!([with("/a/{id}", &[NEW]), with("/t", &["whsec_moved"]), with("/b/{id}", &[NEW])]);
+    force_routes(&cluster, &app, routes).await;
     cluster.kill_all();
     cluster.start_all();
     let is_signed = |path, secret| app.deliveries(path).iter().any(|got| signed_at(got, secret).is_some());
@@ -176,7 +177,7 @@ async fn format_5_event_follows_a_route_rename_with_a_rotation_but_not_a_split()
     cluster.wait_ready(1).await;
     wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
         .await;
-    assert!(!is_signed("/a/t", NEW) && !is_signed("/b/t", OTHER));
+    assert!(!is_signed("/a/t", NEW));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -188,9 +189,7 @@ async fn format_4_event_follows_a_route_move_but_not_a_split() {
         send(&cluster.gates()[0], path, SECRET, event("1")).await.expect_status(200);
     }
     let with = |path, inbox| route(path, json!({ "inbox": inbox, "secrets": [OTHER] }));
-    put_routes(&cluster, &app, json!([with("/hooks/deploy", "hooks-name"), with("/new", "old")]))
-        .await
-        .expect_status(200);
+    force_routes(&cluster, &app, json!([with("/hooks/deploy", "hooks-name"), with("/new", "old")])).await;
     let id = inbox(&cluster.api(1), "hooks-name").await["app_id"].take();
     wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
         .await;
@@ -208,6 +207,7 @@ async fn successor_secret_applies_only_to_the_route_that_names_it() {
     for path in ["/a", "/b"] {
         send(&gate, path, SECRET, event("1")).await.expect_status(200);
     }
+    wait_until_no_event_waits(&cluster).await;
     put_routes(&cluster, &app, with(json!({ "secrets": [NEW] }), json!([NEW]))).await.expect_status(200);
     for (path, is_duplicate) in [("/a", "true"), ("/b", "false")] {
         assert_eq!(send(&gate, path, NEW, event("1")).await.header("onceward-duplicate"), Some(is_duplicate));

@@ -57,7 +57,7 @@ async fn waiting_events_follow_a_path_edit_and_deleting_the_gate_reports_their_n
         send(gate, "/hook?a", SECRET, event(id)).await.expect_status(200);
     }
     app.wait("/hook?a", 2, WAIT_MAX).await;
-    wait_for_output(&cluster, &["gate", "delete", "api"], "the inbox hook has 2 events waiting").await;
+    wait_for_output(&cluster, &["gate", "delete", "api", "--force"], "the inbox hook has 2 events waiting").await;
 
     put_routes(&cluster, &app, json!([route("/hook/", json!({}))])).await.expect_status(201);
     wait_for_output(&cluster, &["inbox", "wake", "api", "hook"], "queued").await;

@@ -306,7 +306,7 @@ pub fn parse(
     name: &GateName,
     body: &[u8],
 ) -> Result<GateSpec, Problem> {
-    let mut parser = GateParser { validator: Validator::default(), secrets };
+    let mut parser = GateParser { validator: Validator::default(), secrets, paths_without_inbox: Vec::new() };
     let body: GateBody = read_object(body, &mut parser.validator)?;
     if let Some(other) = parser.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
         let message =
@@ -343,6 +343,7 @@ pub fn parse(
     let routes =
         parser.object_list(routes, "routes").into_iter().filter_map(|(at, route)| parser.parse_route(&at, route));
     let mut routes: Vec<_> = routes.collect();
+    parser.inherit_inboxes(&mut routes);
     parser.inherit_secret_history(&mut routes);
     let upstream = servers.next();
     let identify =
@@ -373,6 +374,8 @@ pub fn parse(
 pub(super) struct GateParser<'r> {
     pub validator: Validator,
     pub secrets: SecretContext<'r>,
+    /// The paths of the receiving routes that name no inbox.
+    pub paths_without_inbox: Vec<PathPattern>,
 }
 
 impl GateParser<'_> {

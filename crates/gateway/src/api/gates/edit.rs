@@ -1,36 +1,50 @@
-//! Works out how an edit of a gate affects waiting webhook events: which secrets it rotates, and which it moves away to
-//! another route or handler.
+//! Works out what the routes of a written gate inherit from the stored ones: their inboxes, and the successors of
+//! removed secrets.
 //!
 //! Only the write sees the routes both before and after the edit. So it decides, and each route stores the result.
 
-mod secret_changes;
-
-use std::collections::BTreeMap;
-
 use onceward_core::{
     format::Capability,
-    gates::{GateSpec, PathPattern, ReceiveSpec, RouteSpec, SuccessorCandidates, bounds::RETIRED_SECRETS_MAX},
-    sha256::Sha256,
+    gates::{GateSpec, PathPattern, ReceiveSpec, RouteSpec, bounds::RETIRED_SECRETS_MAX},
+    webhooks::InboxName,
 };
-use secret_changes::SecretChanges;
 
 use super::{body::GateParser, receive::SecretContext};
-use crate::proxy::receiving::{SecretFingerprints, inboxes::default_inbox_name};
+use crate::proxy::receiving::SecretFingerprints;
 
 impl GateParser<'_> {
-    /// Fills in each written route's history of removed secrets, from the stored routes whose events it inherits.
-    pub(super) fn inherit_secret_history(&self, routes: &mut [RouteSpec]) {
+    /// Gives each route that names no inbox that of the stored route which it continues.
+    pub(super) fn inherit_inboxes(&self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.secrets.stored else { return };
         let (stored, written) = (self.secrets.inbox_routes(&stored.routes), self.secrets.inbox_routes(routes));
-        let written = link_routes(&stored, &written);
-        for own in &written {
-            let succession = &mut routes[own.route.number].receive.as_mut().expect("it receives").succession;
-            succession.retired = own.retired_secrets(|from| &from.secrets.successors);
-            succession.candidates = own.successor_candidates(&written, &succession.retired);
-            let is_lost = |(secret, _): &(u32, usize)| succession.candidates.iter().any(|(lost, _)| lost == secret);
-            succession
-                .retired
-                .extend(own.implied_successors(&written).into_iter().filter(is_lost).take(RETIRED_SECRETS_MAX));
+        let (unnamed, named): (Vec<_>, Vec<_>) =
+            written.iter().partition(|route| self.paths_without_inbox.contains(&route.path));
+        let is_free = |from: &&InboxRoute| named.iter().all(|it| it.spec.inbox != from.spec.inbox);
+        let inherited = |to: &InboxRoute| {
+            let from = find_route_by_path(&to.path, &written, &stored).or_else(|| find_moved(to, &written, &stored));
+            from.filter(is_free).map(|from| from.spec.inbox.clone())
+        };
+        let inherited = Vec::from_iter(unnamed.iter().map(|to| inherited(to)));
+        let is_used = |name: &InboxName| stored.iter().chain(&written).any(|it| it.spec.inbox == *name);
+        for (to, own) in unnamed.iter().zip(&inherited) {
+            let inbox = &mut routes[to.number].receive.as_mut().expect("it receives").inbox;
+            if let Some(own) = own {
+                *inbox = own.clone();
+            } else if inherited.iter().flatten().any(|taken| taken == inbox) {
+                // A route that has moved away from this path has taken its default inbox along.
+                let numbered = (2..).map(|number| InboxName::parse(&format!("{:.59}-{number}", inbox.as_str())));
+                *inbox = numbered.flatten().find(|name| !is_used(name)).expect("a gate has few inboxes");
+            }
+        }
+    }
+
+    /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
+    pub(super) fn inherit_secret_history(&self, routes: &mut [RouteSpec]) {
+        let Some(stored) = self.secrets.stored.filter(|_| self.secrets.has_successors()) else { return };
+        let (stored, written) = (self.secrets.inbox_routes(&stored.routes), self.secrets.inbox_routes(routes));
+        for to in &written {
+            let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
+            succession.retired = retired_secrets(to, &written, &stored);
         }
     }
 }
@@ -51,17 +65,19 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
         };
         Some(format!("the route {} {what}; to rotate a secret, list both and name them in successors", to.path))
     };
-    written.iter().filter_map(warn).collect()
+    written.iter().filter(|_| secrets.has_successors()).filter_map(warn).collect()
 }
 
 impl SecretContext<'_> {
-    /// Returns the routes that receive webhooks. The list is empty while the cluster's format doesn't support
-    /// successors.
+    fn has_successors(self) -> bool {
+        self.format.supports(Capability::SubscriberSecrets)
+    }
+
+    /// Returns the routes that receive webhooks.
     fn inbox_routes(self, routes: &[RouteSpec]) -> Vec<InboxRoute> {
-        let key = self.masks.0.filter(|_| self.format.supports(Capability::SubscriberSecrets));
         let read = |(number, route): (usize, &RouteSpec)| {
             let spec = route.receive.as_deref()?;
-            let secrets = SecretFingerprints::from_spec(spec, self.vault, key?)?;
+            let secrets = SecretFingerprints::from_spec(spec, self.vault, self.masks.0?)?;
             Some(InboxRoute { number, path: route.path.clone(), spec: spec.clone(), secrets })
         };
         routes.iter().enumerate().filter_map(read).collect()
@@ -74,42 +90,13 @@ struct InboxRoute {
     number: usize,
     path: PathPattern,
     spec: ReceiveSpec,
-    secrets: SecretFingerprints<'static>,
+    secrets: SecretFingerprints,
 }
 
 impl InboxRoute {
     fn has_secret(&self, secret: u32) -> bool {
         self.secrets.present.contains(&secret)
     }
-
-    /// Returns a hash of the route's path and inbox.
-    fn path_and_inbox_hash(&self) -> u64 {
-        let hash = Sha256::hash_parts([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
-        u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
-    }
-
-    fn has_default_inbox(&self) -> bool {
-        self.spec.inbox.as_str() == default_inbox_name(self.path.as_str())
-    }
-}
-
-/// A stored route, and a newly written route that inherits some or all of its events.
-#[derive(Clone, Copy)]
-struct RouteLink<'r> {
-    from: &'r InboxRoute,
-    to: &'r InboxRoute,
-    /// Whether `to` keeps the inbox and all handlers of `from`. If so, a secret that `to` lacks was rotated rather than
-    /// moved away.
-    inherits_all: bool,
-}
-
-/// A route as newly written, with its links to the stored routes whose events it inherits.
-struct EditedRoute<'r> {
-    route: &'r InboxRoute,
-    /// The links, by the index of the stored route.
-    links: BTreeMap<usize, RouteLink<'r>>,
-    /// The fingerprints of the route's new secrets that are not successors of old ones.
-    added: Vec<u32>,
 }
 
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
@@ -124,117 +111,70 @@ fn find_route_by_path<'r>(
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
-/// Finds, for each written route, the stored routes whose events it inherits.
-fn link_routes<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRoute<'r>> {
+/// Returns the stored route that has moved to the new path of `to`: its own path is gone, and the two share their
+/// provider and a secret. There is none if either shares them with another such route, as in a split or a merge.
+fn find_moved<'r>(to: &InboxRoute, written: &[InboxRoute], stored: &'r [InboxRoute]) -> Option<&'r InboxRoute> {
+    let may_have_moved = |from: &InboxRoute, to: &InboxRoute| {
+        from.spec.signed_by == to.spec.signed_by
+            && from.secrets.present.iter().any(|secret| to.has_secret(*secret))
+            && find_route_by_path(&from.path, stored, written).is_none()
+            && find_route_by_path(&to.path, written, stored).is_none()
+    };
+    let [from] = Vec::from_iter(stored.iter().filter(|from| may_have_moved(from, to)))[..] else { return None };
+    (written.iter().filter(|to| may_have_moved(from, to)).count() == 1).then_some(from)
+}
+
+/// Returns whether the written route `to` gets events of the stored route `from`: it has its path or its inbox, or a
+/// merge or a split gives it some of its paths.
+fn inherits_events(from: &InboxRoute, to: &InboxRoute, written: &[InboxRoute], stored: &[InboxRoute]) -> bool {
     let covers = |wide: &InboxRoute, narrow: &InboxRoute| match wide.path.eq_ignoring_spelling(&narrow.path) {
         true => wide.path.covers(&narrow.path),
         false => wide.path.covers_ignoring_spelling(&narrow.path),
     };
-    let new = Vec::from_iter(written.iter().map(|to| find_route_by_path(&to.path, written, stored).is_none()));
-    let mut links = Vec::new();
-    for from in stored {
-        let with_path = find_route_by_path(&from.path, stored, written);
-        let with_inbox = written.iter().find(|to| to.spec.inbox == from.spec.inbox);
-        for (to, &is_new) in written.iter().zip(&new) {
-            let [has_path, has_inbox] = [with_path, with_inbox].map(|it| it.is_some_and(|it| it.path == to.path));
-            let is_merged = with_path.is_none() && covers(to, from);
-            if !(has_path || has_inbox || is_merged || is_new && covers(from, to)) {
-                continue;
-            }
-            // If one of several secrets is removed without a replacement, it may belong to a handler that stays at the
-            // old path or gets a new route.
-            let keeps_all = from.secrets.subscriber_count() <= to.secrets.subscriber_count();
-            let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
-            let serves_all = match has_path || is_new && is_merged {
-                true => from.path == to.path || keeps_all || !adds_route,
-                false => with_path.is_none() && keeps_all && from.path.is_literal_or_has_same_wildcards(&to.path),
-            };
-            // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
-            // inbox.
-            let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
-            links.push(RouteLink { from, to, inherits_all: serves_all && (has_inbox || is_renamed) });
-        }
-    }
-    written.iter().map(|route| EditedRoute::new(route, &links)).collect()
+    let has_path = match find_route_by_path(&from.path, stored, written) {
+        Some(with_path) => with_path.number == to.number,
+        None => covers(to, from),
+    };
+    let is_split_off = find_route_by_path(&to.path, written, stored).is_none() && covers(from, to);
+    has_path || is_split_off || to.spec.inbox == from.spec.inbox
 }
 
-impl<'r> EditedRoute<'r> {
-    fn new(route: &'r InboxRoute, links: &[RouteLink<'r>]) -> EditedRoute<'r> {
-        let own = links.iter().filter(|link| link.to.number == route.number);
-        let links = BTreeMap::from_iter(own.map(|link| (link.from.number, *link)));
-        let present = || route.secrets.present.iter().copied();
-        let old = present().filter(|secret| links.values().any(|link| link.from.has_secret(*secret)));
-        let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.successor_chain(secret)));
-        EditedRoute { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
-    }
+/// Returns the only secret of `from` and that of `to`, if the write replaces one by the other. It doesn't if the new
+/// secret may belong to another handler: it comes from another route, or the old secret or the old path goes to one.
+fn implied_successor(
+    from: &InboxRoute,
+    to: &InboxRoute,
+    written: &[InboxRoute],
+    stored: &[InboxRoute],
+) -> Option<(u32, u32)> {
+    let (&[old], &[new]) = (&from.secrets.present[..], &to.secrets.present[..]) else { return None };
+    let keeps_handlers = match find_route_by_path(&from.path, stored, written) {
+        Some(with_path) => with_path.number == to.number,
+        None => from.path.is_literal_or_has_same_wildcards(&to.path),
+    };
+    let gains_old = |other: &InboxRoute| {
+        let had_it = |it: &InboxRoute| it.number != from.number && it.has_secret(old);
+        other.has_secret(old) && !stored.iter().any(|it| had_it(it) && inherits_events(it, other, written, stored))
+    };
+    // Routes that share a secret may rotate it one by one.
+    let owns_new = |other: &InboxRoute| other.has_secret(new) && other.secrets.subscriber_of(old) != Some(new);
+    let is_same = (&from.spec.inbox, &from.spec.signed_by) == (&to.spec.inbox, &to.spec.signed_by);
+    (is_same && keeps_handlers && !written.iter().any(gains_old) && !stored.iter().any(owns_new)).then_some((old, new))
+}
 
-    /// Returns the removed secrets whose successor is not named but implied, because the route's only secret was
-    /// replaced.
-    fn implied_successors(&self, all: &[EditedRoute<'r>]) -> Vec<(u32, usize)> {
-        match Vec::from_iter(self.links.values().copied())[..] {
-            [link @ RouteLink { from, .. }] if (SecretChanges { link, own: self, all }).replaces_only_secret() => {
-                let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
-                let previous = from.secrets.present.iter().copied().chain(earlier);
-                previous.filter(|secret| !self.route.has_secret(*secret)).map(|secret| (secret, 0)).collect()
-            }
-            _ => self.retired_secrets(|from| &from.secrets.implied),
+/// Returns the removed secrets whose successors lead to a secret of `to`, each with that secret's index, and the most
+/// recently removed first. A secret with conflicting successors is left out.
+fn retired_secrets(to: &InboxRoute, written: &[InboxRoute], stored: &[InboxRoute]) -> Vec<(u32, usize)> {
+    let mut found = Vec::<(u32, usize)>::new();
+    for from in stored.iter().filter(|from| inherits_events(from, to, written, stored)) {
+        let implied = implied_successor(from, to, written, stored);
+        let successors = implied.into_iter().chain(from.secrets.successors.iter().copied()).collect();
+        let history = SecretFingerprints { present: from.secrets.present.clone(), successors };
+        for &(secret, next) in history.successors.iter().filter(|(secret, _)| !to.has_secret(*secret)) {
+            let index = history.successor_chain(next).find_map(|next| to.secrets.index_of(next));
+            found.extend(index.map(|index| (secret, index)).filter(|pair| !found.contains(pair)));
         }
     }
-
-    /// Returns the removed secrets that lead to one of this route's secrets through the stored routes' successor
-    /// `pairs`, each with that secret's index. A secret with conflicting successors is left out.
-    fn retired_secrets(&self, pairs: fn(&InboxRoute) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
-        let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
-        for from in self.links.values().map(|link| link.from) {
-            for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has_secret(*secret)) {
-                let pair =
-                    from.secrets.successor_chain(next).find_map(|next| own.index_of(next)).map(|next| (secret, next));
-                found.extend(pair.filter(|pair| !found.contains(pair)));
-            }
-        }
-        let is_certain = |(secret, _): &(u32, usize)| found.iter().filter(|(other, _)| other == secret).count() == 1;
-        found.iter().copied().filter(is_certain).take(RETIRED_SECRETS_MAX).collect()
-    }
-
-    /// Computes the route's [`Succession::candidates`](onceward_core::gates::Succession::candidates): the secrets that
-    /// may sign in place of one that is removed without a successor.
-    fn successor_candidates(
-        &self,
-        all: &[EditedRoute<'r>],
-        retired: &[(u32, usize)],
-    ) -> Vec<(u32, SuccessorCandidates)> {
-        let changes = Vec::from_iter(self.links.values().map(|link| SecretChanges { link: *link, own: self, all }));
-        let present = &self.route.secrets.present;
-        let restricted = present.iter().filter_map(|secret| {
-            let list = changes
-                .iter()
-                .filter_map(|it| it.candidates_for_kept_secret(*secret))
-                .reduce(SuccessorCandidates::merge)?;
-            (list != SuccessorCandidates::Open(present.iter().copied().collect())).then_some((*secret, list))
-        });
-
-        // The removed secrets, to be sorted with the most recently removed first.
-        let mut lost = BTreeMap::<u32, (usize, SuccessorCandidates)>::new();
-        let is_lost = |secret: u32| !self.route.has_secret(secret) && retired.iter().all(|(other, _)| *other != secret);
-        for change in &changes {
-            for (age, secret) in change.link.from.secrets.known_secrets().enumerate().filter(|(_, it)| is_lost(*it)) {
-                let Some(list) = change.candidates_for_removed_secret(secret) else { continue };
-                let entry = match lost.remove(&secret) {
-                    Some((other_age, other)) => (age.min(other_age), other.merge(list)),
-                    None => (age, list),
-                };
-                lost.insert(secret, entry);
-            }
-        }
-        let mut lost = Vec::from_iter(lost);
-        lost.sort_by_key(|(_, (age, _))| *age);
-        let bounded = |list: SuccessorCandidates| {
-            if list.secrets().count() > RETIRED_SECRETS_MAX { SuccessorCandidates::SplitOff } else { list }
-        };
-        let (split_off, rotated): (Vec<_>, Vec<_>) =
-            lost.into_iter().map(|(secret, (_, list))| (secret, bounded(list))).partition(|(_, list)| list.is_empty());
-        restricted
-            .chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_SECRETS_MAX)))
-            .collect()
-    }
+    let is_certain = |(secret, _): &(u32, usize)| found.iter().filter(|(other, _)| other == secret).count() == 1;
+    found.iter().copied().filter(is_certain).take(RETIRED_SECRETS_MAX).collect()
 }

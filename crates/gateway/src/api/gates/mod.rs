@@ -11,6 +11,7 @@ pub mod inboxes;
 pub mod policies;
 pub mod receive;
 mod response;
+pub mod stranded_events;
 mod successors;
 mod yaml;
 
@@ -231,7 +232,11 @@ pub async fn list_gates(
 
 /// Deletes a gate. Its hosts are unknown from then on.
 #[utoipa::path(
-    delete, path = "/v1/gates/{gate}", tag = "gates", params(("gate" = String, Path)),
+    delete, path = "/v1/gates/{gate}", tag = "gates",
+    params(
+        ("gate" = String, Path),
+        ("force" = Option<bool>, Query, description = "true: delete it although received events wait"),
+    ),
     responses(
         (status = 204, description = "deleted"),
         (
@@ -239,6 +244,7 @@ pub async fn list_gates(
             body = GateDeletionBody
         ),
         (status = 404, description = "not_found: no such gate"),
+        (status = 409, description = "conflict: events that the gate has received still wait"),
         NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry"),
     )
@@ -247,8 +253,13 @@ pub async fn delete_gate(
     State(gateway): State<Arc<Gateway>>,
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
+    Force(is_forced): Force,
 ) -> Result<Response, Problem> {
-    match gateway.api.service.delete_gate(parse_gate_name(&gate)?, deadline).await? {
+    let (name, here) = (parse_gate_name(&gate)?, gateway.api.service.local_gates());
+    if let Some(stored) = here.as_ref().and_then(|gates| gates.get_by_name(&gate)).filter(|_| !is_forced) {
+        refuse(stranded_events::hazards(&gateway, &name, &stored.spec, None, deadline).await?)?;
+    }
+    match gateway.api.service.delete_gate(name, deadline).await? {
         None => Err(not_found(&gate)),
         Some(pending) if pending.is_empty() => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(pending) => {

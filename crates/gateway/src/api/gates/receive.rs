@@ -54,7 +54,8 @@ pub struct ReceiveBody {
     /// subscriber. The route remembers that when you remove the secret and its entry here.
     #[schema(value_type = Vec<SuccessorBody>, required = false, max_items = 8)]
     successors: Field<BoundedList<Object<SuccessorBody>, SECRETS_MAX>>,
-    /// The name of the inbox that keeps the events and their ids. Default: `hooks-stripe` for the path `/hooks/stripe`.
+    /// The name of the inbox that keeps the events and their ids. Default: the one that the route has, even if its
+    /// path changes. A new route gets `hooks-stripe` for the path `/hooks/stripe`.
     #[schema(value_type = String, required = false)]
     inbox: Field<String>,
     /// Required for Meta: the token that you give Meta for its handshake.
@@ -247,9 +248,9 @@ impl GateParser<'_> {
             self.optional(body.ordering_key, &path("ordering_key"), "a template like \"{body.customer}\"");
         let ordering_key =
             ordering_key.and_then(|text| self.ok_or_record_error(&path("ordering_key"), KeyTemplate::parse(&text)));
-        let inbox = self
-            .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
-            .or_else(|| pattern.map(PathPattern::as_str).map(default_inbox_name))?;
+        let inbox = self.optional(body.inbox, &path("inbox"), "a name like \"stripe\"");
+        self.paths_without_inbox.extend(pattern.filter(|_| inbox.is_none()).cloned());
+        let inbox = inbox.or_else(|| pattern.map(PathPattern::as_str).map(default_inbox_name))?;
         let inbox = self.ok_or_record_error(&path("inbox"), InboxName::parse(&inbox))?;
         let mut spec = ReceiveSpec {
             inbox,

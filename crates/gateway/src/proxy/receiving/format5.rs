@@ -2,6 +2,7 @@
 //! didn't record are interpreted.
 
 use onceward_core::{
+    format::{Capability, Format},
     gates::{KeyTemplate, RouteSpec, SignedBy},
     webhooks::{Name, ReceivedRequest},
 };
@@ -27,9 +28,8 @@ impl IncomingWebhook<'_> {
     }
 }
 
-/// The routes that are relevant to a stored event, for guessing its signing secrets when no edit has recorded what
-/// replaced its own. Formats up to 5 keep no such record, and later ones lose it when a route is deleted or after many
-/// rotations.
+/// The routes that are relevant to a stored event whose secret has no recorded successor, because formats up to 5
+/// record none.
 pub(super) struct UnrecordedEdit<'g> {
     /// The route that has inherited the event.
     pub heir: &'g RouteSpec,
@@ -37,37 +37,35 @@ pub(super) struct UnrecordedEdit<'g> {
     pub at_path: Option<&'g RouteSpec>,
     /// The route that matches the event's path as rewritten for `heir`, if it can be rewritten.
     pub at_target: Option<&'g RouteSpec>,
-    pub is_secret_elsewhere: bool,
+    /// The cluster's format.
+    pub format: Format,
 }
 
 impl UnrecordedEdit<'_> {
-    /// Returns the indexes of the secrets to sign with. There are none if the edit looks like a split of the route
-    /// rather than a rotation.
+    /// Returns the indexes of the secrets to sign with. There are none unless the edit looks like a rotation.
     pub(super) fn guess_signing_secrets(
         &self,
         request: &ReceivedRequest,
         inbox: &str,
         secrets: &SecretFingerprints,
     ) -> Vec<usize> {
-        let (path, then) = (&self.heir.path, request.route.as_ref());
-        let is_rotation = match then {
+        let path = &self.heir.path;
+        let is_rotation = match &request.route {
             Some(then) => {
-                let keeps_all =
-                    path.eq_ignoring_spelling(&then.path) || then.secrets.len() <= secrets.subscriber_count();
-                let has_moved = self.at_target.is_some()
-                    && then.path.is_literal_or_has_same_wildcards(path)
-                    && (then.secrets.len() == 1 || keeps_all && !self.is_secret_elsewhere);
-                (then.path == *path || has_moved)
+                let has_moved = self.at_target.is_some() && then.path.is_literal_or_has_same_wildcards(path);
+                !self.format.supports(Capability::SubscriberSecrets)
+                    && (then.secrets.len(), secrets.present.len()) == (1, 1)
+                    && (then.path == *path || has_moved)
                     && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)
             }
-            // Format 4 didn't store the route. If the inbox is named after the event's path, the route had no wildcard.
+            // Format 4 stored neither the route nor the secret. If the inbox is named after the event's path, the
+            // route had no wildcard.
             None => {
                 self.at_path.is_some()
                     || self.at_target.is_none()
                     || default_inbox_name(request.path_and_query().0) == inbox
             }
         };
-        let candidates = if is_rotation { &secrets.present[..] } else { &[] };
-        secrets.signing_indexes_for(&secrets.likeliest_successors(candidates, then.map_or(&[], |then| &then.secrets)))
+        secrets.signing_indexes_for(if is_rotation { &secrets.present } else { &[] })
     }
 }

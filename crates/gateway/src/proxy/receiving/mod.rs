@@ -26,6 +26,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+pub use destination::is_deliverable;
 use inboxes::{LocalInboxState, RejectionCause};
 use onceward_core::{
     faults::{self, Fault},
@@ -167,7 +168,7 @@ impl IncomingWebhook<'_> {
 
     async fn verify_and_store(
         &self,
-        signer: &RouteSigner<'_>,
+        signer: &RouteSigner,
         inbox: &QualifiedInboxName,
         local: &LocalInboxState,
         headers: HeaderMap,
