@@ -29,8 +29,7 @@ pub const EVENTS_MAX: usize = 100;
 pub const INBOXES_MAX: usize = 50;
 /// The maximum number of secrets of a route that receives webhooks. A request is verified with each of them.
 pub const SECRETS_MAX: usize = 8;
-/// The maximum number of removed secrets that a route remembers, counted separately for those with and without a
-/// successor. It allows two rotations of each secret.
+/// The maximum number of removed secrets whose successors a route remembers. It allows two rotations of each secret.
 pub const RETIRED_SECRETS_MAX: usize = 2 * SECRETS_MAX;
 /// The maximum number of an inbox's events that the upstream gets at once. The dispatcher sends no endpoint more than
 /// this.

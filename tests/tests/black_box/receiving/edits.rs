@@ -1,7 +1,7 @@
 //! Tests of route edits that look alike, some of which are secret rotations and some route splits. In each, an event
 //! for `/h/t` that was signed with `S` is waiting.
 
-use futures::future::join_all;
+use futures::{StreamExt, stream};
 
 use super::*;
 
@@ -76,7 +76,8 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
 
 async fn check_all(builder: Builder, cases: &[Case<'_>]) {
     let cluster = builder.nodes(1).start().await;
-    join_all(cases.iter().enumerate().map(|(number, case)| check(&cluster, number, *case))).await;
+    let cases = stream::iter(cases.iter().enumerate());
+    cases.for_each_concurrent(20, |(number, case)| check(&cluster, number, *case)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
