@@ -246,7 +246,11 @@ async function start(t, name, its) {
     secret: SECRET,
     inbox: route.receive.inbox,
     next: async () => (await verdicts.next()).value,
-    keepOnly: (secret) => put("/v1/gates/api", { upstream: `http://127.0.0.1:${server.address().port}`, routes: withSecrets([secret]) }),
+    rotate(old, next) {
+      const [secret, successor] = [old, next].map((it) => (its.user ?? "") + it);
+      const routes = [{ ...route, receive: { ...withSecrets(all)[0].receive, successors: [{ secret, successor }] } }];
+      return put("/v1/gates/api", { upstream: `http://127.0.0.1:${server.address().port}`, routes });
+    },
     /** Returns the gate's decision, and the verdict of an app that accepts the event. */
     async send(secret, id, { attempt = 0, to = "/hooks/test?a=b%20c", fields, headers: more } = {}) {
       const body = fields ? json({ ...JSON.parse(its.body(id)), ...fields }) : its.body(id, attempt);
@@ -295,11 +299,11 @@ for (const [name, its] of Object.entries(CASES)) {
 }
 
 for (const name of ["stripe", "github", "paddle", "telegram"]) {
-  check(`${name}: an event gets another secret only when a rotation has removed its own`, async (t) => {
+  check(`${name}: an event gets another secret only when that succeeds its own`, async (t) => {
     const site = await start(t, name, CASES[name]);
     const { accepted } = await site.send(OTHER, randomUUID());
     assert.deepEqual([(await site.next())[0], (await site.next())[0]], [false, false]);
-    await site.keepOnly(SECRET);
+    await site.rotate(OTHER, SECRET);
     let verdict;
     // An attempt may have begun before the edit.
     while (!(verdict = await site.next())[0]);
@@ -316,7 +320,7 @@ check("Bolt answers commands and forms itself, and gets its events from the inbo
   app.command("/fail", async () => assert.fail("a bug"));
   app.view("sign-up", ({ ack }) => ack(errors));
   const mentioned = new Promise((resolve) => app.event("app_mention", async ({ event }) => resolve(event.text)));
-  await put("/v1/gates/api", { upstream: await listen(t, createServer(receiver.requestListener)), routes: [route] });
+  await put("/v1/gates/api?force=true", { upstream: await listen(t, createServer(receiver.requestListener)), routes: [route] });
   const post = async (body, secret, type = "x-www-form-urlencoded") => {
     const headers = { "content-type": `application/${type}`, ...(secret && slackHeaders(secret, body)) };
     const answer = await fetch(`${gates[0]}/hooks`, { method: "POST", headers, body });

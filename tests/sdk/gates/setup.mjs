@@ -67,7 +67,7 @@ export async function upstream(t, gate, respond) {
     request.body = await buffer(request);
     await respond(request, response, requests.push(request));
   });
-  await put("/v1/gates/api", { upstream: await listen(t, server), ...gate });
+  await put("/v1/gates/api?force=true", { upstream: await listen(t, server), ...gate });
   return { server, requests };
 }
 

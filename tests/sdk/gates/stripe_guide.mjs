@@ -31,7 +31,7 @@ check("an unchanged Stripe handler gets the guide's event once", async (t) => {
     const script = `onceward() { "$PROGRAM" "$@"; }\n${commands.replace(/localhost:420(\d)/g, (_, node) => gates[node - 1])}`;
     return promisify(execFile)("bash", ["-ec", script], { cwd: directory, env: { ...process.env, ONCEWARD_URL: process.argv[3] } });
   };
-  await run("onceward gate delete api || true");
+  await run("onceward gate delete api --force || true");
   const { stdout } = await run(setUp + tryIt);
   assert.deepEqual(stdout.match(/onceward-duplicate: \w+/g), ["onceward-duplicate: false", "onceward-duplicate: true"]);
   assert.match(stdout, /evt_1 +invoice\.paid +\S+ +1 /);

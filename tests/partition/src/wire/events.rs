@@ -84,9 +84,10 @@ pub fn gate(upstream: &str, edits: Option<RouteEdits>, has_successors: bool) -> 
         secrets.insert(SECOND_SECRETS[0]);
         let older = secrets.iter().filter(|secret| **secret != successor);
         receive["successors"] = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
+    } else if edits.is_some() {
+        // No other secret may sign the waiting events of one that is removed without a successor.
+        secrets.extend(SECOND_SECRETS);
     }
-    // The route has the third subscriber's secret from the start, because a secret that is added later counts as the
-    // replacement of any that was removed without a successor.
     secrets.extend(edits.map(|_| THIRD_SECRET));
     receive["secrets"] = secrets.into_iter().chain([FIRST_SECRET]).collect();
     let route = json!({ "path": edits.unwrap_or_default().path("{event}"), "receive": receive });

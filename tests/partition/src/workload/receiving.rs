@@ -60,7 +60,10 @@ pub async fn edit_route(load: Arc<Load>, nodes: Vec<ApiClient>, receivers: Recei
         let node = editor.rng.pick(&nodes);
         let write = async |has_successors| {
             let gate = events::gate(&receivers.app_url(), Some(next), has_successors);
-            Some(timeout(EDIT_WAIT_MAX, node.try_json("PUT", events::GATE, &gate)).await.ok()?.ok()?.status)
+            // After a restore or an upgrade, an edit may drop a secret without a successor. That strands nothing,
+            // because the oldest secret has verified the same events.
+            let path = format!("{}?force=true", events::GATE);
+            Some(timeout(EDIT_WAIT_MAX, node.try_json("PUT", &path, &gate)).await.ok()?.ok()?.status)
         };
         // Until an upgrade has reached format 6, an old node answers 400, and a new one 409.
         let status = match write(true).await {
