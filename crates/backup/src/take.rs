@@ -22,8 +22,7 @@ use crate::{
 };
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
-/// A step gets this many attempts however long they take. While an upload stalls, the shard's leader may give up on its
-/// reader, and in a large shard that can happen again much later.
+/// A step gets this many attempts however long they take, because in a large shard two failures can be far apart.
 const ATTEMPTS_MIN: u32 = 3;
 /// The time limit for removing the files of a failed backup.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);

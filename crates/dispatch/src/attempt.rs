@@ -41,7 +41,7 @@ use crate::{
 /// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
 /// client got its role causes it.
 const TOKEN_REJECTED_STATUSES: [u16; 2] = [401, 403];
-pub(crate) const TOO_MANY_REQUESTS: u16 = 429;
+const TOO_MANY_REQUESTS: u16 = 429;
 
 /// The state that all dispatchers of a node share.
 pub(crate) struct DispatchContext {

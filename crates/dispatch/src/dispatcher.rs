@@ -34,7 +34,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use crate::{
-    attempt::{AttemptResult, DispatchContext, OutcomeUrgency, StartedDelivery, TOO_MANY_REQUESTS},
+    attempt::{AttemptResult, DispatchContext, OutcomeUrgency, StartedDelivery},
     bounds::{
         CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, FAILURE_SCAN_DELAY, LOAD_PAGE,
         NO_QUORUM_BACKOFF, READ_RETRY_DELAY,
@@ -568,7 +568,6 @@ impl Dispatcher {
                 }
                 // An extra attempt must not cost the others their connections.
                 _ if delivery.is_early_retry() => {}
-                _ if outcome.response.status_code == TOO_MANY_REQUESTS => queue.lower_concurrency(),
                 _ => queue.adjust_concurrency(false),
             }
         }

@@ -262,13 +262,6 @@ impl EndpointQueue {
         }
     }
 
-    /// Lowers the concurrency after a 429. The receiver is up, so it stays healthy however many it refuses.
-    pub(crate) fn lower_concurrency(&mut self) {
-        if self.window > UNTESTED_CONCURRENCY_MAX + 1 {
-            self.window -= 1;
-        }
-    }
-
     /// Unmarks a delivery whose outcome has been applied to the rows.
     pub(crate) fn mark_recorded(&mut self, item: DueIndexEntry) {
         let is_due_again = self.started_items.remove(&item.message).is_some_and(|started| started.is_due_again);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
     BackoffConfig, GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, Checksum},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     path::Path,
 };
 use onceward_dispatch::OutboundProxy;
@@ -30,6 +30,7 @@ use crate::Error;
 /// Files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts, so a shard's file can have up to
 /// 156 GiB.
 const PART_BYTES: usize = 16 << 20;
+const REGION_DEFAULT: &str = "us-east-1";
 /// A request that fails at once is retried for 15 to 30 s, which gives the S3 server time to restart.
 const RETRIES_MAX: usize = 15;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -126,6 +127,7 @@ pub(super) struct Bucket {
     store_with_checksums: AmazonS3,
     refuses_checksums: Arc<AtomicBool>,
     http: S3HttpConnector,
+    region: String,
     name: String,
     prefix: Path,
 }
@@ -140,6 +142,8 @@ impl Bucket {
         }
         let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
         let builder = s3.builder(name).map_err(|why| refused(&why))?;
+        let region = builder.get_config_value(&AmazonS3ConfigKey::Region).unwrap_or_else(|| REGION_DEFAULT.to_owned());
+        let builder = builder.with_region(&region);
         let no_proxy = || refused(&"the proxy must be like http://proxy.example:3128 or socks5://proxy.example:1080");
         let proxy = s3.proxy.as_deref().map(|url| OutboundProxy::parse(url).ok_or_else(no_proxy)).transpose()?;
         let http = S3HttpConnector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
@@ -155,6 +159,7 @@ impl Bucket {
             store_with_checksums,
             refuses_checksums: Arc::default(),
             http,
+            region,
             name: name.to_owned(),
             prefix,
         })

@@ -52,7 +52,8 @@ impl WebhookClient for MockReceiver {
             let number = str::from_utf8(&post.body).unwrap().parse().unwrap_or_default();
             let status = self.rule.lock()(at_s, number);
             self.requests.lock().push((at_s, number, status));
-            sleep(self.latency).await;
+            // With equal response times, concurrent attempts would stay in step for ever.
+            sleep(self.latency.mul_f64(1.0 + (hash((number, at_s.to_bits())) % 100) as f64 / 500.0)).await;
             let retry_after = self.retry_after_s.filter(|_| status != 200).map(Duration::from_secs);
             AttemptResponse { status, retry_after, ..AttemptResponse::default() }
         })

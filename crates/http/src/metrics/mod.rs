@@ -201,7 +201,11 @@ impl Default for Metrics {
             refused_bodies.clone(),
         );
         let backups_failed = Counter::default();
-        registry.register("backups_failed", "Scheduled backups that failed on this node", backups_failed.clone());
+        registry.register(
+            "backups_failed",
+            "Scheduled backups that failed on this node, or after which it could not delete old ones",
+            backups_failed.clone(),
+        );
         let refused_connections = Counter::default();
         registry.register(
             "http_refused_connections",

@@ -134,6 +134,7 @@ impl BackupScheduler {
 
     async fn prune(&self, newest: &Manifest) {
         if let Err(error) = self.schedule.location.prune(newest, self.schedule.settings.keep).await {
+            self.frontend.metrics.backups_failed.inc();
             warn!(%error, "old backups were not deleted");
             self.service.record_failed_retention(newest.began_ms, error.to_string());
         }

@@ -42,8 +42,9 @@ use crate::{
 
 /// The most exports that a node runs at once. Each takes a thread, and keeps the storage engine from removing old rows.
 const EXPORTS_MAX: usize = 4;
-/// An export is abandoned if its next chunk isn't requested for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// An export is abandoned if its next chunk isn't requested for this long. That outlasts the retries of an upload that
+/// stalls.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(240);
 /// The timeout of a request for one chunk. The largest chunk takes five seconds at the lowest rate limit.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an export waits for the holds of multi-shard checks. A hold ends within two seconds, unless its deciding

@@ -172,6 +172,7 @@ async fn url_of_a_chat_is_in_no_file_and_no_attempt_however_it_is_written() {
         ("POST", "", chat("patch", "/other")),
         ("PATCH", "/patch", json!({ "url": receiver.url(&paths[2]) })),
         ("PATCH", "/patch", json!({ "preset": null })),
+        ("PATCH", "/patch", json!({ "template": { "text": "{event.id}" } })),
         ("POST", "", chat("read", &paths[3])),
     ] {
         assert!(api.webhooks(method, &format!("/app/shop/endpoint{path}"), &body).await.status < 300);

@@ -1,6 +1,9 @@
 //! A receiver's 429 delays no other message, and loses none.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use onceward_tests::receiver::{Behaviour, Receiver};
 use serde_json::{Value, json};
@@ -24,7 +27,8 @@ async fn refused_messages_hold_up_no_others_and_outlive_their_schedule_and_a_cra
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
     api.create_endpoint("shop", &receiver, "/", json!({ "uid": "ep", "retryScheduleSeconds": [] })).await;
-    receiver.set_status_fn(|delivery| if delivery.text().contains("refused") { 429 } else { 200 });
+    static REFUSES: AtomicBool = AtomicBool::new(true);
+    receiver.set_status_fn(|it| if it.text().contains("refused") && REFUSES.load(Relaxed) { 429 } else { 200 });
     let accepted = || receiver.deliveries("/").iter().filter(|delivery| delivery.status == 200).count();
     let mut refused = Vec::new();
     for _ in 0..50 {
@@ -39,7 +43,7 @@ async fn refused_messages_hold_up_no_others_and_outlive_their_schedule_and_a_cra
         until("it was refused", SOON, async || !api.attempts("shop", message).await.is_empty()).await;
     }
     cluster.kill_all();
-    receiver.set_status_fn(|_| 200);
+    REFUSES.store(false, Relaxed);
     cluster.start_all();
     cluster.wait_all_ready().await;
     assert_eq!(stats().await["fail"], 0);
@@ -58,7 +62,7 @@ async fn message_comes_again_after_the_wait_of_its_429_and_not_by_the_schedule()
         let path = format!("/{app}");
         api.create_app(app).await;
         api.create_endpoint(app, &receiver, &path, json!({ "retryScheduleSeconds": [3_600] })).await;
-        receiver.script(&path, [too_many_requests(headers), too_many_requests(headers)]);
+        receiver.script(&path, [too_many_requests(headers), too_many_requests(headers), Behaviour::Answer(200)]);
         let message = api.publish(app, "t", &json!({})).await.id;
         assert_eq!(statuses(&api.wait_attempts(app, &message, 3, SOON).await), [200, 429, 429], "{app}");
     }

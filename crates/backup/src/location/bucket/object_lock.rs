@@ -13,9 +13,10 @@ use hyper::{HeaderMap, Method, Request, StatusCode};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use object_store::{
     GetOptions, ObjectStore,
+    aws::AwsAuthorizer,
     client::{HttpRequestBody, HttpService},
     path::Path,
-    signer::{SignedUrlOptions, Signer},
+    signer::Signer,
 };
 use tokio::time::sleep;
 
@@ -25,7 +26,6 @@ use crate::Error;
 const CONCURRENT_READS: usize = 8;
 /// `object_store` has no call for the permission checks, so it doesn't retry them either.
 const PERMISSION_CHECK_RETRIES: u8 = 3;
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 
 impl Bucket {
     /// Returns whether any of the files is locked. Fails if that can't be known.
@@ -54,11 +54,17 @@ impl Bucket {
     /// Checks that the credentials may read a file's `retention` or `legal-hold`. An error like "there is no such
     /// lock" or "not implemented" passes.
     async fn check_permission(&self, path: &Path, subresource: &str) -> Result<(), Error> {
-        let query = SignedUrlOptions::new().with_query([(subresource, "")]);
-        let url = self.store.signed_url_opts(Method::GET, path, SIGNATURE_LIFETIME, &query).await;
-        let url = url.map_err(|error| self.store_error(path, error))?;
+        // A presigned URL is the library's only way to get a file's URL. The request is signed in its headers instead,
+        // because some policies forbid presigned URLs.
+        let url = self.store.signed_url(Method::GET, path, Duration::from_secs(1)).await;
+        let mut url = url.map_err(|error| self.store_error(path, error))?;
+        url.set_query(Some(&format!("{subresource}=")));
         let request = Request::get(url.as_str()).body(HttpRequestBody::empty());
-        let request = request.map_err(|error| self.store_error(path, error))?;
+        let mut request = request.map_err(|error| self.store_error(path, error))?;
+        let credential =
+            self.store.credentials().get_credential().await.map_err(|error| self.store_error(path, error))?;
+        let signed = AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None);
+        signed.map_err(|error| self.store_error(path, error))?;
         let mut retries = 0;
         loop {
             let failure = match self.http.call(request.clone()).await.map(|response| response.status()) {
