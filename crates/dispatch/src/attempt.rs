@@ -305,7 +305,10 @@ impl DispatchContext {
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), renewal)).await,
                     None => self.sender.post(&post).await,
                 };
-                mask_secret_path(&mut answered.body, decrypted.url.strip_prefix(&target.url).unwrap_or_default());
+                webhooks::mask_secret_path(
+                    &mut answered.body,
+                    decrypted.url.strip_prefix(&target.url).unwrap_or_default(),
+                );
                 (apply_chat_service_rules(answered, target.options.preset), true)
             }
             AttemptRequest::ToUpstream(inbox, request) => {
@@ -328,14 +331,15 @@ impl DispatchContext {
         let (for_jitter, for_ids) = nonce.split_at(8);
         let jitter = u64::from_le_bytes(for_jitter.try_into().expect("eight bytes"));
         let by_schedule = if is_of_inbox { inbox_verdict } else { verdict }(&answered, tries, schedule, jitter);
-        let is_refused = !is_of_inbox
+        let has_failed = matches!(by_schedule, DeliveryVerdict::Retry { .. } | DeliveryVerdict::Exhausted);
+        let is_refused = has_failed
+            && !is_of_inbox
             && answered.status == TOO_MANY_REQUESTS
-            && matches!(by_schedule, DeliveryVerdict::Retry { .. } | DeliveryVerdict::Exhausted)
             && read(feed, webhooks::format8::lacks_postponements).is_ok_and(|lacks| !lacks);
         let is_last = by_schedule == DeliveryVerdict::Exhausted || delivery.is_single_resend;
         let has_time =
             delivery.postponed_since.is_none_or(|since| now.since_us(since) < POSTPONE_FOR.as_micros() as u64);
-        let verdict = if is_refused && (started.is_early_retry() || (is_last && has_time)) {
+        let verdict = if (has_failed && started.is_early_retry()) || (is_refused && is_last && has_time) {
             postponement(&answered, started.is_early_retry(), jitter)
         } else if is_of_inbox && now < item.at && by_schedule != DeliveryVerdict::Succeeded {
             DeliveryVerdict::Probed
@@ -363,15 +367,6 @@ impl DispatchContext {
         }
         let urgency = OutcomeUrgency::of(verdict, delivery.is_ordered);
         AttemptResult::Completed { outcome: Box::new(outcome), urgency, refused_for }
-    }
-}
-
-/// Masks the path and the query of a chat's URL in a response, because error pages often repeat them.
-fn mask_secret_path(body: &mut String, path: &str) {
-    /// A shorter text is no secret, and may occur by chance.
-    const SECRET_BYTES_MIN: usize = 8;
-    for part in path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET_BYTES_MIN) {
-        *body = body.replace(part, "****");
     }
 }
 

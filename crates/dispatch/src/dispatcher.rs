@@ -539,13 +539,14 @@ impl Dispatcher {
     ) {
         let (endpoint, message) = (delivery.endpoint, delivery.item.message);
         let Some(queue) = self.scheduler.get(endpoint) else { return };
-        if let Some(wait) = refused_for {
-            self.node.paces.record_refusal(endpoint, Instant::now());
-            queue.early_retries.refuse(message, delivery.payload_bytes as u32, wait, Instant::now());
-            return;
+        let is_accepted = verdict == DeliveryVerdict::Succeeded;
+        if delivery.is_early_retry() && !is_accepted {
+            self.node.paces.record_failed_early_retry(endpoint, Instant::now());
         }
-        queue.early_retries.forget(message);
-        if delivery.is_early_retry() && verdict == DeliveryVerdict::Succeeded {
+        if let Some(wait) = refused_for {
+            self.node.paces.record_refusal(endpoint, wait, Instant::now());
+            queue.early_retries.refuse(message, delivery.payload_bytes as u32, wait, Instant::now());
+        } else if queue.early_retries.forget(message) && is_accepted {
             self.node.paces.record_accepted_retry(endpoint, Instant::now());
             queue.schedule_at(Instant::now());
         }

@@ -58,9 +58,9 @@ impl EarlyRetries {
         }
     }
 
-    /// Records that the started attempt has ended in another way.
-    pub(crate) fn forget(&mut self, message: MessageId) {
-        self.refused.remove(&message);
+    /// Records that the started attempt has ended in another way. Returns whether the message had been refused.
+    pub(crate) fn forget(&mut self, message: MessageId) -> bool {
+        self.refused.remove(&message).is_some()
     }
 
     /// Lets a refused message wait, once its attempt is recorded. Returns whether it is one.

@@ -111,6 +111,8 @@ pub struct AttemptResponse {
     pub took: Duration,
     /// How long the receiver asks to wait before the next attempt.
     pub retry_after: Option<Duration>,
+    /// The `X-RateLimit-Reset-After` of a 429.
+    pub reset_after: Option<Duration>,
     /// The instruction in the response's `webhook-delivery` header, if any.
     pub directive: Option<ReceiverDirective>,
     /// What went wrong, or `None` if the response was read to its end or to the size limit.
@@ -343,9 +345,8 @@ impl HttpSender {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
         let reset_after = head.headers.get(RESET_AFTER).filter(|_| head.status == hyper::StatusCode::TOO_MANY_REQUESTS);
-        answered.retry_after = reset_after
-            .and_then(|value| parse_seconds(value.to_str().ok()?))
-            .or_else(|| retry_after(&head.headers, self.clock.as_ref()));
+        answered.reset_after = reset_after.and_then(|value| parse_seconds(value.to_str().ok()?));
+        answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
         answered.directive = head.headers.get(DIRECTIVE).and_then(ReceiverDirective::from_header);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;

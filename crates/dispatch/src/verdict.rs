@@ -13,11 +13,11 @@ use crate::{
 const NOT_FOUND: u16 = 404;
 const GONE: u16 = 410;
 
-/// Adjusts a response by the rules of Discord: caps `Retry-After`, and disables the endpoint after a 404, which forbids
+/// Adjusts a response by the rules of Discord: prefers its own header to `Retry-After`, and disables the endpoint after a 404, which forbids
 /// calling that webhook again.
 pub(crate) fn apply_chat_service_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
     if preset == Some(Preset::Discord) {
-        response.retry_after = response.retry_after.map(|asked| asked.min(DISCORD_WAIT_MAX));
+        response.retry_after = response.reset_after.or(response.retry_after).map(|asked| asked.min(DISCORD_WAIT_MAX));
         if response.status == NOT_FOUND {
             response.directive = Some(ReceiverDirective::Disable);
         }
@@ -58,7 +58,7 @@ fn verdict_after_failure(response: &AttemptResponse, tries: u16, schedule: &[Dur
     DeliveryVerdict::Retry { after_us: wait_us(response, *delay, nonce) }
 }
 
-/// The verdict on a 429 that doesn't count as an attempt of the retry schedule. After an early retry, the scheduled one
+/// The verdict on a failure that doesn't count as an attempt of the retry schedule. After an early retry, the scheduled one
 /// stays, unless `Retry-After` ends later.
 pub(crate) fn postponement(response: &AttemptResponse, is_early: bool, nonce: u64) -> DeliveryVerdict {
     DeliveryVerdict::Postponed {

@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::webhooks::{
-    AppId, AppPatch, AppRef, AppSpec, AppView, CreateApp, Name, PatchApp, PutApp, WebhookAction, WebhookQuery,
-    bounds::TITLE_BYTES_MAX,
+    AppId, AppPatch, AppRef, AppSpec, AppView, CreateApp, Name, PatchApp, PutApp, WebhookAction, WebhookAnswer,
+    WebhookQuery, bounds::TITLE_BYTES_MAX,
 };
 use onceward_http::{
     audit,
@@ -71,6 +71,22 @@ fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKin
         metadata: body_kind
             .parse_optional(body.metadata, |field| fields::parse_metadata(validator, field, &path("metadata"))),
     }
+}
+
+async fn check_overruled_rate(
+    app: &App,
+    named: &AppRef,
+    body: &[u8],
+    deadline: tokio::time::Instant,
+) -> Result<(), Problem> {
+    if fields::overruled_rate(body).is_none() {
+        return Ok(());
+    }
+    let stored = match app.service.webhook_query(WebhookQuery::App { app: named.clone() }, deadline).await? {
+        WebhookAnswer::App(stored) => stored.spec.rate_limit,
+        _ => None,
+    };
+    fields::check_overruled_rate(body, stored)
 }
 
 /// Parses the `application` field of a request, which describes an application to create if it doesn't exist.
@@ -237,6 +253,7 @@ pub async fn create_app(
     }
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
+    fields::check_overruled_rate(&call.body, None)?;
     let get_if_exists = parameters.parse_bool("get_if_exists", false);
     let get_if_exists = parameters.finish_ignoring_unknown(get_if_exists)?;
     let request = call.request_key(uid.as_ref().map_or("", Name::as_str));
@@ -284,6 +301,7 @@ pub async fn put_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (uid, spec) = parse(&call.body)?;
+    check_overruled_rate(&app, &named, &call.body, deadline).await?;
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
@@ -314,6 +332,7 @@ pub async fn patch_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
+    check_overruled_rate(&app, &named, &call.body, deadline).await?;
     Ok(upsert_response(
         submit_action(&app, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
     ))

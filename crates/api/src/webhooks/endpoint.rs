@@ -542,6 +542,7 @@ pub async fn create_endpoint(
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
     let parsed = parse(&call.body)?;
+    fields::check_overruled_rate(&call.body, None)?;
     let request = call.request_key(owner.idempotency_scope());
     let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
     let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
@@ -650,6 +651,7 @@ pub async fn put_endpoint(
     let stored = find(&app, &owner.0, &endpoint, deadline).await?;
     let before = stored.as_ref().map(|stored| &stored.spec);
     let mut parsed = parse_with_existing(&call.body, before.filter(|_| call.is_from_svix_sdk))?;
+    fields::check_overruled_rate(&call.body, before.and_then(|before| before.rate_limit))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
@@ -707,6 +709,7 @@ pub async fn patch_endpoint(
     check_permissions(&caller, &call.body)?;
     let changes = parse_patch(&call.body)?;
     if let Some(stored) = find(&app, &owner.0, &endpoint, deadline).await? {
+        fields::check_overruled_rate(&call.body, stored.spec.rate_limit)?;
         effect::check_creation_fields(&app, &owner.0, &call.body, &stored, deadline).await?;
     }
     let (filter, types) = (changes.options.filter.clone().flatten(), changes.event_types.clone().flatten());

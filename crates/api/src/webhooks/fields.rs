@@ -11,6 +11,7 @@ use onceward_core::webhooks::{
     bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
 use onceward_http::json::{BoundedList, BoundedMap, Field, FromJson, Validator, truncate_for_error};
+use onceward_http::problem::{Problem, RequestPart};
 
 use super::page::{INSTANT_ALLOWED, parse_wall_ms};
 
@@ -120,6 +121,23 @@ pub fn parse_throttle_fields(
         |field, name| parse_removable(field, |field| parse_throttle_rate(validator, field, &format!("{at}{name}")));
     let older = read(rate_limit, "rateLimit");
     read(throttle_rate, "throttleRate").or(older)
+}
+
+/// Returns the `rateLimit` of a body, if a different `throttleRate` wins over it.
+pub fn overruled_rate(body: &[u8]) -> Option<u64> {
+    let members: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_slice(body).ok()?;
+    let rate = |name| members.get(name).map(|value| value.get().parse::<u64>().ok());
+    let older = rate("rateLimit")??;
+    (rate("throttleRate")? != Some(older)).then_some(older)
+}
+
+/// Refuses an [`overruled_rate`], unless it is the stored one: a caller that edits what it has read sends that back.
+pub fn check_overruled_rate(body: &[u8], stored: Option<u32>) -> Result<(), Problem> {
+    if overruled_rate(body).is_none_or(|rate| Some(rate) == stored.map(u64::from)) {
+        return Ok(());
+    }
+    let why = "is the older name of throttleRate, but has another value; give only one of them";
+    Err(super::invalid_field_problem(RequestPart::Body, "rateLimit", why))
 }
 
 fn parse_throttle_rate(validator: &mut Validator, field: Field<u64>, path: &str) -> Option<u32> {

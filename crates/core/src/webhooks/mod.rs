@@ -111,6 +111,7 @@ pub use endpoints::preset::{PING, Preset};
 pub(crate) use endpoints::reencrypt::secrets_in_endpoint_row;
 pub use endpoints::reencrypt::{Reencrypt, SecretsPage, list_secrets};
 pub use endpoints::secret::{Secret, SecretKind, SecretLengthError};
+pub use endpoints::secret_path::mask_secret_path;
 pub use endpoints::template::Template;
 pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;

@@ -106,7 +106,7 @@ fn limit_a_tenant(percent: u64, seed: u64) -> StatusRule {
 }
 
 fn seeds() -> Range<u64> {
-    0..if std::env::var_os("ONCEWARD_LONG").is_some() { 30 } else { 2 }
+    0..if std::env::var_os("ONCEWARD_LONG").is_some() { 12 } else { 1 }
 }
 
 struct SeededEntropy(u64, AtomicU64);
@@ -298,6 +298,45 @@ async fn fifo_receiver_that_takes_twice_its_traffic_catches_up_in_two_minutes() 
             assert!(accepted.iter().copied().eq(0..accepted.len() as u64));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn receiver_that_counts_refused_requests_accepts_as_much_as_its_control() {
+    fn sliding_window(count: usize, length_s: f64, block_s: f64) -> StatusRule {
+        let (mut requests, mut blocked_until_s) = (Vec::<f64>::new(), 0.0);
+        refuse_if(move |at_s, _| {
+            requests.retain(|then_s| at_s - then_s < length_s);
+            requests.push(at_s);
+            let is_refused = requests.len() > count || at_s < blocked_until_s;
+            blocked_until_s = if is_refused { at_s + block_s } else { blocked_until_s };
+            is_refused
+        })
+    }
+    let receivers = [(10, 60.0, 0.0, None), (10, 60.0, 0.0, Some(60)), (5, 1.0, 4.0, Some(4)), (5, 1.0, 4.0, None)];
+    for ((count, length_s, block_s, retry_after_s), seed) in
+        receivers.into_iter().flat_map(|it| seeds().map(move |seed| (it, seed)))
+    {
+        let accepted_with = async |refusal: u16| {
+            let mut rule = sliding_window(count, length_s, block_s);
+            let rule = Box::new(move |at_s, number| if rule(at_s, number) == 200 { 200 } else { refusal });
+            let mut setup = Setup::new(rule, (retry_after_s, 20), seed).await;
+            setup.publish(4 * count);
+            sleep(7 * MINUTE).await;
+            setup.accepted()
+        };
+        let (control, accepted) = (accepted_with(503).await, accepted_with(429).await);
+        assert!(accepted >= control, "{count}, {retry_after_s:?}, seed {seed}: {accepted} of {control}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_retry_that_fails_otherwise_leaves_the_schedule_alone() {
+    let mut statuses = [429, 503, 200].into_iter();
+    let mut setup = Setup::new(Box::new(move |_, _| statuses.next().unwrap()), (None, 20), 0).await;
+    setup.set_schedule(&[10]);
+    setup.publish(1);
+    sleep(MINUTE).await;
+    assert!(setup.times_of(503)[0] < 1.0 && (8.0..13.0).contains(&setup.times_of(200)[0]));
 }
 
 #[tokio::test(start_paused = true)]

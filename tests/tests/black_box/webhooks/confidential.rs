@@ -196,6 +196,8 @@ async fn url_that_was_stored_whole_is_hidden_in_old_attempts_and_sealed_by_reenc
     let (receiver, api, paths) = (Receiver::start().await, cluster.api(1), [format!("/{CHAT}")]);
     api.create_app("shop").await;
     api.create_endpoint("shop", &receiver, &paths[0], json!({ "uid": "chat" })).await;
+    let echo = format!("Cannot POST {}", paths[0]).into_bytes();
+    receiver.behave(&paths[0], Behaviour::AnswerWith { status: 200, headers: Vec::new(), body: echo });
     let message = deliver_to_chats(&cluster, &receiver, &paths).await;
     api.webhooks("PATCH", "/app/shop/endpoint/chat", &json!({ "preset": "teams" })).await.expect_status(200);
     assert_secret_is_not_shown(&cluster, &message).await;

@@ -61,7 +61,8 @@ async fn message_comes_again_after_the_wait_of_its_429_and_not_by_the_schedule()
     for (app, headers) in [("none", &[][..]), ("usual", &[("retry-after", "1")]), ("discord", &discords)] {
         let path = format!("/{app}");
         api.create_app(app).await;
-        api.create_endpoint(app, &receiver, &path, json!({ "retryScheduleSeconds": [3_600] })).await;
+        let options = json!({ "retryScheduleSeconds": [3_600], "preset": (app == "discord").then_some(app) });
+        api.create_endpoint(app, &receiver, &path, options).await;
         receiver.script(&path, [too_many_requests(headers), too_many_requests(headers), Behaviour::Answer(200)]);
         let message = api.publish(app, "t", &json!({})).await.id;
         assert_eq!(statuses(&api.wait_attempts(app, &message, 3, SOON).await), [200, 429, 429], "{app}");

@@ -105,3 +105,20 @@ async fn put_sets_a_new_endpoints_secret_and_headers_and_can_be_repeated() {
     api.webhooks("POST", &format!("{path}/secret/rotate"), &json!({})).await.expect_status(200);
     api.webhooks("PUT", &path, &body).await.expect_status(422);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edit_of_either_name_of_the_rate_takes_effect_or_is_refused() {
+    let cluster = cluster().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    api.create_app("shop").await;
+    api.webhooks("PUT", "/app/shop/endpoint/e", &json!({ "url": "http://127.0.0.1:1/" })).await.expect_status(201);
+    for (path, method) in ["/app/shop", "/app/shop/endpoint/e"].into_iter().flat_map(|it| [(it, "PUT"), (it, "PATCH")])
+    {
+        for (name, rate, status) in [("rateLimit", 7, 422), ("throttleRate", 8, 200), ("throttleRate", 9, 200)] {
+            let mut read = api.webhooks_get(path).await.json();
+            read[name] = rate.into();
+            api.webhooks(method, path, &read).await.expect_status(status);
+            assert_eq!(api.webhooks_get(path).await.json()["throttleRate"] == rate, status == 200);
+        }
+    }
+}

@@ -9,5 +9,5 @@ pub(super) mod preset;
 pub(super) mod reencrypt;
 pub(super) mod removable;
 pub(super) mod secret;
-mod secret_path;
+pub(super) mod secret_path;
 pub(super) mod template;

@@ -33,3 +33,14 @@ impl EndpointSpec {
         self.seal_path(|path| SealedSecret::Clear(path.to_vec().into()));
     }
 }
+
+/// Masks a secret path in a receiver's response, because error pages often repeat it, or the token in it.
+pub fn mask_secret_path(body: &mut String, path: &str) {
+    /// A shorter path is no secret, and a shorter part of it is a word rather than a token.
+    const PATH_BYTES_MIN: usize = 8;
+    const TOKEN_BYTES_MIN: usize = 16;
+    let tokens = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= TOKEN_BYTES_MIN);
+    for secret in Some(path).filter(|path| path.len() >= PATH_BYTES_MIN).into_iter().chain(tokens) {
+        *body = body.replace(secret, "****");
+    }
+}

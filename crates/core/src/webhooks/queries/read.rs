@@ -32,6 +32,7 @@ use crate::{
         endpoints::{
             endpoint::{EndpointView, origin},
             operational,
+            secret_path::mask_secret_path,
         },
         messages::{message::MessageView, payload},
         receiving::{inbox, received_request::ReceivedRequest},
@@ -488,7 +489,8 @@ impl AttemptRow {
     fn view(self, has_secret_path: bool, message: MessageId, id: Id) -> AttemptView {
         let AttemptRow { endpoint, status, is_asked, response: mut answer } = self;
         if has_secret_path {
-            answer.url.truncate(origin(&answer.url).len());
+            let path = answer.url.split_off(origin(&answer.url).len());
+            mask_secret_path(&mut answer.body, &path);
         }
         AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, response: answer }
     }
