@@ -539,16 +539,23 @@ impl Dispatcher {
     ) {
         let (endpoint, message) = (delivery.endpoint, delivery.item.message);
         let Some(queue) = self.scheduler.get(endpoint) else { return };
-        let is_accepted = verdict == DeliveryVerdict::Succeeded;
-        if delivery.is_early_retry() && !is_accepted {
-            self.node.paces.record_failed_early_retry(endpoint, Instant::now());
+        if queue.early_retries.is_empty() && refused_for.is_none() {
+            return;
+        }
+        let (paces, now) = (&self.node.paces, Instant::now());
+        if verdict == DeliveryVerdict::Succeeded {
+            paces.record_success(endpoint, queue.early_retries.forget(message), now);
+            queue.schedule_at(now);
+            return;
+        }
+        if delivery.is_early_retry() {
+            paces.record_failed_early_retry(endpoint, refused_for.unwrap_or_default(), now);
         }
         if let Some(wait) = refused_for {
-            self.node.paces.record_refusal(endpoint, wait, Instant::now());
-            queue.early_retries.refuse(message, delivery.payload_bytes as u32, wait, Instant::now());
-        } else if queue.early_retries.forget(message) && is_accepted {
-            self.node.paces.record_accepted_retry(endpoint, Instant::now());
-            queue.schedule_at(Instant::now());
+            paces.record_refusal(endpoint, now);
+            queue.early_retries.refuse(message, delivery.payload_bytes as u32, wait, now);
+        } else {
+            queue.early_retries.forget(message);
         }
     }
 

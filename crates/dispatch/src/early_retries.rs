@@ -35,6 +35,10 @@ struct RefusedMessage {
 }
 
 impl EarlyRetries {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.refused.is_empty()
+    }
+
     /// Returns the message whose wait ends first, and that time.
     pub(crate) fn first(&self) -> Option<(Instant, DueDelivery)> {
         let &(wait_ends, message) = self.waiting.first()?;

@@ -2,7 +2,7 @@
 //!
 //! A 429 doesn't say whether the receiver is overloaded, or refuses only this message or its tenant. So it delays no
 //! other message, and the retry schedule goes on as after any failure. Early retries come on top of that, somewhat
-//! faster than the receiver has lately accepted refused messages. While it accepts none, they become ever rarer, because
+//! faster than the receiver has lately accepted refused messages. While it accepts nothing, they become ever rarer, because
 //! some receivers count refused requests against their limit.
 //!
 //! The pace is per node, because all shards send to the same operational endpoints.
@@ -14,12 +14,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The early retries per second to a receiver that has lately accepted none. Each one that fails halves it, until a retry
-/// is accepted.
-const RATE_BASE: f64 = 0.5;
-/// After this many halvings, early retries are about four minutes apart.
-const HALVINGS_MAX: i32 = 7;
-/// How many more there are for each one that it accepts. Above 1, the pace rises until it meets the receiver's limit.
+/// The time between early retries to a receiver that has lately accepted no retry. While it accepts nothing at all, the
+/// time is as long as early retries have been failing, so it doubles.
+const BASE_INTERVAL: Duration = Duration::from_secs(3);
+/// How many more there are for each retry that it accepts. Above 1, the pace rises until it meets the receiver's limit.
 const RETRIES_PER_ACCEPTED: f64 = 1.25;
 /// The time constant of the moving average of accepted retries.
 const AVERAGE_OVER_S: f64 = 1.0;
@@ -27,8 +25,8 @@ const AVERAGE_OVER_S: f64 = 1.0;
 const TIMER_SLACK: Duration = Duration::from_millis(10);
 /// How long an endpoint counts as slowed after its last 429.
 const SLOWED_FOR: Duration = Duration::from_secs(60);
-/// How long a pace is kept without any use. It is longer than the time between two early retries.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a pace is kept after the last 429.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// An endpoint whose receiver has answered 429 within the last minute.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -46,11 +44,11 @@ struct Pace {
     /// The accepted retries per second, as of `accepted_at`.
     accepted: f64,
     accepted_at: Instant,
-    /// The early retries that have failed since then.
-    halvings: i32,
+    /// When an early retry first failed, if the receiver has accepted no message since.
+    failing_since: Option<Instant>,
+    /// The end of the `Retry-After` of the last early retry that failed. It may be meant for the whole endpoint.
+    resumes_at: Instant,
     refused_at: Instant,
-    /// The `Retry-After` of the last 429. It may be meant for the whole endpoint.
-    retry_after: Duration,
     started_at: Option<Instant>,
 }
 
@@ -60,12 +58,13 @@ impl Pace {
     }
 
     fn rate(&self, now: Instant) -> f64 {
-        RATE_BASE * 0.5_f64.powi(self.halvings) + RETRIES_PER_ACCEPTED * self.accepted_rate(now)
+        let failing_for = self.started_at.zip(self.failing_since).map_or(Duration::ZERO, |(last, since)| last - since);
+        1.0 / failing_for.max(BASE_INTERVAL).as_secs_f64() + RETRIES_PER_ACCEPTED * self.accepted_rate(now)
     }
 
     fn next_turn(&self, now: Instant) -> Instant {
         let after = |last: Instant| last + Duration::from_secs_f64(1.0 / self.rate(last.max(self.accepted_at)));
-        self.started_at.map_or(now, after).max(self.refused_at + self.retry_after)
+        self.started_at.map_or(now, after).max(self.resumes_at)
     }
 }
 
@@ -82,19 +81,25 @@ impl Paces {
         })
     }
 
-    pub(crate) fn record_accepted_retry(&self, endpoint: EndpointKey, now: Instant) {
+    /// Records that the receiver has accepted a message, which is a retry if it had refused it before.
+    pub(crate) fn record_success(&self, endpoint: EndpointKey, is_retry: bool, now: Instant) {
         self.with_pace(endpoint, now, |pace| {
-            (pace.accepted, pace.accepted_at) = (pace.accepted_rate(now) + 1.0 / AVERAGE_OVER_S, now);
-            pace.halvings = 0;
+            pace.failing_since = None;
+            if is_retry {
+                (pace.accepted, pace.accepted_at) = (pace.accepted_rate(now) + 1.0 / AVERAGE_OVER_S, now);
+            }
         });
     }
 
-    pub(crate) fn record_failed_early_retry(&self, endpoint: EndpointKey, now: Instant) {
-        self.with_pace(endpoint, now, |pace| pace.halvings = HALVINGS_MAX.min(pace.halvings + 1));
+    pub(crate) fn record_failed_early_retry(&self, endpoint: EndpointKey, retry_after: Duration, now: Instant) {
+        self.with_pace(endpoint, now, |pace| {
+            pace.failing_since.get_or_insert(now);
+            pace.resumes_at = now + retry_after;
+        });
     }
 
-    pub(crate) fn record_refusal(&self, endpoint: EndpointKey, retry_after: Duration, now: Instant) {
-        self.with_pace(endpoint, now, |pace| (pace.refused_at, pace.retry_after) = (now, retry_after));
+    pub(crate) fn record_refusal(&self, endpoint: EndpointKey, now: Instant) {
+        self.with_pace(endpoint, now, |pace| pace.refused_at = now);
     }
 
     pub(crate) fn slowed_endpoints(&self) -> Vec<SlowedEndpoint> {
@@ -106,14 +111,14 @@ impl Paces {
     fn with_pace<T>(&self, endpoint: EndpointKey, now: Instant, change: impl FnOnce(&mut Pace) -> T) -> T {
         let mut all = self.0.lock();
         if all.len() == all.capacity() && !all.contains_key(&endpoint) {
-            all.retain(|_, pace| now < pace.accepted_at.max(pace.refused_at + pace.retry_after) + IDLE_TIMEOUT);
+            all.retain(|_, pace| now < pace.refused_at + IDLE_TIMEOUT);
         }
         change(all.entry(endpoint).or_insert(Pace {
             accepted: 0.0,
             accepted_at: now,
-            halvings: 0,
+            failing_since: None,
+            resumes_at: now,
             refused_at: now,
-            retry_after: Duration::ZERO,
             started_at: None,
         }))
     }

@@ -330,6 +330,30 @@ async fn receiver_that_counts_refused_requests_accepts_as_much_as_its_control() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn receiver_with_a_limit_per_minute_has_it_used_in_each_minute() {
+    for retry_after_s in [None, Some(20)] {
+        let mut setup = Setup::new(fixed_window(60, 60.0), (retry_after_s, 20), 0).await;
+        setup.publish(240);
+        sleep(4 * MINUTE).await;
+        assert_eq!(setup.accepted(), 240, "{retry_after_s:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lockout_that_each_request_renews_ends_by_the_third_scheduled_retry() {
+    let mut locked_until_s = 1.0;
+    let rule = refuse_if(move |at_s, _| {
+        let is_locked = at_s < locked_until_s;
+        locked_until_s = if is_locked { at_s + 600.0 } else { 0.0 };
+        is_locked
+    });
+    let mut setup = Setup::new(rule, (None, 20), 0).await;
+    setup.publish(40);
+    sleep(45 * MINUTE).await;
+    assert_eq!(setup.accepted(), 40);
+}
+
+#[tokio::test(start_paused = true)]
 async fn early_retry_that_fails_otherwise_leaves_the_schedule_alone() {
     let mut statuses = [429, 503, 200].into_iter();
     let mut setup = Setup::new(Box::new(move |_, _| statuses.next().unwrap()), (None, 20), 0).await;

@@ -36,11 +36,25 @@ impl EndpointSpec {
 
 /// Masks a secret path in a receiver's response, because error pages often repeat it, or the token in it.
 pub fn mask_secret_path(body: &mut String, path: &str) {
-    /// A shorter path is no secret, and a shorter part of it is a word rather than a token.
-    const PATH_BYTES_MIN: usize = 8;
-    const TOKEN_BYTES_MIN: usize = 16;
-    let tokens = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= TOKEN_BYTES_MIN);
-    for secret in Some(path).filter(|path| path.len() >= PATH_BYTES_MIN).into_iter().chain(tokens) {
+    /// A shorter text is no secret.
+    const SECRET_BYTES_MIN: usize = 8;
+    /// A longer part of a path is taken for a token even if it has no digit.
+    const WORD_BYTES_MAX: usize = 15;
+    let is_token = |part: &&str| part.len() > WORD_BYTES_MAX || part.contains(|char: char| char.is_ascii_digit());
+    let tokens = path.split(['/', '?', '&', '=']).filter(is_token);
+    for secret in path.split('?').chain(tokens).filter(|secret| secret.len() >= SECRET_BYTES_MIN) {
         *body = body.replace(secret, "****");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_keeps_its_words_and_loses_the_path_and_its_tokens() {
+        let mut body = r"No /webhooks/3abcdef12/ or \/webhooks\/3abcdef12 among the webhooks of customer_id".to_owned();
+        mask_secret_path(&mut body, "/webhooks/3abcdef12/?customer_id=7");
+        assert_eq!(body, r"No **** or \/webhooks\/**** among the webhooks of customer_id");
     }
 }
