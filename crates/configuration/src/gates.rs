@@ -37,15 +37,13 @@ pub async fn compare(
     for gate in
         stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
     {
-        let inboxes = gate.spec.receiving_routes().next();
-        let loses = inboxes.map(|_| "the received events that still wait for the upstream".to_owned());
-        let deletion = Change { loses, ..Change::delete(SECTION, gate.name.as_str()) };
+        let deletion = Change::delete(SECTION, gate.name.as_str());
         match listed {
             Some(_) if report.prunes && report.owners.may_prune(SECTION, gate.name.as_str()) => {
-                let hazards =
-                    gates::stranded_events::hazards(gateway, &gate.name, &gate.spec, None, deadline()).await?;
+                let hazards = gates::stranded_events::of_deletion(gateway, &gate.name, &gate.spec, deadline()).await?;
+                let loses = hazards.first().map(|_| "the received events that still wait for the upstream".to_owned());
                 report.record_hazards(&SECTION.entry_path(gate.name.as_str()), hazards);
-                steps.push((deletion, Vec::new()));
+                steps.push((Change { loses, ..deletion }, Vec::new()));
                 continue;
             }
             Some(_) => report.record_unlisted_deletion(deletion),
@@ -58,7 +56,7 @@ pub async fn compare(
     for (name, entry) in listed.unwrap_or_default() {
         let (at, before) = (SECTION.entry_path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
-        let Some(gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
+        let Some(mut gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
             continue;
         };
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
@@ -70,8 +68,15 @@ pub async fn compare(
         }
         report.warn(&at, gates::warnings(&gate.spec));
         report.warn(&at, gates::hazards::of_spec(gateway, &gate.spec));
-        let hazards = gates::hazards::of_gate_write(gateway, before.map(|it| &it.spec), &gate, deadline()).await?;
-        report.record_hazards(&at, hazards);
+        report.record_hazards(&at, gates::hazards::of_gate_write(gateway, before.map(|it| &it.spec), &gate));
+        if let Some(Gate { spec: before, .. }) = before {
+            let hazards =
+                gates::stranded_events::of_edit(gateway, &gate.name, (before, &gate.spec), deadline()).await?;
+            if hazards.is_empty() {
+                gate.spec = gates::with_implied_successors(gateway, before, &gate.spec);
+            }
+            report.record_hazards(&at, hazards);
+        }
         report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);
         report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields =

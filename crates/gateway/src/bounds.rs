@@ -99,3 +99,6 @@ pub const CLAIMS_BYTES_MAX: usize = 1 << 10;
 pub const BACKGROUND_READ_BYTES_MAX: usize = 64 << 20;
 /// The most bytes that are buffered of a request's `stream_options`, or of a streamed event that may report the usage.
 pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;
+
+/// An edit of a gate is checked against about this many waiting events of an inbox. Each is read with its payload.
+pub const EVENTS_CHECKED_MAX: usize = 1_000;

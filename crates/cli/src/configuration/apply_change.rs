@@ -21,9 +21,10 @@ pub async fn apply_change(
     client: &Client,
     change: &EntryChange,
     configuration: &Configuration,
+    is_forced: bool,
 ) -> Result<(), CliError> {
     if change.action == ChangeAction::Delete {
-        write_entry(client, change, configuration).await?;
+        write_entry(client, change, configuration, is_forced).await?;
     }
     if let Some(owner) = &change.owner {
         let path = ["v1", "configuration", "owners", change.section.name(), &change.name];
@@ -33,12 +34,17 @@ pub async fn apply_change(
             .error_for_status()?;
     }
     if change.action == ChangeAction::Create || change.fields.iter().any(|it| it.field != "owner") {
-        write_entry(client, change, configuration).await?;
+        write_entry(client, change, configuration, is_forced).await?;
     }
     Ok(())
 }
 
-async fn write_entry(client: &Client, change: &EntryChange, configuration: &Configuration) -> Result<(), CliError> {
+async fn write_entry(
+    client: &Client,
+    change: &EntryChange,
+    configuration: &Configuration,
+    is_forced: bool,
+) -> Result<(), CliError> {
     let path = change.section.api_path(&[change.id.as_ref().unwrap_or(&change.name)]);
     let mut put = ApiRequest::new(Method::PUT, &path, None);
     // The comparison has judged the hazards of all changes together. One write alone may have others.
@@ -47,11 +53,20 @@ async fn write_entry(client: &Client, change: &EntryChange, configuration: &Conf
     }
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
         None if change.section == Section::Gates => {
-            client.send_with_retries(&ApiRequest::delete(&path).query("force", true)).await?
+            client.send_with_retries(&ApiRequest::delete(&path).query("force", is_forced)).await?
         }
         None => client.send_with_retries(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {
             return write_endpoint(client, change, endpoint).await;
+        }
+        // An event may have arrived since the comparison, and only the user may give it up.
+        Some(body) if change.section == Section::Gates && !is_forced => {
+            match client.send_with_retries(&ApiRequest::new(Method::PUT, &path, None).with_body(body)?).await? {
+                refusal if refusal.status == 409 && !refusal.text.contains("events wait in the inbox") => {
+                    client.send_with_retries(&put.with_body(body)?).await?
+                }
+                response => response,
+            }
         }
         Some(body) => match body.as_text() {
             Some(domain) => client.send_with_retries(&put.with_yaml(domain)).await?,

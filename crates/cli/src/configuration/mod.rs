@@ -86,7 +86,7 @@ pub async fn apply(client: &Client, configuration: &Configuration, flags: RunFla
     }
     let all = pluralize(changes.len() as u64, "change");
     for (made, change) in changes.iter().enumerate() {
-        apply_change::apply_change(client, change, configuration).await.map_err(|failure| {
+        apply_change::apply_change(client, change, configuration, flags.force).await.map_err(|failure| {
             let failure =
                 CliError::new(configuration.secrets.redact(&failure.to_string())).with_location(change.title());
             failure

@@ -77,9 +77,12 @@ async fn replacing_a_routes_only_secret_keeps_event_order_and_deduplication() {
     app.set_status_fn(move |got| {
         if signed_at(got, NEW).is_some() && (fixed.load(Relaxed) || id_of(got) != "created") { 200 } else { 500 }
     });
-    send(SECRET, "created").await;
-    for secret in [OTHER, NEW] {
-        assert!(!warns(&cluster, json!({ "secrets": [secret] })).await);
+    wait_until_no_event_waits(&cluster).await;
+    assert!(!warns(&cluster, json!({ "secrets": [OTHER] })).await);
+    send(OTHER, "created").await;
+    let named = json!({ "secrets": [OTHER, NEW], "successors": [{ "secret": OTHER, "successor": NEW }] });
+    for receive in [named, json!({ "secrets": [NEW] })] {
+        assert!(!warns(&cluster, receive).await);
     }
     cluster.kill(3);
     assert_eq!([send(NEW, "deleted").await, send(NEW, "paid").await], [false, true]);

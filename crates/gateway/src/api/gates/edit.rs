@@ -12,6 +12,15 @@ use onceward_core::{
 use super::{body::GateParser, receive::SecretContext};
 use crate::proxy::receiving::SecretFingerprints;
 
+/// The successors that a write passes on.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Successors {
+    /// Those that the stored routes name or remember.
+    Named,
+    /// Also each secret that replaces the only one of its route.
+    AlsoImplied,
+}
+
 impl GateParser<'_> {
     /// Gives each route that names no inbox that of the stored route which it continues.
     pub(super) fn inherit_inboxes(&self, routes: &mut [RouteSpec]) {
@@ -20,8 +29,12 @@ impl GateParser<'_> {
         let (unnamed, named): (Vec<_>, Vec<_>) =
             written.iter().partition(|route| self.paths_without_inbox.contains(&route.path));
         let is_free = |from: &&InboxRoute| named.iter().all(|it| it.spec.inbox != from.spec.inbox);
+        let moved = |to: &InboxRoute| find_moved(to, &written, &stored);
+        let has_moved =
+            |from: &InboxRoute| unnamed.iter().filter_map(|to| moved(to)).any(|it| it.number == from.number);
         let inherited = |to: &InboxRoute| {
-            let from = find_route_by_path(&to.path, &written, &stored).or_else(|| find_moved(to, &written, &stored));
+            let from =
+                moved(to).or_else(|| find_route_by_path(&to.path, &written, &stored).filter(|it| !has_moved(it)));
             from.filter(is_free).map(|from| from.spec.inbox.clone())
         };
         let inherited = Vec::from_iter(unnamed.iter().map(|to| inherited(to)));
@@ -35,16 +48,6 @@ impl GateParser<'_> {
                 let numbered = (2..).map(|number| InboxName::parse(&format!("{:.59}-{number}", inbox.as_str())));
                 *inbox = numbered.flatten().find(|name| !is_used(name)).expect("a gate has few inboxes");
             }
-        }
-    }
-
-    /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
-    pub(super) fn inherit_secret_history(&self, routes: &mut [RouteSpec]) {
-        let Some(stored) = self.secrets.stored.filter(|_| self.secrets.has_successors()) else { return };
-        let (stored, written) = (self.secrets.inbox_routes(&stored.routes), self.secrets.inbox_routes(routes));
-        for to in &written {
-            let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
-            succession.retired = retired_secrets(to, &written, &stored);
         }
     }
 }
@@ -69,6 +72,16 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
 }
 
 impl SecretContext<'_> {
+    /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
+    pub(super) fn inherit_secret_history(self, routes: &mut [RouteSpec], successors: Successors) {
+        let Some(stored) = self.stored.filter(|_| self.has_successors()) else { return };
+        let (stored, written) = (self.inbox_routes(&stored.routes), self.inbox_routes(routes));
+        for to in &written {
+            let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
+            succession.retired = retired_secrets(to, &written, &stored, successors);
+        }
+    }
+
     fn has_successors(self) -> bool {
         self.format.supports(Capability::SubscriberSecrets)
     }
@@ -97,6 +110,10 @@ impl InboxRoute {
     fn has_secret(&self, secret: u32) -> bool {
         self.secrets.present.contains(&secret)
     }
+
+    fn shares_secret(&self, other: &InboxRoute) -> bool {
+        self.spec.signed_by == other.spec.signed_by && self.secrets.present.iter().any(|it| other.has_secret(*it))
+    }
 }
 
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
@@ -111,17 +128,21 @@ fn find_route_by_path<'r>(
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
-/// Returns the stored route that has moved to the new path of `to`: its own path is gone, and the two share their
-/// provider and a secret. There is none if either shares them with another such route, as in a split or a merge.
+/// Returns the stored route that has moved to the path of `to`: the two share their provider and a secret, and neither
+/// shares them with the other gate's route at its own path. There is none if either shares them with another such
+/// route, as in a split or a merge. A move from a path that is gone to a new one wins over other moves.
 fn find_moved<'r>(to: &InboxRoute, written: &[InboxRoute], stored: &'r [InboxRoute]) -> Option<&'r InboxRoute> {
-    let may_have_moved = |from: &InboxRoute, to: &InboxRoute| {
-        from.spec.signed_by == to.spec.signed_by
-            && from.secrets.present.iter().any(|secret| to.has_secret(*secret))
-            && find_route_by_path(&from.path, stored, written).is_none()
-            && find_route_by_path(&to.path, written, stored).is_none()
-    };
-    let [from] = Vec::from_iter(stored.iter().filter(|from| may_have_moved(from, to)))[..] else { return None };
-    (written.iter().filter(|to| may_have_moved(from, to)).count() == 1).then_some(from)
+    [true, false].into_iter().find_map(|is_any_route_enough| {
+        let stays = |route: &InboxRoute, siblings: &[InboxRoute], others: &[InboxRoute]| {
+            let at_path = find_route_by_path(&route.path, siblings, others);
+            at_path.is_some_and(|other| is_any_route_enough || other.shares_secret(route))
+        };
+        let may_have_moved = |from: &InboxRoute, to: &InboxRoute| {
+            from.shares_secret(to) && !stays(from, stored, written) && !stays(to, written, stored)
+        };
+        let [from] = Vec::from_iter(stored.iter().filter(|from| may_have_moved(from, to)))[..] else { return None };
+        (written.iter().filter(|to| may_have_moved(from, to)).count() == 1).then_some(from)
+    })
 }
 
 /// Returns whether the written route `to` gets events of the stored route `from`: it has its path or its inbox, or a
@@ -164,10 +185,15 @@ fn implied_successor(
 
 /// Returns the removed secrets whose successors lead to a secret of `to`, each with that secret's index, and the most
 /// recently removed first. A secret with conflicting successors is left out.
-fn retired_secrets(to: &InboxRoute, written: &[InboxRoute], stored: &[InboxRoute]) -> Vec<(u32, usize)> {
+fn retired_secrets(
+    to: &InboxRoute,
+    written: &[InboxRoute],
+    stored: &[InboxRoute],
+    wanted: Successors,
+) -> Vec<(u32, usize)> {
     let mut found = Vec::<(u32, usize)>::new();
     for from in stored.iter().filter(|from| inherits_events(from, to, written, stored)) {
-        let implied = implied_successor(from, to, written, stored);
+        let implied = implied_successor(from, to, written, stored).filter(|_| wanted == Successors::AlsoImplied);
         let successors = implied.into_iter().chain(from.secrets.successors.iter().copied()).collect();
         let history = SecretFingerprints { present: from.secrets.present.clone(), successors };
         for &(secret, next) in history.successors.iter().filter(|(secret, _)| !to.has_secret(*secret)) {

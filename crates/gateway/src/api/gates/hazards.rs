@@ -1,27 +1,19 @@
-//! Finds the hazards of writing a gate that depend on the node or on what the cluster has stored.
+//! Finds the hazards of writing a gate that depend on the node or on the stored gate.
 
 use onceward_api::hazards::added;
 use onceward_core::{gates::GateSpec, system::Gate};
-use onceward_http::problem::Problem;
-use tokio::time::Instant;
 
-use super::{policies::untrusted_plan_warning, stranded_events};
+use super::policies::untrusted_plan_warning;
 use crate::{Gateway, proxy::receiving::decrypt_secret};
 
-/// Returns the hazards of writing `after` in place of `before`, except for those of policies.
-pub async fn of_gate_write(
-    gateway: &Gateway,
-    before: Option<&GateSpec>,
-    after: &Gate,
-    deadline: Instant,
-) -> Result<Vec<String>, Problem> {
+/// Returns the hazards of writing `after` in place of `before`, except for those of policies and of waiting events.
+pub fn of_gate_write(gateway: &Gateway, before: Option<&GateSpec>, after: &Gate) -> Vec<String> {
     let lasting = |spec: &GateSpec| [spec.credential_hazards(), of_spec(gateway, spec)].concat();
     let mut hazards = added(&before.map(lasting).unwrap_or_default(), lasting(&after.spec));
     if let Some(before) = before {
         hazards.extend(after.spec.widened_route_hazards(before));
-        hazards.extend(stranded_events::hazards(gateway, &after.name, before, Some(&after.spec), deadline).await?);
     }
-    Ok(hazards)
+    hazards
 }
 
 /// Returns the hazards that a gate has on this node, whatever it replaces.

@@ -13,6 +13,7 @@ pub mod receive;
 mod response;
 pub mod stranded_events;
 mod successors;
+mod waiting_events;
 mod yaml;
 
 use std::sync::Arc;
@@ -100,6 +101,17 @@ pub fn parse_gate(
     }
 }
 
+/// Returns `after` with each secret that replaces the only one of its route as that one's successor. Nobody has named
+/// such a successor, so use the result only if `after` strands no waiting event.
+pub fn with_implied_successors(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> GateSpec {
+    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
+    let masks = secret_masker(here.as_deref());
+    let mut after = after.clone();
+    SecretContext { vault: &gateway.api.vault, stored: Some(before), masks, format }
+        .inherit_secret_history(&mut after.routes, edit::Successors::AlsoImplied);
+    after
+}
+
 /// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
@@ -156,12 +168,25 @@ pub async fn put_gate(
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
-    let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
+    let mut new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
     if !is_forced {
-        let own = hazards::of_gate_write(&gateway, before, &new, deadline).await?;
-        refuse([own, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
+        let mut all = hazards::of_gate_write(&gateway, before, &new);
+        if let Some(before) = before {
+            all.extend(stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?);
+        }
+        refuse([all, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
+    }
+    if let Some(before) = before {
+        let rotated = with_implied_successors(&gateway, before, &new.spec);
+        // A forced write gives up the events that it strands. A secret that nobody has named must not sign them.
+        let strands = is_forced
+            && rotated != new.spec
+            && !stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?.is_empty();
+        if !strands {
+            new.spec = rotated;
+        }
     }
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;
@@ -257,7 +282,13 @@ pub async fn delete_gate(
 ) -> Result<Response, Problem> {
     let (name, here) = (parse_gate_name(&gate)?, gateway.api.service.local_gates());
     if let Some(stored) = here.as_ref().and_then(|gates| gates.get_by_name(&gate)).filter(|_| !is_forced) {
-        refuse(stranded_events::hazards(&gateway, &name, &stored.spec, None, deadline).await?)?;
+        let hazards = stranded_events::of_deletion(&gateway, &name, &stored.spec, deadline).await?;
+        if !hazards.is_empty() {
+            let hazards = hazards.join(". Also, ");
+            let detail =
+                format!("the gate was not deleted: {hazards}. To delete it anyway, use --force or ?force=true");
+            return Err(Problem::new(Code::Conflict, detail));
+        }
     }
     match gateway.api.service.delete_gate(name, deadline).await? {
         None => Err(not_found(&gate)),

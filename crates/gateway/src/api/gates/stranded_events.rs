@@ -1,118 +1,127 @@
-//! Finds the inboxes whose waiting events an edit or a deletion of their gate would leave without a route or a secret.
+//! Finds the waiting events that an edit or a deletion of their gate would leave without a route or a secret.
 //!
-//! An inbox may have millions of events, so none is read. Instead, the code that forwards events is asked about a
-//! sample event for each secret and each kind of path that the stored routes accept.
+//! The code that forwards events is asked about each one, with the gate before and after the edit. An event that can't
+//! be read counts as stranded, unless the edit is harmless for any event.
 
-use bytes::Bytes;
 use onceward_core::{
-    gates::{GateName, GateSpec, PathPattern, RouteSpec},
-    webhooks::{InboxView, ReceivedRequest, RouteAtArrival},
+    gates::{GateName, GateSpec, PathPattern, ReceiveSpec, RouteSpec},
+    webhooks::{InboxView, ReceivedRequest},
 };
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
-use super::{inboxes::list_stored_inboxes, secret_masker};
+use super::{inboxes::list_stored_inboxes, secret_masker, waiting_events};
 use crate::{
     Gateway,
     proxy::receiving::{SecretFingerprints, is_deliverable},
 };
 
-/// The value of a wildcard in a sample path. It stands for those that no route names.
-const ANY_SEGMENT: &str = "~any~";
+const EDIT_REMEDY: &str = "Wait for their delivery, or keep their route and their secret. To rotate a secret at any \
+                           time, list the old and the new one, name them in successors, and remove the old one in a \
+                           second write. The successor then signs the old secret's events, so never name a live \
+                           secret for a test secret. If you force the write, only the events that lose their route or \
+                           their secret fail";
 
-/// Returns a hazard for each inbox whose waiting events may be stranded. `after` is `None` for a deletion.
-pub async fn hazards(
+/// Returns a hazard for each inbox of a gate in which events wait.
+pub async fn of_deletion(
     gateway: &Gateway,
-    gate: &GateName,
-    before: &GateSpec,
-    after: Option<&GateSpec>,
+    name: &GateName,
+    gate: &GateSpec,
+    deadline: Instant,
+) -> Result<Vec<String>, Problem> {
+    if gate.receiving_routes().next().is_none() {
+        return Ok(Vec::new());
+    }
+    let describe = |InboxView { inbox, endpoint, .. }: &InboxView| {
+        format!(
+            "events wait in the inbox {}. Wait for their delivery, or send DELETE /api/v1/app/{}. That discards the \
+             inbox with all its events",
+            inbox.gate_and_inbox_names().1,
+            endpoint.app
+        )
+    };
+    let inboxes = list_stored_inboxes(&gateway.api, name.clone(), deadline).await?;
+    Ok(inboxes.iter().filter(|inbox| inbox.waiting > 0).map(describe).collect())
+}
+
+/// Returns a hazard for each inbox with a waiting event that `before` delivers, and `after` may not.
+pub async fn of_edit(
+    gateway: &Gateway,
+    name: &GateName,
+    (before, after): (&GateSpec, &GateSpec),
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
     let api = &gateway.api;
     let Some(gates) = api.service.local_gates() else { return Ok(Vec::new()) };
-    let samples = sample_events(before, after, |route| {
-        SecretFingerprints::from_spec(route.receive.as_deref()?, &api.vault, secret_masker(Some(&gates)).0?)
-    });
-    // After a split or a merge, a route also gets the events of a wider route's inbox, or of one without a route.
-    let may_have = |inbox: &str, route: &RouteSpec| {
-        before.route_of_inbox(inbox).is_none_or(|(own, _)| own.path.covers_ignoring_spelling(&route.path))
-    };
-    let strands = |inbox: &str| {
-        let mut own = samples.iter().filter(|(route, _)| may_have(inbox, route));
-        own.any(|(_, event)| {
-            let is_delivered_by = |gate| is_deliverable(event, (gate, inbox), api, &gates);
-            !after.is_some_and(is_delivered_by) && is_delivered_by(before)
-        })
-    };
-    // A harmless edit must not need the data shards. The empty name stands for any inbox without a route.
-    if !before.receiving_routes().map(|(_, spec)| spec.inbox.as_str()).chain([""]).any(strands) {
+    let secrets_of =
+        |spec: &ReceiveSpec| SecretFingerprints::from_spec(spec, &api.vault, secret_masker(Some(&gates)).0?);
+    // A harmless edit needs no data shard, and succeeds however many events wait.
+    if is_harmless(before, after, secrets_of) {
         return Ok(Vec::new());
     }
-    let remedy = match after {
-        Some(_) => "Wait for their delivery, or keep their route and give each secret that you remove a successor",
-        None => "Wait for their delivery",
-    };
-    let describe = |InboxView { inbox, endpoint, waiting, .. }: &InboxView| {
-        let (name, app) = (inbox.gate_and_inbox_names().1, endpoint.app);
-        (*waiting > 0 && strands(name)).then(|| {
-            format!(
-                "events wait in the inbox {name}, and may fail for lack of their route or secret. {remedy}. To \
-                 discard the inbox with all its events, send DELETE /api/v1/app/{app}"
-            )
-        })
-    };
-    Ok(list_stored_inboxes(api, gate.clone(), deadline).await?.iter().filter_map(describe).collect())
+    let mut hazards = Vec::new();
+    for view in list_stored_inboxes(api, name.clone(), deadline).await?.iter().filter(|view| view.waiting > 0) {
+        let inbox = view.inbox.gate_and_inbox_names().1;
+        let waiting = waiting_events::read(api, view.endpoint, deadline).await?;
+        let is_stranded = |event: &ReceivedRequest| {
+            let is_delivered_by = |gate| is_deliverable(event, (gate, inbox), api, &gates);
+            !is_delivered_by(after) && is_delivered_by(before)
+        };
+        let fate = match waiting.events.iter().find(|(_, event)| is_stranded(event)) {
+            Some((id, _)) => format!("that would lose their route or their secret, such as {id}"),
+            None if waiting.is_complete => continue,
+            None => "that are too many or too old to check, and may lose their route or their secret".to_owned(),
+        };
+        hazards.push(format!("events wait in the inbox {inbox} {fate}. {EDIT_REMEDY}"));
+    }
+    Ok(hazards)
 }
 
-/// Returns events that the routes of `before` may have received, each with its route.
-fn sample_events<'g>(
-    before: &'g GateSpec,
-    after: Option<&GateSpec>,
-    secrets_of: impl Fn(&RouteSpec) -> Option<SecretFingerprints>,
-) -> Vec<(&'g RouteSpec, ReceivedRequest)> {
-    let mut samples = Vec::new();
-    for (route, _) in before.receiving_routes() {
-        let others = after.into_iter().flat_map(|gate| &gate.routes).chain([route]);
-        let mut paths = Vec::from_iter(others.map(|other| sample_path(&route.path, &other.path)));
-        paths.sort_unstable();
-        paths.dedup();
-        paths.retain(|path| matches!(before.match_route("POST", path), Ok(Some(it)) if it.route.path == route.path));
-        let secrets = secrets_of(route).map(|it| it.present).unwrap_or_default();
-        for (target, secret) in paths.iter().flat_map(|path| secrets.iter().map(move |secret| (path.clone(), *secret)))
-        {
-            let then = RouteAtArrival { path: route.path.clone(), secrets: secrets.clone(), verified_by: vec![secret] };
-            samples
-                .push((route, ReceivedRequest { target, headers: Vec::new(), body: Bytes::new(), route: Some(then) }));
-        }
-    }
-    samples
+/// Returns whether each route that receives webhooks keeps its requests and its inbox, and can sign for all the secrets
+/// that it could sign for.
+fn is_harmless(
+    before: &GateSpec,
+    after: &GateSpec,
+    secrets_of: impl Fn(&ReceiveSpec) -> Option<SecretFingerprints>,
+) -> bool {
+    let rivals = |gate: &GateSpec, route: &RouteSpec| {
+        let earlier = gate.routes.iter().take_while(|other| !std::ptr::eq(*other, route));
+        let rivals = earlier.filter(|other| may_overlap(&other.path, &route.path));
+        Vec::from_iter(rivals.map(|other| (other.path.clone(), other.methods.clone(), other.exempt)))
+    };
+    before.receiving_routes().all(|(route, spec)| {
+        let Some((kept, kept_spec)) = after.route_of_inbox(spec.inbox.as_str()) else { return false };
+        let keeps_secrets =
+            secrets_of(spec).is_none_or(|old| secrets_of(kept_spec).is_some_and(|new| new.covers(&old)));
+        (before.paths, &route.path) == (after.paths, &kept.path)
+            && rivals(before, route) == rivals(after, kept)
+            && keeps_secrets
+    })
 }
 
-/// Returns a path of `pattern`, whose wildcards have the segments of `other` where those are literal.
-fn sample_path(pattern: &PathPattern, other: &PathPattern) -> String {
-    let is_wildcard = |segment: &str| segment.starts_with(['{', '*']);
-    let literal = |segment| if is_wildcard(segment) { ANY_SEGMENT } else { segment };
-    let mut others = other.as_str().split('/').map(literal);
-    let mut segments = Vec::new();
-    for own in pattern.as_str().split('/') {
-        let other = others.next().filter(|other| !other.is_empty()).unwrap_or(ANY_SEGMENT);
-        segments.push(if is_wildcard(own) { other } else { own });
-        if own == "**" {
-            segments.extend(others.by_ref());
+/// Returns whether a path may match both patterns, in any spelling.
+fn may_overlap(one: &PathPattern, other: &PathPattern) -> bool {
+    let [mut one, mut other] = [one, other].map(|path| path.as_str().split('/').filter(|segment| !segment.is_empty()));
+    let is_literal = |segment: &str| segment.is_ascii() && !segment.contains(['{', '*', '%']);
+    loop {
+        match (one.next(), other.next()) {
+            (Some("**"), _) | (_, Some("**")) | (None, None) => return true,
+            (Some(a), Some(b)) if !is_literal(a) || !is_literal(b) || a.eq_ignore_ascii_case(b) => {}
+            _ => return false,
         }
     }
-    segments.join("/")
 }
 
 #[test]
-fn sample_path_takes_the_literal_segments_of_the_other_pattern() {
-    for (pattern, other, path) in [
-        ("/h/t/", "/v/x", "/h/t/"),
-        ("/h/{name}", "/v/t", "/h/t"),
-        ("/h/*/x", "/h/", "/h/~any~/x"),
-        ("/h/**", "/h/{name}/t", "/h/~any~/t"),
+fn patterns_overlap_unless_a_literal_segment_or_their_length_differs() {
+    for (one, other, overlaps) in [
+        ("/h/t/", "/H/t", true),
+        ("/h/{name}", "/*/t", true),
+        ("/h/**", "/h", true),
+        ("/h/{name}", "/h", false),
+        ("/h/**", "/v/t", false),
     ] {
-        let [pattern, other] = [pattern, other].map(|text| PathPattern::parse(text).unwrap());
-        assert_eq!(sample_path(&pattern, &other), path);
+        let [one, other] = [one, other].map(|text| PathPattern::parse(text).unwrap());
+        assert_eq!([may_overlap(&one, &other), may_overlap(&other, &one)], [overlaps; 2], "{one} {other}");
     }
 }

@@ -15,7 +15,7 @@ use onceward_core::{
 };
 
 use super::{
-    IncomingWebhook,
+    IncomingWebhook, arrival_tags,
     signer::{RouteSigner, hash_secret},
 };
 use crate::proxy::{request_context::RequestContext, request_parts::RequestParts};
@@ -93,7 +93,7 @@ impl IncomingWebhook<'_> {
             event_type: sanitize_event_type(named_type.as_deref().unwrap_or(UNTYPED)),
             event_id: Some(event_id),
             channels: Vec::new(),
-            tags: Vec::new(),
+            tags: request.route.as_ref().map(arrival_tags::of_route).unwrap_or_default(),
             payload: codec::encode(&request),
             payload_retention_us: Some(retention_us),
             plain_digest: None,

@@ -2,13 +2,14 @@
 //! 200.
 //!
 //! - [`signer`]: the secrets of a route
-//! - [`event`]: the stored form of a request
+//! - [`event`], [`arrival_tags`]: the stored form of a request
 //! - [`subscriber`]: detection of duplicates
 //! - [`handshake`]: the requests with which providers verify a URL
 //! - [`inboxes`]: a node's in-memory state for each inbox
 //! - [`destination`], [`forward`]: delivery of stored events to the upstream
 //! - [`format5`]: duplicates and edits under earlier formats
 
+pub mod arrival_tags;
 mod destination;
 mod event;
 mod format5;

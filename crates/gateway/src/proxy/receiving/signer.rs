@@ -98,6 +98,12 @@ impl SecretFingerprints {
         self.successor_chain(secret).last()
     }
 
+    /// Returns whether this route can sign for every secret that `other` can sign for.
+    pub fn covers(&self, other: &SecretFingerprints) -> bool {
+        let mut secrets = other.present.iter().chain(other.successors.iter().map(|(secret, _)| secret));
+        secrets.all(|secret| !self.signing_indexes_for(&[*secret]).is_empty())
+    }
+
     /// Returns the other secrets that have the same last successor as one of `secrets`.
     pub(super) fn secrets_of_same_subscriber(&self, secrets: &[u32]) -> Vec<u32> {
         let is_related = |other: &u32| {
