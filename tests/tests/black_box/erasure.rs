@@ -42,6 +42,13 @@ async fn publish(cluster: &Cluster, draw: &mut SeededRng, retention_days: u32) -
     (paths, payloads.into())
 }
 
+async fn wait_until_logs_are_purged(cluster: &Cluster) {
+    for api in cluster.apis() {
+        let is_purged = async || api.metric("onceward_log_kept_bytes").await < SIZES[1] as f64;
+        until("the logs are purged", WAIT_MAX, is_purged).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erased_and_expired_payloads_leave_every_file_of_a_quiet_cluster_within_a_week() {
     require!("faketime");
@@ -78,13 +85,12 @@ async fn erased_and_expired_payloads_leave_every_file_of_a_quiet_cluster_within_
     set_clocks(3 * DAY_S + 3_600);
     cluster.start_all();
     cluster.wait_all_ready().await;
-    for api in cluster.apis() {
-        let is_purged = async || api.metric("onceward_log_kept_bytes").await < SIZES[1] as f64;
-        until("the logs are purged", WAIT_MAX, is_purged).await;
-    }
+    wait_until_logs_are_purged(&cluster).await;
     cluster.kill(2);
     cluster.start(2);
     cluster.wait_all_ready().await;
+    // A crash may undo a purge, and the node repeats it within a minute. The clocks must not skip that minute.
+    wait_until_logs_are_purged(&cluster).await;
     set_clocks(7 * DAY_S - 3_600);
     for node in 1..=3 {
         let what = format!("the payloads leave {:?} of node {node}", files_with(&mut cluster, node, &gone));
