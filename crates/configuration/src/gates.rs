@@ -56,7 +56,7 @@ pub async fn compare(
     for (name, entry) in listed.unwrap_or_default() {
         let (at, before) = (SECTION.entry_path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
-        let Some(mut gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
+        let Some(gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
             continue;
         };
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
@@ -72,9 +72,6 @@ pub async fn compare(
         if let Some(Gate { spec: before, .. }) = before {
             let hazards =
                 gates::stranded_events::of_edit(gateway, &gate.name, (before, &gate.spec), deadline()).await?;
-            if hazards.is_empty() {
-                gate.spec = gates::with_implied_successors(gateway, before, &gate.spec);
-            }
             report.record_hazards(&at, hazards);
         }
         report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);

@@ -165,6 +165,8 @@ pub enum Capability {
     Postponements,
     /// The URL of an endpoint with a preset or a template is sealed from its path on.
     SealedPaths,
+    /// A route remembers which of its removed secrets were replaced without naming a successor.
+    ReplacedSecrets,
     /// Endpoints and filters can name a group of event types, like `user.*`.
     EventTypeGroups,
 }
@@ -240,6 +242,7 @@ impl Capability {
             | Capability::StatedCallers
             | Capability::Postponements
             | Capability::SealedPaths
+            | Capability::ReplacedSecrets
             | Capability::EventTypeGroups => Format::NINE,
         }
     }

@@ -230,6 +230,11 @@ impl GateSpec {
         let newest = [
             ("anonymous", self.routes.iter().any(|route| route.anonymous.is_some()), Capability::StatedCallers),
             ("a claim of identify", self.jwt.is_none() && has_claims(), Capability::StatedCallers),
+            (
+                "a replaced secret",
+                self.receiving_routes().any(|(_, it)| !it.succession.replaced.is_empty()),
+                Capability::ReplacedSecrets,
+            ),
             ("key_header", self.options.key_header.is_some(), Capability::GateContracts),
             ("refusal", self.options.refusal.is_some(), Capability::GateContracts),
             ("guesses", self.options.never_guesses, Capability::StatedReadings),

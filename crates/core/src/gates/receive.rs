@@ -45,6 +45,10 @@ pub struct SecretSuccession {
     pub retired: Vec<(u32, usize)>,
     /// Formats 6 to 8 store guesses here at what may sign for a secret without a successor. Nothing reads them.
     pub candidates: Vec<(u32, SuccessorCandidates)>,
+    /// The retired secrets whose successor has only replaced them, without being named. It doesn't sign their events,
+    /// because it may be a live secret in place of a test secret. Requires format 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<u32>,
 }
 
 /// An entry of [`SecretSuccession::candidates`], which stored gates may have.

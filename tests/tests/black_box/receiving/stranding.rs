@@ -196,3 +196,26 @@ async fn an_inbox_follows_its_secret_although_another_route_takes_its_path() {
         assert!(is_duplicate(&cluster, "/test", "1").await);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secret_that_replaces_another_shares_its_ids_but_never_signs_a_resent_event() {
+    let (mut cluster, app) = (builder().start().await, Receiver::start().await);
+    put_routes(&cluster, &app, with(&[SECRET])).await.expect_status(201);
+    assert!(!is_duplicate(&cluster, "/hooks", "evt_1").await);
+    app.wait("/hooks", 1, WAIT_MAX).await;
+    wait_until_no_event_waits(&cluster).await;
+    // A named rotation after the replacement doesn't make up for it.
+    for routes in [with(&[LIVE]), rotating(LIVE, NEW), with(&[NEW])] {
+        assert!(put_routes(&cluster, &app, routes).await.status < 300);
+    }
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    let again = send(&cluster.gates()[0], "/hooks", NEW, event("evt_1")).await.expect_status(200);
+    assert_eq!(again.header("onceward-duplicate"), Some("true"));
+    wait_for_output(&cluster, &["inbox", "resend", "api", "hooks", "evt_1"], "queued").await;
+    let id = inbox(&cluster.api(1), "hooks").await["app_id"].take();
+    wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "evt_1", "--json"], "with a successor")
+        .await;
+    assert_eq!(app.count("/hooks"), 1);
+}

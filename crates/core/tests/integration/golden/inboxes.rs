@@ -89,8 +89,14 @@ fn format_6_adds_the_secrets_of_subscribers_and_failed_probes() {
         SuccessorCandidates::SplitOff,
         SuccessorCandidates::InDoubt(4),
     ];
-    let succession =
-        SecretSuccession { named: vec![(0, 1)], retired: vec![(7, 1)], candidates: (8..).zip(kinds).collect() };
+    let succession = SecretSuccession {
+        named: vec![(0, 1)],
+        retired: vec![(7, 1)],
+        candidates: (8..).zip(kinds).collect(),
+        replaced: Vec::new(),
+    };
+    let replaced = SecretSuccession { replaced: vec![7], ..succession.clone() };
+    assert_golden("format-9/replaced_secrets.hex", &[("Succession".to_owned(), bytes_of(&replaced))]);
     let mut lines = vec![
         ("Succession".to_owned(), bytes_of(&succession)),
         ("Verdict".to_owned(), bytes_of(&DeliveryVerdict::Probed)),

@@ -344,7 +344,7 @@ pub fn parse(
         parser.object_list(routes, "routes").into_iter().filter_map(|(at, route)| parser.parse_route(&at, route));
     let mut routes: Vec<_> = routes.collect();
     parser.inherit_inboxes(&mut routes);
-    parser.secrets.inherit_secret_history(&mut routes, super::edit::Successors::Named);
+    parser.secrets.inherit_secret_history(&mut routes);
     let upstream = servers.next();
     let identify =
         parser.optional(body.identify, "identify", "an object").and_then(|it| parser.parse_identify(upstreams, it));

@@ -12,15 +12,6 @@ use onceward_core::{
 use super::{body::GateParser, receive::SecretContext};
 use crate::proxy::receiving::SecretFingerprints;
 
-/// The successors that a write passes on.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Successors {
-    /// Those that the stored routes name or remember.
-    Named,
-    /// Also each secret that replaces the only one of its route.
-    AlsoImplied,
-}
-
 impl GateParser<'_> {
     /// Gives each route that names no inbox that of the stored route which it continues.
     pub(super) fn inherit_inboxes(&self, routes: &mut [RouteSpec]) {
@@ -73,12 +64,15 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
 
 impl SecretContext<'_> {
     /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
-    pub(super) fn inherit_secret_history(self, routes: &mut [RouteSpec], successors: Successors) {
+    pub(super) fn inherit_secret_history(self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.stored.filter(|_| self.has_successors()) else { return };
         let (stored, written) = (self.inbox_routes(&stored.routes), self.inbox_routes(routes));
         for to in &written {
             let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
-            succession.retired = retired_secrets(to, &written, &stored, successors);
+            (succession.retired, succession.replaced) = retired_secrets(to, &written, &stored);
+            if !self.format.supports(Capability::ReplacedSecrets) {
+                succession.replaced.clear();
+            }
         }
     }
 
@@ -184,23 +178,26 @@ fn implied_successor(
 }
 
 /// Returns the removed secrets whose successors lead to a secret of `to`, each with that secret's index, and the most
-/// recently removed first. A secret with conflicting successors is left out.
-fn retired_secrets(
-    to: &InboxRoute,
-    written: &[InboxRoute],
-    stored: &[InboxRoute],
-    wanted: Successors,
-) -> Vec<(u32, usize)> {
-    let mut found = Vec::<(u32, usize)>::new();
+/// recently removed first. A secret with conflicting successors is left out. Also returns those of them for which a step
+/// on the way was only implied.
+fn retired_secrets(to: &InboxRoute, written: &[InboxRoute], stored: &[InboxRoute]) -> (Vec<(u32, usize)>, Vec<u32>) {
+    let (mut found, mut replaced) = (Vec::<(u32, usize)>::new(), Vec::new());
     for from in stored.iter().filter(|from| inherits_events(from, to, written, stored)) {
-        let implied = implied_successor(from, to, written, stored).filter(|_| wanted == Successors::AlsoImplied);
-        let successors = implied.into_iter().chain(from.secrets.successors.iter().copied()).collect();
-        let history = SecretFingerprints { present: from.secrets.present.clone(), successors };
+        let implied = implied_successor(from, to, written, stored);
+        let history = SecretFingerprints {
+            present: from.secrets.present.clone(),
+            successors: implied.into_iter().chain(from.secrets.successors.iter().copied()).collect(),
+            replaced: implied.map(|(old, _)| old).into_iter().chain(from.secrets.replaced.iter().copied()).collect(),
+        };
         for &(secret, next) in history.successors.iter().filter(|(secret, _)| !to.has_secret(*secret)) {
             let index = history.successor_chain(next).find_map(|next| to.secrets.index_of(next));
             found.extend(index.map(|index| (secret, index)).filter(|pair| !found.contains(pair)));
+            let mut steps = history.successor_chain(secret).take_while(|step| !to.has_secret(*step));
+            replaced.extend(steps.any(|step| history.replaced.contains(&step)).then_some(secret));
         }
     }
     let is_certain = |(secret, _): &(u32, usize)| found.iter().filter(|(other, _)| other == secret).count() == 1;
-    found.iter().copied().filter(is_certain).take(RETIRED_SECRETS_MAX).collect()
+    let retired = Vec::from_iter(found.iter().copied().filter(is_certain).take(RETIRED_SECRETS_MAX));
+    let replaced = retired.iter().map(|(secret, _)| *secret).filter(|secret| replaced.contains(secret)).collect();
+    (retired, replaced)
 }

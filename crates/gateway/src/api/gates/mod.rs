@@ -101,17 +101,6 @@ pub fn parse_gate(
     }
 }
 
-/// Returns `after` with each secret that replaces the only one of its route as that one's successor. Nobody has named
-/// such a successor, so use the result only if `after` strands no waiting event.
-pub fn with_implied_successors(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> GateSpec {
-    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
-    let masks = secret_masker(here.as_deref());
-    let mut after = after.clone();
-    SecretContext { vault: &gateway.api.vault, stored: Some(before), masks, format }
-        .inherit_secret_history(&mut after.routes, edit::Successors::AlsoImplied);
-    after
-}
-
 /// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
@@ -168,7 +157,7 @@ pub async fn put_gate(
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
-    let mut new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
+    let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
     if !is_forced {
@@ -177,16 +166,6 @@ pub async fn put_gate(
             all.extend(stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?);
         }
         refuse([all, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
-    }
-    if let Some(before) = before {
-        let rotated = with_implied_successors(&gateway, before, &new.spec);
-        // A forced write gives up the events that it strands. A secret that nobody has named must not sign them.
-        let strands = is_forced
-            && rotated != new.spec
-            && !stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?.is_empty();
-        if !strands {
-            new.spec = rotated;
-        }
     }
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;

@@ -1,7 +1,7 @@
 //! Finds the waiting events that an edit or a deletion of their gate would leave without a route or a secret.
 //!
 //! The code that forwards events is asked about each one, with the gate before and after the edit. An event that can't
-//! be read counts as stranded, unless the edit is harmless for any event.
+//! be read counts as stranded, unless the edit leaves the route of its inbox unharmed.
 
 use onceward_core::{
     gates::{GateName, GateSpec, PathPattern, ReceiveSpec, RouteSpec},
@@ -56,7 +56,8 @@ pub async fn of_edit(
     let secrets_of =
         |spec: &ReceiveSpec| SecretFingerprints::from_spec(spec, &api.vault, secret_masker(Some(&gates)).0?);
     // A harmless edit needs no data shard, and succeeds however many events wait.
-    if is_harmless(before, after, secrets_of) {
+    let harmed = harmed_inboxes(before, after, secrets_of);
+    if harmed.is_empty() {
         return Ok(Vec::new());
     }
     let mut hazards = Vec::new();
@@ -70,6 +71,7 @@ pub async fn of_edit(
         let fate = match waiting.events.iter().find(|(_, event)| is_stranded(event)) {
             Some((id, _)) => format!("that would lose their route or their secret, such as {id}"),
             None if waiting.is_complete => continue,
+            None if before.route_of_inbox(inbox).is_some() && !harmed.contains(&inbox) => continue,
             None => "that are too many or too old to check, and may lose their route or their secret".to_owned(),
         };
         hazards.push(format!("events wait in the inbox {inbox} {fate}. {EDIT_REMEDY}"));
@@ -77,26 +79,28 @@ pub async fn of_edit(
     Ok(hazards)
 }
 
-/// Returns whether each route that receives webhooks keeps its requests and its inbox, and can sign for all the secrets
-/// that it could sign for.
-fn is_harmless(
-    before: &GateSpec,
+/// Returns the inboxes whose route doesn't keep its requests and its inbox, or can't sign for all the secrets that it
+/// could sign for.
+fn harmed_inboxes<'g>(
+    before: &'g GateSpec,
     after: &GateSpec,
     secrets_of: impl Fn(&ReceiveSpec) -> Option<SecretFingerprints>,
-) -> bool {
+) -> Vec<&'g str> {
     let rivals = |gate: &GateSpec, route: &RouteSpec| {
         let earlier = gate.routes.iter().take_while(|other| !std::ptr::eq(*other, route));
         let rivals = earlier.filter(|other| may_overlap(&other.path, &route.path));
         Vec::from_iter(rivals.map(|other| (other.path.clone(), other.methods.clone(), other.exempt)))
     };
-    before.receiving_routes().all(|(route, spec)| {
+    let is_unharmed = |route: &RouteSpec, spec: &ReceiveSpec| {
         let Some((kept, kept_spec)) = after.route_of_inbox(spec.inbox.as_str()) else { return false };
         let keeps_secrets =
             secrets_of(spec).is_none_or(|old| secrets_of(kept_spec).is_some_and(|new| new.covers(&old)));
         (before.paths, &route.path) == (after.paths, &kept.path)
             && rivals(before, route) == rivals(after, kept)
             && keeps_secrets
-    })
+    };
+    let harmed = before.receiving_routes().filter(|(route, spec)| !is_unharmed(route, spec));
+    harmed.map(|(_, spec)| spec.inbox.as_str()).collect()
 }
 
 /// Returns whether a path may match both patterns, in any spelling.

@@ -29,6 +29,8 @@ pub struct SecretFingerprints {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The first may have been removed from the route, but the second is present.
     pub successors: Vec<(u32, u32)>,
+    /// The removed secrets whose successor nobody has named. It shares their ids and order, but doesn't sign for them.
+    pub replaced: Vec<u32>,
 }
 
 pub fn decrypt_secret(vault: &Vault, secret: &SealedSecret) -> Result<Bytes, String> {
@@ -80,7 +82,7 @@ impl SecretFingerprints {
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
         let all = named.chain(spec.succession.retired.iter().copied());
         let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
-        SecretFingerprints { present, successors }
+        SecretFingerprints { present, successors, replaced: spec.succession.replaced.clone() }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
@@ -101,7 +103,7 @@ impl SecretFingerprints {
     /// Returns whether this route can sign for every secret that `other` can sign for.
     pub fn covers(&self, other: &SecretFingerprints) -> bool {
         let mut secrets = other.present.iter().chain(other.successors.iter().map(|(secret, _)| secret));
-        secrets.all(|secret| !self.signing_indexes_for(&[*secret]).is_empty())
+        secrets.all(|secret| other.replaced.contains(secret) || !self.signing_indexes_for(&[*secret]).is_empty())
     }
 
     /// Returns the other secrets that have the same last successor as one of `secrets`.
@@ -112,10 +114,11 @@ impl SecretFingerprints {
         unique(self.successors.iter().flat_map(|(secret, next)| [*secret, *next]).filter(is_related))
     }
 
-    /// Returns the indexes of the route's secrets that sign in place of `secrets`: the last successor of each, or the
+    /// Returns the indexes of the route's secrets that sign in place of `secrets`: the last named successor of each, or the
     /// secret itself if it has none.
     pub(super) fn signing_indexes_for(&self, secrets: &[u32]) -> Vec<usize> {
-        unique(secrets.iter().filter_map(|secret| self.index_of(self.subscriber_of(*secret)?)))
+        let signable = secrets.iter().filter(|secret| !self.replaced.contains(secret));
+        unique(signable.filter_map(|secret| self.index_of(self.subscriber_of(*secret)?)))
     }
 }
 
@@ -135,7 +138,11 @@ mod tests {
 
     #[test]
     fn last_successor_signs_and_secrets_in_its_chain_are_related() {
-        let route = SecretFingerprints { present: vec![10, 20, 30, 40], successors: vec![(20, 30), (30, 40), (5, 20)] };
+        let route = SecretFingerprints {
+            present: vec![10, 20, 30, 40],
+            successors: vec![(20, 30), (30, 40), (5, 20)],
+            replaced: Vec::new(),
+        };
         assert_eq!([5, 20, 40, 10].map(|secret| route.signing_indexes_for(&[secret])), [[3], [3], [3], [0]]);
         assert_eq!(route.signing_indexes_for(&[6, 20, 10, 30]), [3, 0]);
         assert_eq!(
