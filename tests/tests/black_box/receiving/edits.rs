@@ -153,7 +153,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t S,D", "/h/t N,D", "/h/t D; /t N", "/h/t E; /t N"], None),
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/h/t D; /h/d* N"], None),
         (&["/h/t* S,D", "/h/t* N,D", "/h/t* D; /t N"], None),
-        (&["/h/{n}* S", "/h/d* S", "/h/d* D"], Some(("/h/t", "D"))),
+        (&["/h/{n}* S", "/h/d* S", "/h/d* D"], None),
         (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D>E; /t S"], None),
         (&["/h/t S; /h/{n} D", "/h/{id} D"], None),
         (&["/h/t S,D", "/h/t N,D", "/h/t N,D; /t N", "/h/t D; /t N"], None),

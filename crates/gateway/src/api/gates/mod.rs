@@ -157,7 +157,7 @@ pub async fn put_gate(
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
-    let new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
+    let mut new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
     if !is_forced {
@@ -166,6 +166,8 @@ pub async fn put_gate(
             all.extend(stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?);
         }
         refuse([all, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
+    } else if let Some(before) = before {
+        stranded_events::unlink_replaced_secrets(&gateway, &new.name, (before, &mut new.spec), deadline).await?;
     }
     warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;

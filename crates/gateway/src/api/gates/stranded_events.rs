@@ -3,14 +3,17 @@
 //! The code that forwards events is asked about each one, with the gate before and after the edit. An event that can't
 //! be read counts as stranded, unless the edit leaves the route of its inbox unharmed.
 
+use std::collections::BTreeMap;
+
 use onceward_core::{
+    format::Capability,
     gates::{GateName, GateSpec, PathPattern, ReceiveSpec, RouteSpec},
     webhooks::{InboxView, ReceivedRequest},
 };
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
-use super::{inboxes::list_stored_inboxes, secret_masker, waiting_events};
+use super::{inboxes::list_stored_inboxes, receive::SecretContext, secret_masker, waiting_events};
 use crate::{
     Gateway,
     proxy::receiving::{SecretFingerprints, is_deliverable},
@@ -51,16 +54,61 @@ pub async fn of_edit(
     (before, after): (&GateSpec, &GateSpec),
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
+    let after = with_replaced_secrets(gateway, before, after);
+    Ok(hazards_by_inbox(gateway, name, (before, &after), deadline).await?.into_values().collect())
+}
+
+/// Makes each route whose events a forced write strands forget the secrets that it has replaced. Otherwise new events
+/// would queue behind the stranded ones, and the provider's resends of those would count as duplicates.
+pub(super) async fn unlink_replaced_secrets(
+    gateway: &Gateway,
+    name: &GateName,
+    (before, after): (&GateSpec, &mut GateSpec),
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let marked = with_replaced_secrets(gateway, before, after);
+    if marked.receiving_routes().all(|(_, spec)| spec.succession.replaced.is_empty()) {
+        return Ok(());
+    }
+    let stranded = hazards_by_inbox(gateway, name, (before, &marked), deadline).await?;
+    let routes = after.routes.iter_mut().filter_map(|route| route.receive.as_deref_mut());
+    for (spec, (_, marked)) in routes.zip(marked.receiving_routes()) {
+        if stranded.contains_key(spec.inbox.as_str()) {
+            spec.succession.retired.retain(|(secret, _)| !marked.succession.replaced.contains(secret));
+            spec.succession.replaced.clear();
+        }
+    }
+    Ok(())
+}
+
+/// Returns `after` with its replaced secrets marked, even if the cluster's format can't store that.
+fn with_replaced_secrets(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> GateSpec {
+    let (api, mut after) = (&gateway.api, after.clone());
+    if api.service.format().supports(Capability::SubscriberSecrets) {
+        let gates = api.service.local_gates();
+        let (masks, format) = (secret_masker(gates.as_deref()), Capability::ReplacedSecrets.format());
+        SecretContext { vault: &api.vault, stored: Some(before), masks, format }
+            .inherit_secret_history(&mut after.routes);
+    }
+    after
+}
+
+async fn hazards_by_inbox(
+    gateway: &Gateway,
+    name: &GateName,
+    (before, after): (&GateSpec, &GateSpec),
+    deadline: Instant,
+) -> Result<BTreeMap<String, String>, Problem> {
     let api = &gateway.api;
-    let Some(gates) = api.service.local_gates() else { return Ok(Vec::new()) };
+    let Some(gates) = api.service.local_gates() else { return Ok(BTreeMap::new()) };
     let secrets_of =
         |spec: &ReceiveSpec| SecretFingerprints::from_spec(spec, &api.vault, secret_masker(Some(&gates)).0?);
     // A harmless edit needs no data shard, and succeeds however many events wait.
     let harmed = harmed_inboxes(before, after, secrets_of);
+    let mut hazards = BTreeMap::new();
     if harmed.is_empty() {
-        return Ok(Vec::new());
+        return Ok(hazards);
     }
-    let mut hazards = Vec::new();
     for view in list_stored_inboxes(api, name.clone(), deadline).await?.iter().filter(|view| view.waiting > 0) {
         let inbox = view.inbox.gate_and_inbox_names().1;
         let waiting = waiting_events::read(api, view.endpoint, deadline).await?;
@@ -74,7 +122,7 @@ pub async fn of_edit(
             None if before.route_of_inbox(inbox).is_some() && !harmed.contains(&inbox) => continue,
             None => "that are too many or too old to check, and may lose their route or their secret".to_owned(),
         };
-        hazards.push(format!("events wait in the inbox {inbox} {fate}. {EDIT_REMEDY}"));
+        hazards.insert(inbox.to_owned(), format!("events wait in the inbox {inbox} {fate}. {EDIT_REMEDY}"));
     }
     Ok(hazards)
 }
