@@ -232,11 +232,12 @@ pub fn request(targets: &ReceiverUrls, call: &ClientCall) -> (&'static str, Stri
         ClientCall::Receive { .. } => unreachable!("an event is no call of the API"),
         ClientCall::CreateApp { app } => post("/api/v1/app?get_if_exists=true", json!({ "name": app, "uid": app })),
         ClientCall::PutEndpoint { app, endpoint, description, disabled } => {
-            let url = targets.url(app, endpoint);
+            let is_polled = endpoint.starts_with(polling::ENDPOINT);
+            let url = (!is_polled).then(|| targets.url(app, endpoint));
             let ordering = if endpoint.starts_with(ORDERED) { "fifo" } else { "best_effort" };
             let body = json!({
                 "url": url, "uid": endpoint, "description": description, "disabled": disabled, "ordering": ordering,
-                "polling": endpoint.starts_with(polling::ENDPOINT),
+                "polling": is_polled,
             });
             ("PUT", format!("/api/v1/app/{app}/endpoint/{endpoint}"), Some(body))
         }
