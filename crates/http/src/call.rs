@@ -2,6 +2,7 @@
 //! request with a [`Problem`] if it cannot read its part.
 
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     net::IpAddr,
     pin::pin,
@@ -29,7 +30,7 @@ use crate::{
     FrontendState, Operation,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
-    problem::{Code, Problem},
+    problem::{Code, Problem, RequestPart},
     snake_case::FieldRenamer,
 };
 
@@ -147,12 +148,22 @@ impl<S: Send + Sync> FromRequest<S> for BudgetedBody {
     async fn from_request(request: Request, _: &S) -> Result<BudgetedBody, Problem> {
         let context = request_context(request.extensions());
         if context.body_bytes_max() == 0 {
-            // The operation takes no body. Ignore whatever was sent, because SDKs differ in that.
+            require_no_fields(request.into_body(), &context.frontend).await?;
             return Ok(BudgetedBody { bytes: Bytes::new(), budget_permit: None });
         }
         require_json(request.headers())?;
         read_json(request, &context, <[u8]>::len).await
     }
+}
+
+/// Checks the body of an operation that takes none. SDKs send nothing, `null` or `{}`, with any content type.
+async fn require_no_fields(body: Body, frontend: &FrontendState) -> Result<(), Problem> {
+    const BYTES_MAX: usize = 4_096;
+    let body = read_body_bytes(body, BYTES_MAX, frontend).await?;
+    if body.trim_ascii().is_empty() || serde_json::from_slice::<Option<BTreeMap<String, ()>>>(&body).is_ok() {
+        return Ok(());
+    }
+    Err(Problem::invalid("this call takes no fields; send no body, or {}").with_request_part(RequestPart::Body))
 }
 
 /// Like [`BudgetedBody`], but if the content type is `application/octet-stream`, only the first line is JSON and the

@@ -54,13 +54,16 @@ pub struct AppBody {
     rate_limit: Field<u64>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     metadata: Field<MetadataIn>,
+    #[schema(ignore, value_type = String)]
+    id: Field<String>,
 }
 
-object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata }
-    read_only ["id", "createdAt", "updatedAt"]);
+object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata, id }
+    read_only ["createdAt", "updatedAt"]);
 
 /// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
 fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
+    fields::check_id(validator, body.id, &format!("{at}id"), "app_");
     let path = |name: &str| format!("{at}{name}");
     AppPatch {
         name: body_kind.parse_required(body.name, |field| {

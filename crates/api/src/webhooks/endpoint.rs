@@ -121,6 +121,8 @@ pub struct EndpointBody {
     /// Svix's deprecated label, which changes no delivery. It isn't stored.
     #[schema(value_type = u16, required = false, minimum = 1)]
     version: Field<u64>,
+    #[schema(ignore, value_type = String)]
+    id: Field<String>,
 }
 
 object!(EndpointBody {
@@ -145,7 +147,8 @@ object!(EndpointBody {
     oauth,
     second_signature: "secondSignature",
     version,
-} read_only ["id", "createdAt", "updatedAt", "warnings"]);
+    id,
+} read_only ["createdAt", "updatedAt", "warnings"]);
 
 /// A complete endpoint, as parsed from a request body. Its URL has not passed the URL guard yet, and may contain a
 /// password.
@@ -179,6 +182,7 @@ pub(super) fn parse_url(
 /// Parses the fields of an endpoint, except the URL and those that only POST accepts.
 fn parse_endpoint_fields(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind) -> EndpointPatch {
     let take = std::mem::take::<Field<String>>;
+    fields::check_id(validator, take(&mut body.id), "id", "ep_");
     let version = std::mem::take(&mut body.version);
     body_kind.parse_optional(version, |field| {
         validator.number(field, || "version".to_owned(), 1..=u64::from(u16::MAX), "a whole number from 1 to 65535")

@@ -90,6 +90,13 @@ pub fn parse_app_uid(validator: &mut Validator, field: Field<String>, path: &str
     parse_name_with(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
 }
 
+/// Validates the `id` of a body. A caller may send back one that it has read, but can't choose one.
+pub fn check_id(validator: &mut Validator, field: Field<String>, path: &str, prefix: &str) {
+    if validator.optional(field, || path.to_owned(), "a string").is_some_and(|id| !id.starts_with(prefix)) {
+        validator.reject(path, "can't be chosen; give your own name as uid");
+    }
+}
+
 /// Validates the uid of an endpoint.
 pub fn parse_endpoint_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     parse_name_with(validator, field, path, UID_ALLOWED, Name::parse_uid)

@@ -61,6 +61,9 @@ pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
     let body: HeadersBody = read_allowing_nulls(body, &mut validator)?;
     let headers = fields::parse_headers(&mut validator, body.headers, "headers");
+    if !parse_names(&mut validator, body.delete_headers, "deleteHeaders").is_empty() {
+        validator.reject("deleteHeaders", "is only for PATCH; a PUT removes the headers that it doesn't name");
+    }
     validator.finish(headers.map(|headers| headers.into_iter().map(|(name, value)| (name, Some(value))).collect()))
 }
 

@@ -51,6 +51,12 @@ async fn the_error_names_the_nearest_field_and_what_was_read_can_be_written_back
         ("POST", "/app/ann/msg", json!({ "eventType": "paid", "payload": {}, "data": {} }), "only one of them"),
         ("PATCH", "/event-type/paid", json!({ "name": "settled" }), "can't be changed"),
         ("PUT", &headers, json!({ "headers": {}, "sensitive": ["Cookie"] }), "give its value"),
+        ("PUT", &headers, json!({ "headers": { "x-b": "b" }, "deleteHeaders": ["x-b"] }), "only for PATCH"),
+        ("POST", "/app", json!({ "name": "Bo", "id": "cus_1" }), "as uid"),
+        ("POST", "/app/ann/endpoint", json!({ "url": "http://127.0.0.1:9/", "id": "main" }), "as uid"),
+        ("POST", "/app/ann/endpoint/e/wake", json!({ "eventTypes": ["paid"] }), "takes no fields"),
+        ("POST", "/app/ann/msg/m/endpoint/e/resend", json!({ "url": "http://127.0.0.1:9/" }), "takes no fields"),
+        ("POST", "/app/ann/msg/m/endpoint/e/skip", json!({ "all": true }), "takes no fields"),
     ] {
         let answer = api.webhooks(method, path, &body).await;
         assert!(answer.status == 422 && answer.body.contains(words), "{body}: {answer:?}");
@@ -63,6 +69,7 @@ async fn the_error_names_the_nearest_field_and_what_was_read_can_be_written_back
         (before["updatedAt"], after["updatedAt"]) = (Value::Null, Value::Null);
         assert_eq!(before, after);
     }
+    api.webhooks("POST", "/app/ann/endpoint/e/wake", &json!({ "since": null })).await.expect_status(202);
     let replaced = json!({ "headers": { "x-c": "c" }, "sensitive": ["Authorization"] });
     api.webhooks("PUT", &headers, &replaced).await.expect_status(204);
     assert_eq!(api.webhooks_get(&headers).await.json(), replaced);
