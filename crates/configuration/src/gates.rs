@@ -7,7 +7,7 @@ use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
 use onceward_core::system::Gate;
 use onceward_gateway::{
     Gateway,
-    api::gates::{self, GateAnswerBody, receive::SecretMasker},
+    api::gates::{self, GateAnswerBody, WrittenGate, receive::SecretMasker},
     proxy::receiving::decrypt_secret,
 };
 use onceward_http::{json::RawObject, problem::Problem};
@@ -56,9 +56,12 @@ pub async fn compare(
     for (name, entry) in listed.unwrap_or_default() {
         let (at, before) = (SECTION.entry_path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
-        let Some(gate) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
+        let Some(written) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
             continue;
         };
+        let hazards = gates::abandoned_ids::of_write(gateway, before.map(|it| &it.spec), &written, deadline()).await?;
+        report.record_hazards(&at, hazards);
+        let gate = written.gate;
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses_policy(name)) {
@@ -99,10 +102,15 @@ pub async fn compare(
     Ok(())
 }
 
-fn parse_entry(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
+fn parse_entry(
+    gateway: &Gateway,
+    name: &str,
+    stored: Option<&Gate>,
+    entry: &RawObject,
+) -> Result<WrittenGate, Problem> {
     let (name, json) =
         (gates::parse_gate_name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
-    Ok(Gate { spec: gates::parse_gate(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
+    gates::parse_gate(gateway, &name, stored.map(|gate| &gate.spec), json)
 }
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that

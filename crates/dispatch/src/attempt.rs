@@ -313,7 +313,7 @@ impl DispatchContext {
             }
             AttemptRequest::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
-                let event = InboxEvent { message: item.message, tries: delivery.tries, request, timestamp_s };
+                let event = InboxEvent { message: item.message, request, timestamp_s };
                 span.in_scope(self.forward_to_upstream(&inbox, event)).await
             }
         };

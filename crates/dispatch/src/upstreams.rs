@@ -47,8 +47,6 @@ pub struct InboxLimits {
 
 pub struct InboxEvent {
     pub message: MessageId,
-    /// The number of attempts that were recorded before this one.
-    pub tries: u16,
     pub request: ReceivedRequest,
     /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,

@@ -120,6 +120,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/{n} S", "/v/{n} S>N", "/w/{n} N"], Some(("/w/t", "N"))),
         (&["/h/t S; /b S", "/v S; /c S"], None),
         (&["/h/t S", "/v N"], None),
+        (&["/h/{n}* S", "/v* S"], None),
         (&["/h/{n} S", "/h/t S; /h/d S", "/v S; /h/d S"], None),
         (&["/h/{n} S", "/h/t S; /h/{n} S", "/h/t D,E; /h/{n} S"], None),
         (&["/h/t* S>N,D", "/v* N,D"], Some(("/v", "N"))),

@@ -1,6 +1,7 @@
 //! Tests of gates that receive webhooks: they verify them, store each once, and forward them to the app until it
 //! accepts them.
 
+mod abandoned_ids;
 mod crashes;
 mod edit_model;
 mod edits;
@@ -12,7 +13,7 @@ mod subscribers;
 mod waiting;
 mod writing;
 
-use std::{collections::BTreeSet, time::SystemTime};
+use std::{collections::BTreeSet, fs, time::SystemTime};
 
 use onceward_tests::{
     client::{ApiClient, ApiResponse, NoResponse, applied_indexes, indexes_when_idle},
@@ -56,20 +57,22 @@ async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResp
     known.unwrap()
 }
 
-/// Writes a gate, even if that leaves waiting events without a route. Returns whether that had to be forced.
+/// Writes a gate despite its hazards. Returns whether one of them was that waiting events lose their route or secret.
 async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) -> bool {
-    let mut is_forced = false;
+    let (mut is_forced, mut strands) = (false, false);
     until("all nodes have the gate", WAIT_MAX, async || {
         let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}?force={is_forced}"), gate).await;
         answer.is_ok_and(|answer| {
-            let strands = !is_forced && answer.status == 409 && answer.body.contains("events wait");
-            assert!(strands || !(400..500).contains(&answer.status), "{answer:?}");
-            is_forced |= strands;
+            let is_refused_for = |words| !is_forced && answer.status == 409 && answer.body.contains(words);
+            let is_hazard = is_refused_for("events wait") || is_refused_for("not recognize duplicates");
+            assert!(is_hazard || !(400..500).contains(&answer.status), "{answer:?}");
+            strands |= is_refused_for("events wait");
+            is_forced |= is_hazard;
             matches!(answer.status, 200 | 201)
         })
     })
     .await;
-    is_forced
+    strands
 }
 
 /// Writes the gate `api` with routes that are refused unless they are forced.
@@ -77,6 +80,18 @@ async fn force_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiRe
     let gate = json!({ "upstream": app.url(""), "routes": routes });
     assert!(put_routes(cluster, app, routes).await.expect_status(409).body.contains("events wait"));
     cluster.api(1).try_json("PUT", "/v1/gates/api?force=true", &gate).await.unwrap().expect_status(200)
+}
+
+/// Runs `apply --prune` on a file with one gate, and returns its status and output.
+fn apply(cluster: &Cluster, app: &Receiver, gate: &str, routes: &Value) -> (i32, String) {
+    let file = cluster.dir().join("gates.json");
+    fs::write(&file, json!({ "gates": { gate: { "upstream": app.url(""), "routes": routes } } }).to_string()).unwrap();
+    command(cluster, 1, &["apply", "-f", file.to_str().unwrap(), "--prune"])
+}
+
+async fn is_duplicate(cluster: &Cluster, path: &str, id: &str) -> bool {
+    let answer = send(&cluster.gates()[0], path, SECRET, event(id)).await.expect_status(200);
+    answer.header("onceward-duplicate") == Some("true")
 }
 
 async fn wait_until_no_event_waits(cluster: &Cluster) {
@@ -230,8 +245,7 @@ async fn events_of_a_deleted_route_fail_visibly_and_resume_when_a_route_has_thei
     put_routes(&cluster, &app, json!([route("/old", json!({}))])).await.expect_status(201);
     app.stop().await;
     send(gate, "/old", SECRET, event("evt_1")).await.expect_status(200);
-    let moved = force_routes(&cluster, &app, json!([{ "path": "/**", "exempt": true }])).await;
-    assert!(moved.body.contains("no route has the inbox old any more"), "{moved:?}");
+    force_routes(&cluster, &app, json!([{ "path": "/**", "exempt": true }])).await;
     app.listen().await;
     let left = inbox(&cluster.api(1), "old").await;
     assert_eq!((&left["path"], &left["waiting"]), (&Value::Null, &json!(1)));

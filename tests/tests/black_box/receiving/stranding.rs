@@ -1,7 +1,5 @@
 //! No edit strands an event for which the provider had its 200: the inbox follows its secret, or the edit is refused.
 
-use std::fs;
-
 use futures::{StreamExt, stream};
 
 use super::*;
@@ -9,24 +7,12 @@ use super::*;
 const NEW: &str = "whsec_the-successor";
 const LIVE: &str = "whsec_of-live-mode";
 
-/// Runs `apply --prune` on a file with one gate, and returns its status and output.
-fn apply(cluster: &Cluster, app: &Receiver, gate: &str, routes: &Value) -> (i32, String) {
-    let file = cluster.dir().join("gates.json");
-    fs::write(&file, json!({ "gates": { gate: { "upstream": app.url(""), "routes": routes } } }).to_string()).unwrap();
-    command(cluster, 1, &["apply", "-f", file.to_str().unwrap(), "--prune"])
-}
-
 fn rotating(old: &str, new: &str) -> Value {
     json!([route("/hooks", json!({ "secrets": [old, new], "successors": [{ "secret": old, "successor": new }] }))])
 }
 
 fn with(secrets: &[&str]) -> Value {
     json!([route("/hooks", json!({ "secrets": secrets }))])
-}
-
-async fn is_duplicate(cluster: &Cluster, path: &str, id: &str) -> bool {
-    let answer = send(&cluster.gates()[0], path, SECRET, event(id)).await.expect_status(200);
-    answer.header("onceward-duplicate") == Some("true")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -143,8 +143,7 @@ async fn after_a_route_split_an_event_is_signed_only_with_its_secret_or_a_succes
         ),
         route("/hooks/build", json!({})),
     ]);
-    let split = force_routes(&cluster, &app, routes).await;
-    assert!(split.body.contains("/hooks/test has left the inbox hooks-name"), "{split:?}");
+    force_routes(&cluster, &app, routes).await;
     let id = inbox(&api, "hooks-name").await["app_id"].take();
     for event in ["copied", "unrouted"] {
         wait_for_output(

@@ -16,6 +16,7 @@ use onceward_core::{
     },
     idempotency::{OnLeaseExpiry, bounds::TTL_MS_DEFAULT},
     limits::PolicyName,
+    system::Gate,
     webhooks::Name,
 };
 use onceward_http::{
@@ -28,6 +29,7 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::{
+    WrittenGate,
     identify::IdentifyBody,
     receive::{ReceiveBody, SecretContext},
 };
@@ -305,7 +307,7 @@ pub fn parse(
     secrets: SecretContext<'_>,
     name: &GateName,
     body: &[u8],
-) -> Result<GateSpec, Problem> {
+) -> Result<WrittenGate, Problem> {
     let mut parser = GateParser { validator: Validator::default(), secrets, paths_without_inbox: Vec::new() };
     let body: GateBody = read_object(body, &mut parser.validator)?;
     if let Some(other) = parser.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
@@ -366,7 +368,10 @@ pub fn parse(
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
     let mut spec = parser.validator.finish(spec)?;
     match [spec.check(), spec.take_anonymous_statements()].concat() {
-        errors if errors.is_empty() => Ok(spec),
+        errors if errors.is_empty() => Ok(WrittenGate {
+            gate: Gate { name: name.clone(), spec, revision: 0 },
+            paths_without_inbox: parser.paths_without_inbox,
+        }),
         errors => Err(Problem::invalid_fields(errors)),
     }
 }

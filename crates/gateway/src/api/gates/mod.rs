@@ -1,5 +1,6 @@
 //! `/v1/gates`: creates, reads and deletes gates, the reverse proxies in front of users' APIs.
 
+pub mod abandoned_ids;
 pub mod account;
 pub mod auth;
 pub mod body;
@@ -28,7 +29,7 @@ use body::GateBody;
 use onceward_api::hazards::{Force, refuse};
 use onceward_core::{
     format::Capability,
-    gates::{GateName, GateSpec, RouteSpec},
+    gates::{GateName, GateSpec, PathPattern, RouteSpec},
     limits::FieldError,
     system::Gate,
 };
@@ -62,6 +63,13 @@ pub struct GateDeletionBody {
     pending_nodes: Vec<u16>,
 }
 
+/// A gate as a write would store it.
+pub struct WrittenGate {
+    pub gate: Gate,
+    /// The paths of the receiving routes that name no inbox.
+    paths_without_inbox: Vec<PathPattern>,
+}
+
 pub fn parse_gate_name(text: &str) -> Result<GateName, Problem> {
     GateName::parse(text).map_err(|error| {
         Problem::invalid_fields(vec![FieldError { field: "gate".to_owned(), message: error.to_string() }])
@@ -82,10 +90,11 @@ pub fn parse_gate(
     name: &GateName,
     stored: Option<&GateSpec>,
     json: &[u8],
-) -> Result<GateSpec, Problem> {
+) -> Result<WrittenGate, Problem> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
     let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: secret_masker(here.as_deref()), format };
-    let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
+    let written = body::parse(&gateway.upstreams, secrets, name, json)?;
+    let spec = &written.gate.spec;
     // Nodes of an earlier release would require a key of every method. Stored gates may have such a route, so this is
     // not part of the format that the gate's command requires.
     let requires_keys =
@@ -97,11 +106,11 @@ pub fn parse_gate(
         .then(|| ("required on a route without methods", Capability::StatedCallers.format()));
     match spec.required_format().into_iter().chain(of_methods).find(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
-        None => Ok(spec),
+        None => Ok(written),
     }
 }
 
-/// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
+/// Returns warnings about the secrets that an edit of a gate adds or removes.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
     let secrets = SecretContext {
@@ -110,7 +119,7 @@ pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> 
         masks: secret_masker(here.as_deref()),
         format,
     };
-    [receive::orphaned_inbox_warnings(before, after), edit::unlinked_secret_warnings(secrets, before, after)].concat()
+    edit::unlinked_secret_warnings(secrets, before, after)
 }
 
 /// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
@@ -157,20 +166,22 @@ pub async fn put_gate(
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
-    let mut new = Gate { spec: parse_gate(&gateway, &name, before, &body)?, name, revision: 0 };
+    let mut written = parse_gate(&gateway, &name, before, &body)?;
     let all_policies = gateway.api.service.list_policies(deadline).await?;
-    let mut warnings = policies::validate_limits(&new.spec, &all_policies)?;
+    let mut warnings = policies::validate_limits(&written.gate.spec, &all_policies)?;
     if !is_forced {
-        let mut all = hazards::of_gate_write(&gateway, before, &new);
+        let new = &written.gate;
+        let mut all = hazards::of_gate_write(&gateway, before, new);
+        all.extend(abandoned_ids::of_write(&gateway, before, &written, deadline).await?);
         if let Some(before) = before {
             all.extend(stranded_events::of_edit(&gateway, &new.name, (before, &new.spec), deadline).await?);
         }
-        refuse([all, policies::newly_idle_overrides(&gateway, &new, &all_policies)].concat())?;
+        refuse([all, policies::newly_idle_overrides(&gateway, new, &all_policies)].concat())?;
     } else if let Some(before) = before {
-        stranded_events::unlink_replaced_secrets(&gateway, &new.name, (before, &mut new.spec), deadline).await?;
+        stranded_events::unlink_replaced_secrets(&gateway, &name, (before, &mut written.gate.spec), deadline).await?;
     }
-    warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
-    let Gate { name, spec, .. } = new;
+    warnings.extend(policies::unmatchable_key_warnings(&gateway, &written.gate, &all_policies));
+    let spec = written.gate.spec;
     warnings.extend(hazards::of_spec(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
     warnings.extend(missing_listener_warning(&gateway, &spec).await);

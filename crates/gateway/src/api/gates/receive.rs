@@ -5,7 +5,7 @@
 use onceward_core::{
     format::Format,
     gates::{
-        GateSpec, HashSecret, KeyTemplate, PathPattern, ReceiveSpec, RouteSpec, SecretSuccession, SignedBy,
+        GateSpec, HashSecret, KeyTemplate, PathPattern, ReceiveSpec, SecretSuccession, SignedBy,
         bounds::{CONCURRENCY_MAX, SECRETS_MAX},
     },
     webhooks::{InboxName, SealedSecret, SecretPurpose},
@@ -162,31 +162,6 @@ impl ReceiveOut {
             ordering_key: spec.ordering_key.map(String::from),
         }
     }
-}
-
-/// Returns warnings about inboxes that an edit leaves without a route, or from which it splits off some paths.
-pub(super) fn orphaned_inbox_warnings(before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let left = before
-        .receiving_routes()
-        .map(|(_, spec)| &spec.inbox)
-        .filter(|name| after.route_of_inbox(name.as_str()).is_none());
-    let warning = |name| {
-        format!(
-            "no route has the inbox {name} any more, so duplicates of its events are not recognized, and those that \
-             wait fail unless a route has their path and secret; receive.inbox gives it to a route"
-        )
-    };
-    let is_new =
-        |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving_routes().all(|(known, _)| known.path != route.path);
-    let split_off = after.receiving_routes().filter(is_new).filter_map(|(route, spec)| {
-        let (_, previous) =
-            before.receiving_routes().find(|(previous, _)| route.path.is_strict_subset_of(&previous.path))?;
-        let (path, name) = (&route.path, &previous.inbox);
-        (*name != spec.inbox && after.route_of_inbox(name.as_str()).is_some()).then(|| {
-            format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
-        })
-    });
-    left.map(warning).chain(split_off).collect()
 }
 
 /// Returns whether the gate uses this secret as a plain token, which it already sends to its upstream.

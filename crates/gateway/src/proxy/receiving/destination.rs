@@ -22,8 +22,6 @@ pub(super) struct EventDestination<'g> {
     pub target: String,
     /// A fallback path and query, to try if the upstream doesn't know the path of `target`.
     pub fallback_target: Option<String>,
-    /// Whether a route receives webhooks at `target`. If none does, the upstream may have no handler there.
-    is_routed: bool,
 }
 
 /// Returns whether a gate has a route and a secret for this event of an inbox.
@@ -33,7 +31,7 @@ pub fn is_deliverable(
     api: &App,
     gates: &GateTable,
 ) -> bool {
-    EventDestination::resolve(request, (gate, inbox), api, gates).is_ok_and(|destination| destination.is_routed)
+    EventDestination::resolve(request, (gate, inbox), api, gates).is_ok()
 }
 
 impl<'g> EventDestination<'g> {
@@ -66,7 +64,7 @@ impl<'g> EventDestination<'g> {
             Some((route, route.receive.as_deref()?))
         };
         let at_path = receiving_at(path);
-        let (heir, spec) = at_path
+        let (heir, _) = at_path
             .filter(is_heir)
             .or(of_inbox)
             .ok_or_else(|| format!("no route of the gate has the inbox {inbox}, or the event's path and its secret"))?;
@@ -74,8 +72,7 @@ impl<'g> EventDestination<'g> {
         let before_edit = then.filter(|then| then.path != heir.path);
 
         // Only the route that has the target may sign for it.
-        let at_target = receiving_at(respelled.as_deref().unwrap_or(path));
-        let (route, spec) = at_target.unwrap_or((heir, spec));
+        let (route, spec) = receiving_at(respelled.as_deref().unwrap_or(path)).ok_or(NO_SECRET)?;
         let signer = RouteSigner::from_spec(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
@@ -92,6 +89,6 @@ impl<'g> EventDestination<'g> {
             Some(respelled) if before_edit.is_some() => (respelled, None),
             respelled => (request.target.clone(), respelled),
         };
-        Ok(EventDestination { route, spec, signer, secrets, target, fallback_target, is_routed: at_target.is_some() })
+        Ok(EventDestination { route, spec, signer, secrets, target, fallback_target })
     }
 }

@@ -60,11 +60,7 @@ impl UnrecordedEdit<'_> {
             }
             // Format 4 stored neither the route nor the secret. If the inbox is named after the event's path, the
             // route had no wildcard.
-            None => {
-                self.at_path.is_some()
-                    || self.at_target.is_none()
-                    || default_inbox_name(request.path_and_query().0) == inbox
-            }
+            None => self.at_path.is_some() || default_inbox_name(request.path_and_query().0) == inbox,
         };
         secrets.signing_indexes_for(if is_rotation { &secrets.present } else { &[] })
     }
