@@ -55,6 +55,7 @@ mod neighbours;
 mod old_copies;
 mod openapi;
 mod outages;
+mod pages;
 mod payments;
 mod placement;
 mod plans;

@@ -1,0 +1,1 @@
+//! The audit log tells what happened, and finds it again.

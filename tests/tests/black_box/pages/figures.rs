@@ -1,0 +1,1 @@
+//! Each figure is what its label says.

@@ -1,0 +1,6 @@
+//! Tests that the console and the portal say only what is so.
+
+mod audit;
+mod deliveries;
+mod figures;
+mod policies;

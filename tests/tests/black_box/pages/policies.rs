@@ -1,0 +1,1 @@
+//! A policy's form acts once, and asks before an edit takes something away.
