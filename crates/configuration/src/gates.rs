@@ -33,7 +33,7 @@ pub async fn compare(
     policies: &PoliciesBeforeAndAfter,
     deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
-    let (mut steps, mut after) = (Vec::<GateChange>::new(), Vec::new());
+    let (mut steps, mut after, mut deleted) = (Vec::<GateChange>::new(), Vec::new(), Vec::new());
     for gate in
         stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
     {
@@ -43,6 +43,7 @@ pub async fn compare(
                 let hazards = gates::stranded_events::of_deletion(gateway, &gate.name, &gate.spec, deadline()).await?;
                 let loses = hazards.first().map(|_| "the received events that still wait for the upstream".to_owned());
                 report.record_hazards(&SECTION.entry_path(gate.name.as_str()), hazards);
+                deleted.push(gate);
                 steps.push((Change { loses, ..deletion }, Vec::new()));
                 continue;
             }
@@ -62,6 +63,9 @@ pub async fn compare(
         let hazards = gates::abandoned_ids::of_write(gateway, before.map(|it| &it.spec), &written, deadline()).await?;
         report.record_hazards(&at, hazards);
         let gate = written.gate;
+        for old in deleted.iter().filter(|_| before.is_none()) {
+            report.record_hazards(&at, gates::abandoned_ids::of_renaming(gateway, (old, &gate), deadline()).await?);
+        }
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses_policy(name)) {

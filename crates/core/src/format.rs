@@ -169,6 +169,8 @@ pub enum Capability {
     ReplacedSecrets,
     /// Endpoints and filters can name a group of event types, like `user.*`.
     EventTypeGroups,
+    /// Several routes of a gate can have one inbox.
+    SharedInboxes,
 }
 
 impl Capability {
@@ -243,7 +245,8 @@ impl Capability {
             | Capability::Postponements
             | Capability::SealedPaths
             | Capability::ReplacedSecrets
-            | Capability::EventTypeGroups => Format::NINE,
+            | Capability::EventTypeGroups
+            | Capability::SharedInboxes => Format::NINE,
         }
     }
 }

@@ -53,13 +53,16 @@ async fn a_new_route_must_name_its_inbox_only_if_another_may_have_its_ids() {
     assert!(!is_duplicate(&cluster, "/h/t", "1").await);
     wait_until_no_event_waits(&cluster).await;
     let other = route("/other", json!({ "secrets": [OTHER] }));
+    let split = [named("/h/t", "h-name"), named("/h/u", "h-u")];
     for (routes, status) in [
         (json!([wide, other]), 200),
         (json!([plain("/h/t"), wide]), 409),
         (json!([plain("/h/t"), plain("/h/u")]), 409),
-        (json!([named("/h/t", "h-name"), named("/h/u", "h-u")]), 200),
+        (json!([named("/h/{name}", "renamed")]), 409),
+        (json!(split), 200),
+        (json!([named("/h/{name}", "h-u")]), 409),
         (json!([other, plain("/h/u")]), 409),
-        (json!([plain("/h/u")]), 200),
+        (json!([route("/github", json!({ "provider": "github" })), plain("/h/u")]), 200),
     ] {
         let answer = put_routes(&cluster, &app, routes.clone()).await;
         assert!(answer.status == status, "{routes}: {answer:?}");
@@ -68,4 +71,33 @@ async fn a_new_route_must_name_its_inbox_only_if_another_may_have_its_ids() {
     let discard = format!("/api/v1/app/{}", id.as_str().unwrap());
     cluster.api(1).send("DELETE", &discard, &[], Vec::new()).await.unwrap().expect_status(204);
     put_routes(&cluster, &app, json!([other, plain("/h/u")])).await.expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_paths_share_an_inbox_while_the_provider_changes_its_url() {
+    let (mut cluster, app) = (builder().start().await, Receiver::start().await);
+    let (old, new) = (route("/old", json!({})), route("/new", json!({})));
+    put_routes(&cluster, &app, json!([old])).await.expect_status(201);
+    assert!(!is_duplicate(&cluster, "/old", "before").await);
+    let (status, said) = apply(&cluster, &app, "api", &json!([old, new]));
+    assert!(status == 3 && said.contains(r#"set its receive.inbox to "old""#), "{said}");
+    for _ in 0..2 {
+        let (status, said) = apply(&cluster, &app, "api", &json!([route("/new", json!({ "inbox": "old" })), old]));
+        assert_eq!(status, 0, "{said}");
+    }
+    app.behave("/old", Behaviour::Answer(404));
+    assert!(is_duplicate(&cluster, "/new", "before").await);
+    assert!(!is_duplicate(&cluster, "/old", "waiting").await && !is_duplicate(&cluster, "/new", "during").await);
+    put_routes(&cluster, &app, json!([new])).await.expect_status(200);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    for id in ["before", "waiting", "during"] {
+        assert!(is_duplicate(&cluster, "/new", id).await, "{id}");
+    }
+    wait_until_no_event_waits(&cluster).await;
+    assert!(app.deliveries("/new").iter().any(|got| id_of(got) == "waiting"));
+
+    let (status, said) = apply(&cluster, &app, "renamed", &json!([new]));
+    assert!(status == 3 && said.contains("Keep that name"), "{said}");
 }

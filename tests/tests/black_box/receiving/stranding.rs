@@ -32,7 +32,7 @@ async fn a_route_takes_its_waiting_events_and_their_ids_to_a_new_path() {
     assert!(signed_at(&app.wait("/new", 1, WAIT_MAX).await[0], SECRET).is_some());
     assert!(is_duplicate(&cluster, "/new", "1").await);
 
-    let both = json!([route("/old", json!({})), route("/new", json!({}))]);
+    let both = json!([route("/old", json!({ "secrets": [LIVE] })), route("/new", json!({}))]);
     for _ in 0..2 {
         let stored = put_routes(&cluster, &app, both.clone()).await.json();
         assert_eq!([0, 1].map(|at| &stored["routes"][at]["receive"]["inbox"]), ["old-2", "old"], "{stored}");

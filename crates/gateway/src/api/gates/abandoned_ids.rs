@@ -1,57 +1,96 @@
-//! Finds the routes that would start an empty inbox while the ids of their earlier events may lie in another one. A
-//! provider's retry of such an event would reach the upstream a second time.
-//!
-//! Only the writer knows whether the route continues that inbox, and says so by naming one.
+//! Finds the writes after which a provider's retry would go to another inbox than the one with its event's id, and so
+//! reach the upstream a second time.
 
 use onceward_api::webhooks::request::run_query;
 use onceward_core::{
-    gates::{GateSpec, RouteSpec},
+    gates::{GateSpec, ReceiveSpec, RouteSpec},
+    system::Gate,
     webhooks::{AppRef, InboxView, ListPage, MessageFilter, MessageView, PageRequest, WebhookQuery},
 };
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
 use super::{WrittenGate, inboxes::list_stored_inboxes};
-use crate::Gateway;
+use crate::{Gateway, proxy::receiving::decrypt_secret};
 
-/// Returns a hazard for each new route that names no inbox, if an inbox with events has no route, or has had some of
-/// the new route's requests.
+/// Returns a hazard for each route that may get the retries of the events in another inbox.
+///
+/// A new route may continue any inbox that has no route, or one whose route has its secret. Only the writer knows, and
+/// says so by naming an inbox. A route that takes over the path and the secret of a removed one certainly does.
 pub async fn of_write(
     gateway: &Gateway,
     before: Option<&GateSpec>,
     WrittenGate { gate, paths_without_inbox }: &WrittenGate,
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
-    let stored_route = |inbox: &str| Some(before?.route_of_inbox(inbox)?.0);
-    let new_routes = Vec::from_iter(gate.spec.receiving_routes().filter(|(route, spec)| {
-        paths_without_inbox.contains(&route.path) && stored_route(spec.inbox.as_str()).is_none()
-    }));
+    let stored = Vec::from_iter(before.into_iter().flat_map(GateSpec::receiving_routes));
+    let is_undecided = |route: &RouteSpec, spec: &ReceiveSpec| {
+        paths_without_inbox.contains(&route.path) && stored.iter().all(|(_, it)| it.inbox != spec.inbox)
+    };
+    let hazard = |(route, spec): (&RouteSpec, &ReceiveSpec), inbox: &str| {
+        let (path, own, is_kept) = (&route.path, &spec.inbox, gate.spec.route_of_inbox(inbox).is_some());
+        let of_inbox = || stored.iter().filter(|(_, it)| it.inbox.as_str() == inbox);
+        let mut of_secret = of_inbox().filter(|(_, it)| shares_secret(gateway, it, spec)).peekable();
+        let is_unrelated = of_inbox().any(|(_, it)| it.signed_by != spec.signed_by);
+        let remedy = if is_undecided(route, spec) && !is_unrelated && (!is_kept || of_secret.peek().is_some()) {
+            format!(
+                "If it continues that subscription, set its receive.inbox to \"{inbox}\". Otherwise set it to \"{own}\""
+            )
+        } else if !is_kept && of_secret.any(|(it, _)| path.covers(&it.path)) {
+            "Keep a route with that inbox until the provider has stopped retrying them".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("the route {path} would not recognize duplicates of the events in the inbox {inbox}. {remedy}"))
+    };
     let mut hazards = Vec::new();
-    if new_routes.is_empty() {
+    // Most writes need no data shard.
+    if !gate.spec.receiving_routes().any(|(route, spec)| is_undecided(route, spec))
+        && stored.iter().all(|(_, it)| gate.spec.route_of_inbox(it.inbox.as_str()).is_some())
+    {
         return Ok(hazards);
     }
     for view in list_stored_inboxes(&gateway.api, gate.name.clone(), deadline).await? {
         let inbox = view.inbox.gate_and_inbox_names().1;
-        let has_route = gate.spec.route_of_inbox(inbox).is_some();
-        let may_have_ids = |route: &RouteSpec| {
-            !has_route || stored_route(inbox).is_some_and(|stored| route.path.is_strict_subset_of(&stored.path))
-        };
-        if !new_routes.iter().any(|(route, _)| may_have_ids(route)) || !has_events(gateway, &view, deadline).await? {
-            continue;
+        let others = gate.spec.receiving_routes().filter(|(_, spec)| spec.inbox.as_str() != inbox);
+        let found = Vec::from_iter(others.filter_map(|route| hazard(route, inbox)));
+        if !found.is_empty() && has_events(gateway, &view, deadline).await? {
+            hazards.extend(found);
         }
-        hazards.extend(new_routes.iter().filter(|(route, _)| may_have_ids(route)).map(|(route, spec)| {
-            let (path, own) = (&route.path, &spec.inbox);
-            let to_keep = match has_route {
-                true => "leave its requests to the route that has them".to_owned(),
-                false => format!("set its receive.inbox to \"{inbox}\""),
-            };
-            format!(
-                "the route {path} would not recognize duplicates of the events in the inbox {inbox}. If some of them \
-                 are its own, {to_keep}. Otherwise set its receive.inbox to \"{own}\""
-            )
-        }));
     }
     Ok(hazards)
+}
+
+/// Returns a hazard for each inbox of a deleted gate whose secret goes to a created one, as when a gate is renamed.
+pub async fn of_renaming(
+    gateway: &Gateway,
+    (deleted, created): (&Gate, &Gate),
+    deadline: Instant,
+) -> Result<Vec<String>, Problem> {
+    let has_moved =
+        |old: &ReceiveSpec| created.spec.receiving_routes().any(|(_, new)| shares_secret(gateway, old, new));
+    let moved = Vec::from_iter(deleted.spec.receiving_routes().map(|(_, spec)| spec).filter(|spec| has_moved(spec)));
+    let mut hazards = Vec::new();
+    if moved.is_empty() {
+        return Ok(hazards);
+    }
+    for view in list_stored_inboxes(&gateway.api, deleted.name.clone(), deadline).await? {
+        let inbox = view.inbox.gate_and_inbox_names().1;
+        if moved.iter().any(|spec| spec.inbox.as_str() == inbox) && has_events(gateway, &view, deadline).await? {
+            hazards.push(format!(
+                "it would not recognize duplicates of the events in the inbox {}, because an inbox stays with the name \
+                 of its gate. Keep that name",
+                view.inbox
+            ));
+        }
+    }
+    Ok(hazards)
+}
+
+fn shares_secret(gateway: &Gateway, one: &ReceiveSpec, other: &ReceiveSpec) -> bool {
+    let [one_secrets, other_secrets] = [one, other]
+        .map(|spec| Vec::from_iter(spec.secrets.iter().flat_map(|secret| decrypt_secret(&gateway.api.vault, secret))));
+    one.signed_by == other.signed_by && one_secrets.iter().any(|secret| other_secrets.contains(secret))
 }
 
 /// Returns whether an inbox has an event that hasn't expired. An id expires with its event.

@@ -19,7 +19,7 @@ use crate::{
     proxy::receiving::{SecretFingerprints, is_deliverable},
 };
 
-const EDIT_REMEDY: &str = "Wait for their delivery, or keep their route and their secret. To rotate a secret at any \
+const EDIT_REMEDY: &str = "Wait for their delivery, or keep their secret and a route with their inbox. To rotate a secret at any \
                            time, list the old and the new one, name them in successors, and remove the old one in a \
                            second write. The successor then signs the old secret's events, so never name a live \
                            secret for a test secret. If you force the write, only the events that lose their route or \
@@ -140,12 +140,11 @@ fn harmed_inboxes<'g>(
         Vec::from_iter(rivals.map(|other| (other.path.clone(), other.methods.clone(), other.exempt)))
     };
     let is_unharmed = |route: &RouteSpec, spec: &ReceiveSpec| {
-        let Some((kept, kept_spec)) = after.route_of_inbox(spec.inbox.as_str()) else { return false };
+        let kept = after.receiving_routes().find(|(it, its)| (&it.path, &its.inbox) == (&route.path, &spec.inbox));
+        let Some((kept, kept_spec)) = kept else { return false };
         let keeps_secrets =
             secrets_of(spec).is_none_or(|old| secrets_of(kept_spec).is_some_and(|new| new.covers(&old)));
-        (before.paths, &route.path) == (after.paths, &kept.path)
-            && rivals(before, route) == rivals(after, kept)
-            && keeps_secrets
+        before.paths == after.paths && rivals(before, route) == rivals(after, kept) && keeps_secrets
     };
     let harmed = before.receiving_routes().filter(|(route, spec)| !is_unharmed(route, spec));
     harmed.map(|(_, spec)| spec.inbox.as_str()).collect()
