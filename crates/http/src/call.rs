@@ -148,7 +148,6 @@ impl<S: Send + Sync> FromRequest<S> for BudgetedBody {
     async fn from_request(request: Request, _: &S) -> Result<BudgetedBody, Problem> {
         let context = request_context(request.extensions());
         if context.body_bytes_max() == 0 {
-            require_no_fields(request.into_body(), &context.frontend).await?;
             return Ok(BudgetedBody { bytes: Bytes::new(), budget_permit: None });
         }
         require_json(request.headers())?;
@@ -157,7 +156,7 @@ impl<S: Send + Sync> FromRequest<S> for BudgetedBody {
 }
 
 /// Checks the body of an operation that takes none. SDKs send nothing, `null` or `{}`, with any content type.
-async fn require_no_fields(body: Body, frontend: &FrontendState) -> Result<(), Problem> {
+pub(crate) async fn require_no_fields(body: Body, frontend: &FrontendState) -> Result<(), Problem> {
     const BYTES_MAX: usize = 4_096;
     let body = read_body_bytes(body, BYTES_MAX, frontend).await?;
     if body.trim_ascii().is_empty() || serde_json::from_slice::<Option<BTreeMap<String, ()>>>(&body).is_ok() {

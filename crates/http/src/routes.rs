@@ -8,6 +8,7 @@ use std::{future::ready, sync::Arc};
 
 use axum::{
     Router,
+    body::{Body, HttpBody},
     extract::Request,
     handler::Handler,
     http::{HeaderValue, Method, Uri, header},
@@ -21,7 +22,7 @@ use utoipa::{Modify, openapi::OpenApi};
 use crate::{
     audit::{self, AuditMode},
     auth::{self, AccessRequirement, Caller},
-    call::{Deadline, RequestContext, request_context},
+    call::{Deadline, RequestContext, request_context, require_no_fields},
     frontend::OperationSummary,
     problem::{Code, Problem},
     snake_case, svix,
@@ -53,7 +54,7 @@ pub struct Operation {
     pub path: &'static str,
     pub access: AccessRequirement,
     pub audited: AuditMode,
-    /// The maximum body size. `http.max_body_bytes` may be lower. If this is 0, any body is ignored.
+    /// The maximum body size. `http.max_body_bytes` may be lower. If this is 0, it takes no body.
     pub body_bytes_max: usize,
 }
 
@@ -258,6 +259,17 @@ impl Route {
         match caller.and_then(|caller| caller.check_access(self.operation.access).map(|()| caller)) {
             Ok(caller) => context.caller.set(caller).expect("a request is routed once"),
             Err(problem) => return Box::pin(ready(problem.into_response())),
+        }
+        let Operation { body_bytes_max, path, .. } = self.operation;
+        if body_bytes_max == 0 && !request.body().is_end_stream() && svix::is_webhooks_path(path) {
+            let (handler, frontend, (head, body)) =
+                (self.handler.clone(), context.frontend.clone(), request.into_parts());
+            return Box::pin(async move {
+                match require_no_fields(body, &frontend).await {
+                    Ok(()) => handler(Request::from_parts(head, Body::empty())).await,
+                    Err(problem) => problem.into_response(),
+                }
+            });
         }
         (self.handler)(request)
     }

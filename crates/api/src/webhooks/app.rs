@@ -63,7 +63,6 @@ object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLim
 
 /// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
 fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
-    fields::check_id(validator, body.id, &format!("{at}id"), "app_");
     let path = |name: &str| format!("{at}{name}");
     AppPatch {
         name: body_kind.parse_required(body.name, |field| {
@@ -76,20 +75,22 @@ fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKin
     }
 }
 
-async fn check_overruled_rate(
+/// Checks the fields that may only have the values of the stored application.
+async fn check_unchanged_fields(
     app: &App,
     named: &AppRef,
     body: &[u8],
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
-    if fields::overruled_rate(body).is_none() {
+    if fields::overruled_rate(body).is_none() && !fields::has_id(body) {
         return Ok(());
     }
     let stored = match app.service.webhook_query(WebhookQuery::App { app: named.clone() }, deadline).await? {
-        WebhookAnswer::App(stored) => stored.spec.rate_limit,
+        WebhookAnswer::App(stored) => Some(stored),
         _ => None,
     };
-    fields::check_overruled_rate(body, stored)
+    fields::check_id(body, stored.as_ref().map(|it| it.id))?;
+    fields::check_overruled_rate(body, stored.and_then(|it| it.spec.rate_limit))
 }
 
 /// Parses the `application` field of a request, which describes an application to create if it doesn't exist.
@@ -104,6 +105,9 @@ pub(crate) fn parse_inline_app(
     };
     let at = format!("{at}application.");
     let object = validator.object_allowing_nulls(object, &at);
+    if !matches!(object.id, Field::Absent | Field::Null) {
+        validator.reject(format!("{at}id"), fields::ID_NOT_CHOSEN);
+    }
     let (uid, spec) = parse_complete_app(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
@@ -257,6 +261,7 @@ pub async fn create_app(
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
     fields::check_overruled_rate(&call.body, None)?;
+    fields::check_id(&call.body, None::<AppId>)?;
     let get_if_exists = parameters.parse_bool("get_if_exists", false);
     let get_if_exists = parameters.finish_ignoring_unknown(get_if_exists)?;
     let request = call.request_key(uid.as_ref().map_or("", Name::as_str));
@@ -304,7 +309,7 @@ pub async fn put_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (uid, spec) = parse(&call.body)?;
-    check_overruled_rate(&app, &named, &call.body, deadline).await?;
+    check_unchanged_fields(&app, &named, &call.body, deadline).await?;
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
@@ -335,7 +340,7 @@ pub async fn patch_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
-    check_overruled_rate(&app, &named, &call.body, deadline).await?;
+    check_unchanged_fields(&app, &named, &call.body, deadline).await?;
     Ok(upsert_response(
         submit_action(&app, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
     ))

@@ -341,7 +341,6 @@ pub async fn skip(
     PathParam(message): PathParam<MessageRef>,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    _: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     submit_action::<()>(&app, WebhookAction::Skip(SkipDelivery { app: owner, message, endpoint }), None, deadline)
         .await?;

@@ -121,8 +121,6 @@ pub struct EndpointBody {
     /// Svix's deprecated label, which changes no delivery. It isn't stored.
     #[schema(value_type = u16, required = false, minimum = 1)]
     version: Field<u64>,
-    #[schema(ignore, value_type = String)]
-    id: Field<String>,
 }
 
 object!(EndpointBody {
@@ -147,8 +145,7 @@ object!(EndpointBody {
     oauth,
     second_signature: "secondSignature",
     version,
-    id,
-} read_only ["createdAt", "updatedAt", "warnings"]);
+} read_only ["id", "createdAt", "updatedAt", "warnings"]);
 
 /// A complete endpoint, as parsed from a request body. Its URL has not passed the URL guard yet, and may contain a
 /// password.
@@ -182,7 +179,6 @@ pub(super) fn parse_url(
 /// Parses the fields of an endpoint, except the URL and those that only POST accepts.
 fn parse_endpoint_fields(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind) -> EndpointPatch {
     let take = std::mem::take::<Field<String>>;
-    fields::check_id(validator, take(&mut body.id), "id", "ep_");
     let version = std::mem::take(&mut body.version);
     body_kind.parse_optional(version, |field| {
         validator.number(field, || "version".to_owned(), 1..=u64::from(u16::MAX), "a whole number from 1 to 65535")
@@ -547,6 +543,7 @@ pub async fn create_endpoint(
     check_permissions(&caller, &call.body)?;
     let parsed = parse(&call.body)?;
     fields::check_overruled_rate(&call.body, None)?;
+    fields::check_id(&call.body, None::<EndpointId>)?;
     let request = call.request_key(owner.idempotency_scope());
     let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
     let warnings = warnings_for_spec(&app, &owner.0, &result.0.spec, deadline).await;
@@ -656,6 +653,12 @@ pub async fn put_endpoint(
     let before = stored.as_ref().map(|stored| &stored.spec);
     let mut parsed = parse_with_existing(&call.body, before.filter(|_| call.is_from_svix_sdk))?;
     fields::check_overruled_rate(&call.body, before.and_then(|before| before.rate_limit))?;
+    fields::check_id(&call.body, stored.as_ref().map(|stored| stored.id))?;
+    if let (None, EndpointRef::Uid(named), Some(uid)) = (&stored, &endpoint, &parsed.uid)
+        && uid != named
+    {
+        return Err(invalid_field_problem(RequestPart::Body, "uid", "must be the uid in the path, or left out"));
+    }
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
@@ -714,6 +717,7 @@ pub async fn patch_endpoint(
     let changes = parse_patch(&call.body)?;
     if let Some(stored) = find(&app, &owner.0, &endpoint, deadline).await? {
         fields::check_overruled_rate(&call.body, stored.spec.rate_limit)?;
+        fields::check_id(&call.body, Some(stored.id))?;
         effect::check_creation_fields(&app, &owner.0, &call.body, &stored, deadline).await?;
     }
     let (filter, types) = (changes.options.filter.clone().flatten(), changes.event_types.clone().flatten());

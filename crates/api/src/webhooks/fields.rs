@@ -12,6 +12,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::json::{BoundedList, BoundedMap, Field, FromJson, Validator, truncate_for_error};
 use onceward_http::problem::{Problem, RequestPart};
+use serde_json::value::RawValue;
 
 use super::page::{INSTANT_ALLOWED, parse_wall_ms};
 
@@ -20,6 +21,7 @@ pub type HeadersIn = BoundedMap<String, HEADERS_MAX>;
 /// A list of at most `MAX` names or labels. Duplicates count once.
 pub type SetIn<const MAX: usize> = BoundedList<String, MAX>;
 
+pub const ID_NOT_CHOSEN: &str = "can't be chosen or changed; leave it out, or give your own name as uid";
 pub const NAME_ALLOWED: &str = "1 to 256 letters, digits, '-', '_' or '.'";
 const UID_ALLOWED: &str = "1 to 255 letters, digits, '-', '_' or '.'";
 pub const HEADERS_ALLOWED: &str = "must be at most 32 headers, and 4096 bytes of names and values in all";
@@ -90,10 +92,19 @@ pub fn parse_app_uid(validator: &mut Validator, field: Field<String>, path: &str
     parse_name_with(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
 }
 
-/// Validates the `id` of a body. A caller may send back one that it has read, but can't choose one.
-pub fn check_id(validator: &mut Validator, field: Field<String>, path: &str, prefix: &str) {
-    if validator.optional(field, || path.to_owned(), "a string").is_some_and(|id| !id.starts_with(prefix)) {
-        validator.reject(path, "can't be chosen; give your own name as uid");
+/// Returns whether a body has an `id`.
+pub fn has_id(body: &[u8]) -> bool {
+    check_id(body, None::<&str>).is_err()
+}
+
+/// Refuses the `id` of a body, unless it is the stored one: a caller that edits what it has read sends that back.
+pub fn check_id(body: &[u8], stored: Option<impl Display>) -> Result<(), Problem> {
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body).unwrap_or_default();
+    let given = members.get("id").map(|id| serde_json::from_str::<Option<String>>(id.get()));
+    match given {
+        None | Some(Ok(None)) => Ok(()),
+        Some(Ok(given)) if given == stored.map(|id| id.to_string()) => Ok(()),
+        Some(_) => Err(super::invalid_field_problem(RequestPart::Body, "id", ID_NOT_CHOSEN)),
     }
 }
 
@@ -132,7 +143,7 @@ pub fn parse_throttle_fields(
 
 /// Returns the `rateLimit` of a body, if a different `throttleRate` wins over it.
 pub fn overruled_rate(body: &[u8]) -> Option<u64> {
-    let members: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_slice(body).ok()?;
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
     let rate = |name| members.get(name).map(|value| value.get().parse::<u64>().ok());
     let older = rate("rateLimit")??;
     (rate("throttleRate")? != Some(older)).then_some(older)

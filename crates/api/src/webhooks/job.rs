@@ -258,8 +258,10 @@ pub async fn recover(
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
+    parameters: QueryParameters,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
+    parameters.finish(())?;
     let filter = parse(&call.body)?;
     start_job(&app, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
 }
@@ -286,8 +288,10 @@ pub async fn wake(
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
+    parameters: QueryParameters,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
+    parameters.finish(())?;
     let what = (JobSelection::Waiting(WakeTrigger::Person), MessageFilter::default());
     start_job(&app, owner, endpoint, what, &call, deadline).await
 }
@@ -321,8 +325,10 @@ pub async fn replay_missing(
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
+    parameters: QueryParameters,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
+    parameters.finish(())?;
     let filter = parse(&call.body)?;
     start_job(&app, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
 }
@@ -354,8 +360,10 @@ pub async fn bulk_replay(
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
+    parameters: QueryParameters,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
+    parameters.finish(())?;
     let what = parse_bulk(&call.body, app.service.format())?;
     start_job(&app, owner, endpoint, what, &call, deadline).await
 }

@@ -191,8 +191,11 @@ impl QueryParameters {
         for name in
             unknown.filter(|name| is_meant_as_filter(name)).chain(self.event_types.first().map(|_| "event_types"))
         {
-            self.validator
-                .reject(truncate_for_error(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
+            let message = match self.known.is_empty() {
+                true => "is unknown; this call takes no query".to_owned(),
+                false => format!("is unknown; expected one of: {}", self.known.join(", ")),
+            };
+            self.validator.reject(truncate_for_error(name), message);
         }
         self.finish_ignoring_unknown(read)
     }
