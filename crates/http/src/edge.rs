@@ -33,7 +33,7 @@ use crate::{
     call::RequestContext,
     client,
     connection::{RequestBody, RequestHandler},
-    large_responses,
+    cors, large_responses,
     large_responses::LargeResponseBudget,
     listener::Listener,
     metrics::Metrics,
@@ -120,9 +120,13 @@ impl HttpService {
 
         let is_webhooks = svix::is_webhooks_path(request.uri().path());
         let traced = self.frontend.sampling.span(request.headers());
-        let (slot, routed) = match span.in_scope(|| self.admit_and_route(refusal, shortcut, request, &context)) {
-            Ok((slot, routed)) => (Some(slot), routed),
-            Err(problem) => (None, ready(problem.into_response()).boxed()),
+        let origin = is_webhooks.then(|| cors::listed_origin(&self.frontend, request.headers())).flatten();
+        let (slot, routed) = match origin.as_ref().and_then(|_| cors::intercept(&self.frontend, &request)) {
+            Some(response) => (None, ready(response).boxed()),
+            None => match span.in_scope(|| self.admit_and_route(refusal, shortcut, request, &context)) {
+                Ok((slot, routed)) => (Some(slot), routed),
+                Err(problem) => (None, ready(problem.into_response()).boxed()),
+            },
         };
         async move {
             let (mut response, leader) = track_serving_leader(traced.in_scope(routed.instrument(span.clone()))).await;
@@ -141,6 +145,9 @@ impl HttpService {
             }
             if let Some(traceparent) = traceparent {
                 headers.insert(TRACEPARENT, traceparent);
+            }
+            if let Some(origin) = origin {
+                cors::allow(headers, origin);
             }
             if traced.is_traced() {
                 annotate_span(&traced, context.operation.get(), response.status());

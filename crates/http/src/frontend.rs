@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use onceward_settings::{HttpSettings, Settings};
+use onceward_settings::{HttpSettings, PortalSettings, Settings};
 use onceward_shard::NodeService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +16,7 @@ pub struct FrontendState {
     /// The id of this node.
     pub node: u16,
     pub settings: HttpSettings,
+    pub portal: PortalSettings,
     pub authenticator: Authenticator,
     pub metrics: Metrics,
     /// Decides which requests are traced.
@@ -35,6 +36,7 @@ impl FrontendState {
         Arc::new(FrontendState {
             node: settings.node.id,
             settings: settings.http.clone(),
+            portal: settings.portal.clone(),
             authenticator: Authenticator::new(&settings.auth),
             metrics: Metrics::default(),
             sampling: TraceSampler::new(settings),

@@ -19,6 +19,7 @@ pub mod call;
 pub mod client;
 mod connection;
 mod connection_slots;
+mod cors;
 mod edge;
 mod frontend;
 pub mod json;

@@ -14,7 +14,7 @@ use url::Url;
 
 use crate::{
     MOVE_BYTES_PER_S, PeerSecurity, Permission, Role, Secret, Settings, TokenSettings, backup::check_backup,
-    gates::is_link_local, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
+    gates::is_link_local, portal::check_portal, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
 /// The shortest API token secret. One shorter than [`TOKEN_BYTES_ADVISED`] gets a warning.
@@ -62,6 +62,7 @@ pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     check_tokens(settings, errors);
     check_raft(settings, errors);
     check_webhooks(settings, errors);
+    check_portal(settings, errors);
     check_gates(settings, errors);
     check_backup(settings, errors);
     let is_url = |text: &String| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));

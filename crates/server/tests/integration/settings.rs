@@ -158,6 +158,19 @@ const REFUSED: &[(&str, &[&str])] = &[
         "[webhooks]\nretry_schedule_ms = [1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1]",
         &["webhooks.retry_schedule_ms must have at most 32 pauses, not 33"],
     ),
+    (
+        "[portal]\norigins = [\"https://*.example.com\", \"https://a.example/app\", \"https://a;b\"]",
+        &["portal.origins[0] must be like", "portal.origins[1] must be like", "portal.origins[2] must be like"],
+    ),
+    (
+        "[portal]\norigins = [\"https://a.example\"]\n[webhooks]\nportal_url = \"http://b.example\"",
+        &["portal.origins needs an https webhooks.portal_url"],
+    ),
+    (
+        "[portal]\nname = \" \"\ncolor = \"red;}\"\nback_url = \"javascript:alert(1)\"",
+        &["portal.name must have 1 to 64", "portal.color must be # and six", "portal.back_url must be like"],
+    ),
+    ("[portal]\nlogo = \"/nowhere/logo.svg\"", &["portal.logo can't be read from /nowhere/logo.svg"]),
     ("[webhooks]\nheader_prefixes = []", &["webhooks.header_prefixes must have 1 to 4 entries, not 0"]),
     (
         "[webhooks]\nheader_prefixes = [\"a\", \"A b\"]",
