@@ -68,7 +68,7 @@ function draw() {
     const data = [times, ...series.map(({ counts }) => counts.map((count) => count / divisor))];
     const names = series.map(({ name }) => name).join();
     const known = charts.get(source.dataset.chart);
-    if (known?.names === names) {
+    if (known?.names === names && known.chart.root.isConnected) {
       known.chart.setData(data);
       continue;
     }

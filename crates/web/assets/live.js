@@ -18,6 +18,7 @@ document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   const sameLinks = (root) => [...root.querySelectorAll("a")].filter((link) => link.getAttribute("href") === focused.getAttribute("href"));
   const place = sameLinks(part).indexOf(focused);
   detail.shouldSwap = sameLinks(next.content)[place] !== undefined;
+  detail.isHeld = !detail.shouldSwap;
   if (!detail.shouldSwap) return;
   part.addEventListener("htmx:afterSwap", () => sameLinks(part)[place].focus({ preventScroll: true }), { once: true });
 });

@@ -1,19 +1,24 @@
 // A link to the portal has its token behind the #, so that the token is in no log. It goes into a form, and out of the
 // address.
-const token = location.hash.slice(1);
-if (token.startsWith("appsk_")) {
+function signInByLink() {
+  const token = location.hash.slice(1);
+  if (!token.startsWith("appsk_")) return;
   history.replaceState(null, "", location.pathname);
+  // The page may belong to the account that was signed in before.
+  document.body.hidden = true;
   const form = document.createElement("form");
   form.method = "post";
   form.action = "/portal/session";
-  const field = document.createElement("input");
-  field.type = "hidden";
-  field.name = "token";
-  field.value = token;
-  form.append(field);
+  for (const [name, value] of [["token", token], ["next", location.pathname]]) {
+    form.append(Object.assign(document.createElement("input"), { type: "hidden", name, value }));
+  }
   document.body.append(form);
   form.submit();
 }
+
+signInByLink();
+// A link to the page that is open loads nothing.
+window.addEventListener("hashchange", signInByLink);
 
 document.addEventListener("click", async (event) => {
   const button = event.target.closest("[data-copy]");

@@ -237,22 +237,26 @@ pub async fn import_assignments(
     store_assignments(&app, &policy, changes, deadline).await.map(Json)
 }
 
+/// Returns a warning if a plan has no effect on this key.
+pub fn idle_plan_warning(Policy { name, spec, .. }: &Policy, key: &str) -> Option<String> {
+    let what = match spec.overrides.contains_key(key) {
+        true => "an override",
+        false => spec.exempt.contains(key).then_some("an exemption")?,
+    };
+    Some(format!(
+        "{:?} has {what} in {:?}, which takes precedence over its plan",
+        truncate_for_error(key),
+        name.as_str()
+    ))
+}
+
 impl StoredBody {
     fn new(app: &App, policy: &Policy, changes: &[AssignmentChange]) -> StoredBody {
-        let (name, spec) = (policy.name.as_str(), &policy.spec);
         let warning = |AssignmentChange { key, plan, anchor }: &AssignmentChange| {
-            let takes_precedence = |what| {
-                Some(format!(
-                    "{:?} has {what} in {name:?}, which takes precedence over its plan",
-                    truncate_for_error(key)
-                ))
-            };
+            let unlikely = || key_warnings::unlikely_key_warning(app, policy, key);
             match (plan, anchor) {
-                (AssignmentUpdate::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
-                (AssignmentUpdate::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
-                (AssignmentUpdate::Set(_), _) | (_, AssignmentUpdate::Set(_)) => {
-                    key_warnings::unlikely_key_warning(app, policy, key)
-                }
+                (AssignmentUpdate::Set(_), _) => idle_plan_warning(policy, key).or_else(unlikely),
+                (_, AssignmentUpdate::Set(_)) => unlikely(),
                 _ => None,
             }
         };

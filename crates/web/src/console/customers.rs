@@ -35,7 +35,7 @@ use super::{
     refusals,
     session::ConsoleSession,
 };
-use crate::page::{self, Form, usage::UsageMeter};
+use crate::page::{self, Form, usage::UsageMeter, with_labels};
 
 /// The most policies whose usage a customer's page reads. Those with plans come first.
 const POLICIES_SHOWN: usize = 100;
@@ -139,9 +139,15 @@ pub async fn assign_plan_or_anchor(
     }
     // Write the changes with an anchor first, so that nothing is stored if the anchor is invalid.
     changes.sort_by_key(|(_, change)| !change.contains_key("anchor"));
+    let mut saved = Vec::new();
     for (policy, change) in changes {
-        let body = Value::from(change).to_string();
-        assignments::assign_key(&console.api, policy.name.as_str(), key.to_owned(), body.as_bytes(), deadline).await?;
+        let (name, body) = (policy.name.as_str(), Value::from(change).to_string());
+        let stored = assignments::assign_key(&console.api, name, key.to_owned(), body.as_bytes(), deadline).await;
+        stored.map_err(|problem| match saved.is_empty() {
+            true => with_labels(problem, &[("anchor", "the billing anchor")]),
+            false => Problem::unavailable(format!("this is saved only for {} so far. Try again", saved.join(", "))),
+        })?;
+        saved.push(name);
     }
     Ok(Redirect::to(&format!("/console/customer?{}", page::query_string(&[("key", key), ("done", "assigned")]))))
 }

@@ -114,7 +114,7 @@ pub fn page_routes() -> PageRouter<Arc<Console>> {
         .route("/console/audit", get(audit::list), Unaudited)
         .route("/console/session", post(session::handle_sign_in), Change(AuditSection::Cluster))
         .route("/console/sign-out", post(session::handle_sign_out), Change(AuditSection::Cluster))
-        .with_guard(page::security_middleware)
+        .with_guard(page::guard::unframed)
         .route("/console/assets/{file}", get(page::serve_asset), Unaudited)
         .route("/", get(redirect_to_console), Unaudited)
 }

@@ -153,5 +153,5 @@ pub async fn reset_key(
     let key = form.first_value("key");
     audit::add_event_detail("key", key);
     reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
-    Ok(pages::key_actions::redirect_back(&form, key, "filled"))
+    Ok(pages::key_actions::redirect_back(&form, key, if form.has("ban") { "lifted" } else { "filled" }))
 }

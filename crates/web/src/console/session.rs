@@ -4,13 +4,9 @@
 use std::sync::Arc;
 
 use axum::{
-    extract::{FromRequestParts, State},
-    http::{
-        HeaderValue, StatusCode,
-        header::{AUTHORIZATION, SET_COOKIE},
-        request::Parts,
-    },
-    response::{IntoResponse, Redirect, Response},
+    extract::{FromRequestParts, Request, State},
+    http::{HeaderValue, StatusCode, header::AUTHORIZATION, request::Parts},
+    response::{IntoResponse, Response},
 };
 use maud::Markup;
 use onceward_core::limits::Policy;
@@ -23,9 +19,14 @@ use onceward_http::{
 use onceward_settings::Permission;
 
 use super::{Console, pages, pages::ErrorPage};
-use crate::page::{self, Form, NavLink, PageLayout};
+use crate::page::{
+    Form, NavLink, PageLayout,
+    sign_in::{TokenCookie, requested_page},
+};
 
-const COOKIE_NAME: &str = "onceward-console";
+const COOKIE: TokenCookie = TokenCookie { name: "onceward-console", root: "/console", is_partitioned: false };
+/// The largest sign-in form, which has a token and the address of a page.
+const FORM_BYTES_MAX: usize = 64 << 10;
 
 pub struct ConsoleSession {
     caller: Caller,
@@ -89,50 +90,56 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
     /// Authenticates the request, and responds with the sign-in page if it has no valid token. If no tokens are
     /// configured, local clients may do everything, and that includes a local browser.
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<ConsoleSession, Response> {
-        let client = request_context(&parts.extensions).client;
-        let mut headers = parts.headers.clone();
-        let token = page::cookie(&parts.headers, COOKIE_NAME).and_then(bearer_header);
-        let has_token = token.is_some();
-        if let Some(token) = token {
-            headers.insert(AUTHORIZATION, token);
-        }
-        let caller = match console.api.frontend.authenticator.identify(&headers, client) {
-            Ok(caller) => {
-                let access = caller.check_access(AccessRequirement::Either(Permission::Cluster, Permission::Support));
-                audit::set_caller(&caller, access.is_ok()).await;
-                access.map(|()| caller)
+        let (token, page) = (COOKIE.read(&parts.headers), requested_page(parts));
+        match authenticate(console, parts, token).await {
+            Ok(caller) => Ok(ConsoleSession { caller, has_token: token.is_some() }),
+            Err(problem) if problem.code == Code::Unauthorized && page.is_none() => {
+                let why = if token.is_some() { &problem.detail } else { "you are signed out" };
+                let detail = format!("{why}. Sign in again in another tab, and then go on here");
+                Err(sign_in_page_response(Some(&Problem { detail, ..problem }), ""))
             }
-            Err(problem) => Err(problem),
-        };
-        match caller {
-            Ok(caller) => Ok(ConsoleSession { caller, has_token }),
-            Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in_page_response(None)),
-            Err(problem) => Err(sign_in_page_response(Some(&problem))),
+            Err(problem) => {
+                let is_expected = problem.code == Code::Unauthorized && token.is_none();
+                Err(sign_in_page_response((!is_expected).then_some(&problem), page.unwrap_or_default()))
+            }
         }
     }
+}
+
+/// Identifies the caller who has this token, and checks that they may use the console.
+async fn authenticate(console: &Console, request: &Parts, token: Option<&str>) -> Result<Caller, Problem> {
+    let mut headers = request.headers.clone();
+    headers.extend(token.and_then(bearer_header).map(|token| (AUTHORIZATION, token)));
+    let caller = console.api.frontend.authenticator.identify(&headers, request_context(&request.extensions).client)?;
+    let access = caller.check_access(AccessRequirement::Either(Permission::Cluster, Permission::Support));
+    audit::set_caller(&caller, access.is_ok()).await;
+    access.map(|()| caller)
 }
 
 fn bearer_header(token: &str) -> Option<HeaderValue> {
     HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).ok()
 }
 
-fn sign_in_page_response(why: Option<&Problem>) -> Response {
+/// Responds with the sign-in page, which leads to the page `next`.
+fn sign_in_page_response(why: Option<&Problem>, next: &str) -> Response {
     let status = why.map_or(StatusCode::UNAUTHORIZED, |problem| problem.status);
-    (status, pages::base_layout("Sign in").render_with_content(&pages::render_sign_in_page(why))).into_response()
+    (status, pages::base_layout("Sign in").render_with_content(&pages::render_sign_in_page(why, next))).into_response()
 }
 
-/// Stores the entered token in the cookie. It is validated when the next page loads.
-pub async fn handle_sign_in(State(console): State<Arc<Console>>, form: Form) -> Result<Response, ErrorPage> {
-    set_cookie_and_redirect(&console, form.first_value("token").trim())
+/// Stores the entered token in the cookie, if it opens the console.
+pub async fn handle_sign_in(State(console): State<Arc<Console>>, request: Request) -> Result<Response, ErrorPage> {
+    let (parts, body) = request.into_parts();
+    let form = Form::read(Request::from_parts(parts.clone(), body), FORM_BYTES_MAX).await?;
+    let (token, next) = (form.first_value("token").trim(), form.first_value("next"));
+    let caller = authenticate(&console, &parts, Some(token)).await;
+    let stored = caller.and_then(|_| COOKIE.store_and_redirect(&console.api, token, next));
+    Ok(stored.unwrap_or_else(|problem| sign_in_page_response(Some(&problem), next)))
 }
 
-pub async fn handle_sign_out(State(console): State<Arc<Console>>) -> Result<Response, ErrorPage> {
-    set_cookie_and_redirect(&console, "")
-}
-
-fn set_cookie_and_redirect(console: &Console, token: &str) -> Result<Response, ErrorPage> {
-    let cookie = page::set_cookie_header(&console.api, "/console", COOKIE_NAME, token)?;
-    Ok(([(SET_COOKIE, cookie)], Redirect::to("/console")).into_response())
+pub async fn handle_sign_out(State(console): State<Arc<Console>>, parts: Parts) -> Result<Response, ErrorPage> {
+    // This names the caller in the audit log. One whose token has expired signs out too.
+    let _ = authenticate(&console, &parts, COOKIE.read(&parts.headers)).await;
+    Ok(COOKIE.store_and_redirect(&console.api, "", "")?)
 }
 
 #[cfg(test)]
@@ -145,9 +152,9 @@ mod tests {
     fn session_cookie_is_converted_to_a_bearer_token() {
         let mut headers = HeaderMap::new();
         headers.insert("cookie", HeaderValue::from_static("a=b; onceward-console=secret; c=d"));
-        let token = page::cookie(&headers, COOKIE_NAME).and_then(bearer_header);
+        let token = COOKIE.read(&headers).and_then(bearer_header);
         assert_eq!(token, Some(HeaderValue::from_static("Bearer secret")));
         headers.insert("cookie", HeaderValue::from_static("onceward-console="));
-        assert_eq!(page::cookie(&headers, COOKIE_NAME), None);
+        assert_eq!(COOKIE.read(&headers), None);
     }
 }

@@ -1,6 +1,7 @@
 //! Parses the URL-encoded forms that browsers submit.
 
 use axum::extract::{FromRequest, Request};
+use onceward_core::limits::FieldError;
 use onceward_http::{
     call::{read_body_bytes, request_context},
     problem::Problem,
@@ -65,4 +66,17 @@ impl Form {
 pub fn query_string(parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish()
+}
+
+/// Rewrites an error of the API so that it names a form's labels. Each comes with the beginning of its field's name in
+/// the API.
+pub fn with_labels(problem: Problem, labels: &[(&str, &str)]) -> Problem {
+    let describe = |error: &FieldError| {
+        let label = labels.iter().find(|(field, _)| error.field.starts_with(field));
+        format!("{} {}", label.map_or(error.field.as_str(), |(_, label)| label), error.message)
+    };
+    match Vec::from_iter(problem.errors.iter().map(describe)).join("; ") {
+        detail if detail.is_empty() => problem,
+        detail => Problem { detail, ..problem },
+    }
 }

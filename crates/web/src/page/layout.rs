@@ -3,7 +3,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::{
-    HTMX, LIVE, STYLE,
+    FORMS, HTMX, LIVE, STALE, STYLE,
     icon::{self, Icon},
 };
 
@@ -23,6 +23,10 @@ pub struct PageLayout<'p> {
     /// The brand name in the header and the page title.
     pub name: &'p str,
     pub logo: Markup,
+    /// What the header shows after the name.
+    pub aside: Markup,
+    /// Further elements of the head.
+    pub head: Markup,
     pub title: &'p str,
     /// The navigation links. Without any, the content is one card in the middle of the screen.
     pub links: &'p [NavLink],
@@ -30,6 +34,8 @@ pub struct PageLayout<'p> {
     pub current: &'p str,
     /// The URL that the sign-out button posts to, if there is one.
     pub sign_out: Option<String>,
+    /// The address and the text of a link that leaves these pages.
+    pub exit: Option<(&'p str, String)>,
     pub styles: &'static [&'static str],
     pub scripts: &'static [&'static str],
 }
@@ -44,16 +50,17 @@ impl PageLayout<'_> {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
-                    meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false}"#;
+                    meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false,"timeout":8000}"#;
                     meta name="now" content=(onceward_api::now_ms());
                     title { (self.title) " – " (self.name) }
                     @for style in [self.styles, &[STYLE]].concat() { link rel="stylesheet" href=(file(style)); }
-                    @for script in [&[HTMX, LIVE], self.scripts].concat() { script src=(file(script)) defer {} }
+                    (self.head)
+                    @for script in [&[HTMX, LIVE, FORMS, STALE], self.scripts].concat() { script src=(file(script)) defer {} }
                 }
                 body class=(layout) {
                     a.skip href="#main" { "Skip to the content" }
                     header.top {
-                        div.brand { span.logo aria-hidden="true" { (self.logo) } strong { (self.name) } }
+                        div.brand { span.logo aria-hidden="true" { (self.logo) } strong { (self.name) } (self.aside) }
                         @if !self.links.is_empty() { (self.navigation()) }
                     }
                     main #main { (content) }
@@ -74,6 +81,7 @@ impl PageLayout<'_> {
                             a href=(link.address) aria-current=[(link.name == self.current).then_some("page")] { (link.icon) (link.name) }
                         }
                     }
+                    @if let Some((address, text)) = &self.exit { a href=(address) { (icon::BACK) (text) } }
                 }
                 @if let Some(address) = &self.sign_out {
                     form method="post" action=(address) { button { "Sign out" } }

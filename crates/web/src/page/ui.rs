@@ -1,7 +1,7 @@
 //! The UI components that the pages are made of. `style.css` has a section for each.
 
 use maud::{Markup, Render, html};
-use onceward_http::problem::Problem;
+use onceward_http::problem::{Code, Problem};
 
 use super::{
     form::{ENCODED_FIELD, Form, ORIGINAL_FIELD, query_string},
@@ -73,7 +73,15 @@ pub fn success_notice(text: impl Render) -> Markup {
 }
 
 pub fn error_notice(problem: &Problem) -> Markup {
-    html! { div role="alert" { (notice(Tone::Bad, to_sentence(&problem.detail))) } }
+    // The API's texts for an outage speak of shards and of request ids.
+    let text = match problem.code {
+        Code::Unavailable if problem.detail.starts_with("not applied") => {
+            "the service can't do this right now, and nothing was changed. Try again in a moment"
+        }
+        Code::OutcomeUnknown => "there was no answer in time, so this may or may not be done. It is safe to try again",
+        _ => &problem.detail,
+    };
+    html! { div role="alert" { (notice(Tone::Bad, to_sentence(text))) } }
 }
 
 /// Renders the content of an error page, with a link to `home`.

@@ -6,6 +6,7 @@
 
 pub mod deliveries;
 mod form;
+mod frame;
 pub mod pages;
 mod preview;
 mod session;
@@ -82,7 +83,9 @@ pub fn page_routes() -> PageRouter<App> {
             Change(AuditSection::Cluster),
         )
         .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip_message), Change(AuditSection::Cluster))
-        .with_guard(page::security_middleware)
+        .with_guard(frame::middleware)
+        .route(frame::STYLE_PATH, get(frame::serve_style), Unaudited)
+        .route(frame::LOGO_PATH, get(frame::serve_logo), Unaudited)
         .route("/portal/assets/{file}", get(page::serve_asset), Unaudited)
 }
 

@@ -3,15 +3,17 @@
 //! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore a URL
 //! that changes something includes its application's id, unless it has the id of an endpoint.
 
+use std::sync::Arc;
+
 use axum::{
     extract::{FromRequestParts, State},
-    http::{StatusCode, Uri, header::SET_COOKIE, request::Parts},
-    response::{IntoResponse, Redirect, Response},
+    http::{StatusCode, Uri, request::Parts},
+    response::{IntoResponse, Response},
 };
 use onceward_api::{App, webhooks::request::submit_action};
 use onceward_core::webhooks::{AppRef, AppView, EventTypeSpec, PortalTokenId, WebhookAction};
 use onceward_http::{
-    audit,
+    FrontendState, audit,
     auth::{Caller, customer},
     call::{Deadline, request_context},
     problem::{Code, Problem},
@@ -19,18 +21,33 @@ use onceward_http::{
 use url::form_urlencoded;
 
 use super::{
-    pages,
-    pages::{ErrorPage, render_page},
+    frame::PlainPage,
+    pages::{self, ErrorPage},
     usage,
 };
-use crate::{page, page::Form};
+use crate::page::{
+    Form,
+    sign_in::{TokenCookie, requested_page},
+};
 
-const COOKIE_NAME: &str = "onceward-portal";
+const EXPIRED: &str = "This link is no longer valid. Open the page again from where you found the link.";
+const NOT_KEPT: &str = "This browser keeps no sign-in inside the page of another site. Update it, or allow this site's \
+                        cookies.";
+
+fn cookie(app: &App) -> TokenCookie {
+    let is_partitioned = !app.frontend.portal.origins.0.is_empty();
+    // With one name for both kinds, a browser would send the tokens of two accounts.
+    let name = if is_partitioned { "onceward-portal-partitioned" } else { "onceward-portal" };
+    TokenCookie { name, root: "/portal", is_partitioned }
+}
 
 pub struct PortalSession {
     pub app: AppView,
     /// Whether the navigation includes the *Usage* page.
     pub shows_usage: bool,
+    /// Whether the page is inside a frame.
+    pub is_framed: bool,
+    pub frontend: Arc<FrontendState>,
     token: PortalTokenId,
     caller: Caller,
 }
@@ -66,12 +83,16 @@ impl FromRequestParts<App> for PortalSession {
 
     /// Authenticates the request, and responds with the sign-in page if it has no valid token.
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PortalSession, Response> {
-        let Some(text) = page::cookie(&parts.headers, COOKIE_NAME).map(str::to_owned) else {
-            return Err(sign_in_page_response(None));
+        let has_header = |name: &str, value: &str| parts.headers.get(name).is_some_and(|found| found == value);
+        let (is_framed, page) = (has_header("sec-fetch-dest", "iframe"), requested_page(parts));
+        let Some(text) = cookie(app).read(&parts.headers) else {
+            let comes_from_sign_in = is_framed && has_header("sec-fetch-site", "same-origin");
+            let why = if page.is_none() { Some(EXPIRED) } else { comes_from_sign_in.then_some(NOT_KEPT) };
+            return Err(sign_in_page_response(why, page.unwrap_or_default()));
         };
         let context = request_context(&parts.extensions);
         let recognised = match Deadline::from_headers(&context, &parts.headers) {
-            Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, &text, context.client, deadline).await,
+            Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, text, context.client, deadline).await,
             Err(problem) => Err(problem),
         };
         match recognised {
@@ -81,6 +102,8 @@ impl FromRequestParts<App> for PortalSession {
                 let session = PortalSession {
                     app: view.app.clone(),
                     shows_usage,
+                    is_framed,
+                    frontend: app.frontend.clone(),
                     token,
                     caller: Caller::from_portal_token(token, view),
                 };
@@ -88,22 +111,23 @@ impl FromRequestParts<App> for PortalSession {
                 session.check_url_scope(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
             }
-            Err(problem) if problem.code == Code::Unauthorized => Err(sign_in_page_response(Some(
-                "This link is no longer valid. Open the page again from where you found the link.",
-            ))),
+            Err(problem) if problem.code == Code::Unauthorized => {
+                Err(sign_in_page_response(Some(EXPIRED), page.unwrap_or_default()))
+            }
             Err(problem) => Err(ErrorPage(problem).into_response()),
         }
     }
 }
 
-fn sign_in_page_response(why: Option<&str>) -> Response {
-    (StatusCode::UNAUTHORIZED, render_page(None, "Sign in", pages::render_sign_in_page(why))).into_response()
+/// Responds with the sign-in page, which leads to the page `next`.
+fn sign_in_page_response(why: Option<&str>, next: &str) -> Response {
+    let content = pages::render_sign_in_page(why, next);
+    PlainPage { status: StatusCode::UNAUTHORIZED, title: "Sign in", content }.into_response()
 }
 
 /// Stores the token in the cookie, and redirects to the portal.
 pub fn set_cookie_and_redirect(app: &App, token: &str) -> Result<Response, Problem> {
-    Ok(([(SET_COOKIE, page::set_cookie_header(app, "/portal", COOKIE_NAME, token)?)], Redirect::to("/portal"))
-        .into_response())
+    cookie(app).store_and_redirect(app, token, "")
 }
 
 /// Signs in with the token from a portal link.
@@ -113,11 +137,16 @@ pub async fn handle_sign_in(
     client: ClientIp,
     form: Form,
 ) -> Result<Response, Response> {
-    let text = form.first_value("token").trim();
+    // People paste the whole link as a code.
+    let text = form.first_value("token").rsplit('#').next().unwrap_or_default().trim();
+    let next = form.first_value("next");
     match customer::authenticate(&app.frontend, text, client.0, deadline).await {
-        Ok(_) => set_cookie_and_redirect(&app, text).map_err(|problem| ErrorPage(problem).into_response()),
+        Ok((token, view)) => {
+            audit::set_caller(&Caller::from_portal_token(token, view), true).await;
+            cookie(&app).store_and_redirect(&app, text, next).map_err(|problem| ErrorPage(problem).into_response())
+        }
         Err(problem) if problem.code == Code::Unauthorized => {
-            Err(sign_in_page_response(Some("This link is not valid.")))
+            Err(sign_in_page_response(Some("This link is not valid."), next))
         }
         Err(problem) => Err(ErrorPage(problem).into_response()),
     }

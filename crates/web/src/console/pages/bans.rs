@@ -83,7 +83,7 @@ fn row(at: usize, BannedBody { policy, key, by, ends_at, .. }: &BannedBody, here
             td data-label="Limit" { a href=(path("", policy, "")) { (policy.trim_start_matches('=')) } }
             td data-label="Begun by" { @if *by == "person" { "A person" } @else { "The policy" } }
             td data-label="Ends" { (relative_instant(*ends_at)) }
-            td.end { div.actions { (key_actions::render_reset_dialog(&format!("banned-{at}"), "Reset", (policy, key), here)) } }
+            td.end { div.actions { (key_actions::render_lift_ban_dialog(&format!("banned-{at}"), (policy, key), here)) } }
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use onceward_api::limits::assignments::idle_plan_warning;
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
     limits::Policy,
@@ -85,6 +86,7 @@ impl CustomerPage<'_> {
             (ui::heading(name.unwrap_or(self.key), about, actions))
             (render_action_confirmation(what))
             @for text in self.warnings() { (warning(text)) }
+            @for text in self.idle_plan_warnings() { (warning(&text)) }
             @if self.has_no_data() {
                 (ui::notice(Tone::Info, html! {
                     "Nothing is known of this key. Keys are case-sensitive. "
@@ -105,6 +107,14 @@ impl CustomerPage<'_> {
         let meters = self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter);
         let is_used = meters.clone().any(|meter| meter.usage.used > 0 && meter.usage.warnings.is_empty());
         meters.flat_map(|meter| &meter.usage.warnings).filter(|_| !is_used).map(String::as_str).collect()
+    }
+
+    /// Returns the API's warning for each assigned plan that has no effect.
+    fn idle_plan_warnings(&self) -> impl Iterator<Item = String> {
+        let has_plan = |meter: &UsageMeter| meter.usage.assignment.as_ref().is_some_and(|it| it.plan.is_some());
+        let policies = self.usage.iter().flatten().flat_map(|usage| &usage.policies);
+        let assigned = policies.filter(move |(_, meter)| meter.as_ref().is_ok_and(has_plan));
+        assigned.filter_map(|(policy, _)| idle_plan_warning(policy, self.key))
     }
 
     /// Returns whether none of the sections that the session may see has any data for this key.

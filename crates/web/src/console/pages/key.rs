@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use onceward_api::idempotency::read::RecordBody;
 
-use super::{KEYS, customer_path};
+use super::{KEYS, customer_path, keys::render_settle_buttons};
 use crate::page::{
     icon, query_string, render_pretty_json,
     text::exact_instant,
@@ -36,10 +36,16 @@ fn render_state_badge(name: &str) -> Markup {
     }
 }
 
-pub fn content(account: &str, key: &str, found: Option<&RecordBody>, sees_response: bool) -> Markup {
+pub fn content(account: &str, key: &str, found: Option<&RecordBody>, sees_response: bool, may_decide: bool) -> Markup {
     html! {
         (ui::back_link(KEYS.address, KEYS.name))
         (ui::heading("Idempotency key", "", render_search_form(account, key)))
+        @if let Some(record) = found.filter(|record| may_decide && record.state == "indeterminate") {
+            @let buttons = render_settle_buttons(0, (account, key), record.created_at.wall_ms());
+            (ui::card("Did the request take effect?", buttons, html! {
+                p.quiet { "Look it up in your own system, then decide here. Until then, its retries are rejected." }
+            }))
+        }
         @if let Some(record) = found { (render_record_details(record, sees_response)) } @else {
             div.card { (ui::empty_state(icon::SEARCH, "No such key", "The account has never used it, or it has expired. Both are case-sensitive.")) }
         }

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::customer_path;
 use crate::page::{
-    Form,
+    Form, sign_in,
     ui::{self, Dialog},
 };
 
@@ -14,8 +14,7 @@ use crate::page::{
 /// `done`.
 pub fn redirect_back(form: &Form, key: &str, done: &str) -> Redirect {
     let back = form.first_value("back");
-    let is_own = back.starts_with("/console/") && back.bytes().all(|byte| byte.is_ascii_graphic());
-    let back = if is_own { back.to_owned() } else { customer_path(key) };
+    let back = if sign_in::is_page_below("/console", back) { back.to_owned() } else { customer_path(key) };
     Redirect::to(&format!("{back}{}done={done}", if back.contains('?') { '&' } else { '?' }))
 }
 
@@ -26,8 +25,7 @@ pub fn render_reset_dialog(id: &str, opener: &str, (policy, key): (&str, &str), 
         id,
         opener,
         title: &format!("Reset the usage of {}?", policy.trim_start_matches('=')),
-        // The name of an inline rate contains a slash.
-        action: &format!("/console/policy/{}/fill", policy.replace('/', "%2F")),
+        action: &reset_path(policy),
         confirm: "Reset",
         is_destructive: true,
     };
@@ -39,6 +37,30 @@ pub fn render_reset_dialog(id: &str, opener: &str, (policy, key): (&str, &str), 
             "Its reservations and slots end, even if their calls still run."
         }
     })
+}
+
+/// Renders the button and dialog that lift a key's ban, which resets it. The parameters are those of
+/// [`render_reset_dialog`].
+pub fn render_lift_ban_dialog(id: &str, (policy, key): (&str, &str), back: &str) -> Markup {
+    let dialog = Dialog {
+        id,
+        opener: "Lift ban",
+        title: &format!("Lift the ban under {}?", policy.trim_start_matches('=')),
+        action: &reset_path(policy),
+        confirm: "Lift ban",
+        is_destructive: false,
+    };
+    dialog.render_with_body(html! {
+        (ui::lossless_hidden_field("key", key))
+        (ui::hidden_field("back", back))
+        (ui::hidden_field("ban", "lift"))
+        p { code { (key) } " can make requests at once, and gets its whole limit again." }
+    })
+}
+
+fn reset_path(policy: &str) -> String {
+    // The name of an inline rate contains a slash.
+    format!("/console/policy/{}/fill", policy.replace('/', "%2F"))
 }
 
 /// Renders the button and dialog that ban a key, with `id` and `back` as in [`render_reset_dialog`]. The user chooses one of the
@@ -55,7 +77,7 @@ pub fn render_ban_dialog(id: &str, policies: &[&str], key: Option<&str>, back: &
         (ui::hidden_field("back", back))
         @if let Some(key) = key {
             (ui::lossless_hidden_field("key", key))
-            p { "The limit refuses every request of " code { (key) } " until the ban ends, or the key is reset." }
+            p { "The limit refuses every request of " code { (key) } " until the ban ends or is lifted." }
         } @else {
             div.field {
                 label for=(key_id) { "Key, exactly as Refusals shows it" }

@@ -32,7 +32,7 @@ pub fn content(found: &[UnsettledRecord], what: &str, may_decide: bool) -> Marku
                                 td.name.mono { (render_key_link(account.as_str(), record)) }
                                 td data-label="Account" { a href=(customer_path(account.as_str())) { (account.as_str()) } }
                                 td.quiet data-label="Started" { (relative_time(record.created_wall_ms)) }
-                                td.end { @if may_decide { div.actions { (render_settle_buttons(at, account.as_str(), &key)) } } }
+                                td.end { @if may_decide { div.actions { (render_settle_buttons(at, (account.as_str(), &key), record.created_wall_ms)) } } }
                             }
                         }
                     }
@@ -48,8 +48,13 @@ pub(super) fn render_key_link(account: &str, record: &RecordSummary) -> Markup {
     html! { a href=(key::path(account, &name)) { (name) } @if let Some(request) = &record.request { div.quiet { (request) } } }
 }
 
-fn render_settle_buttons(row: usize, account: &str, key: &str) -> Markup {
-    let names = html! { (ui::hidden_field("account", account)) (ui::lossless_hidden_field("key", key)) };
+/// Renders the buttons that decide about the use of a key that began at `created_wall_ms`.
+pub(super) fn render_settle_buttons(row: usize, (account, key): (&str, &str), created_wall_ms: u64) -> Markup {
+    let names = html! {
+        (ui::hidden_field("account", account))
+        (ui::lossless_hidden_field("key", key))
+        (ui::hidden_field("created", &created_wall_ms.to_string()))
+    };
     let complete = Dialog {
         id: &format!("complete-{row}"),
         opener: "Mark completed",

@@ -89,21 +89,25 @@ pub fn base_layout(title: &str) -> PageLayout<'_> {
         root: "/console",
         name: "Onceward",
         logo: icon::LOGO.render(),
+        aside: html! {},
+        head: html! {},
         title,
         links: &[],
         current: "",
         sign_out: None,
+        exit: None,
         styles: &[page::PLOT_STYLE],
         scripts: &[page::PLOT, page::CONSOLE],
     }
 }
 
-pub fn render_sign_in_page(why: Option<&Problem>) -> Markup {
+pub fn render_sign_in_page(why: Option<&Problem>, next: &str) -> Markup {
     html! {
         h1 { "Sign in" }
         @if let Some(problem) = why { (ui::error_notice(problem)) }
         p.quiet { "Enter a token of this cluster with the permission " code { "cluster" } " or " code { "support" } ". It stays in this browser until you sign out." }
         form method="post" action="/console/session" {
+            (ui::hidden_field("next", next))
             div.field {
                 label for="token" { "Token" }
                 input #token name="token" type="password" required autocomplete="current-password" spellcheck="false";
@@ -138,8 +142,9 @@ fn render_action_confirmation(what: &str) -> Markup {
         "created" => "The policy is created.",
         "changed" => "The policy is saved. Every check from now on uses it.",
         "filled" => "The usage is reset.",
+        "lifted" => "The key isn't banned now, and has its whole limit again.",
         "banned" => "The key is banned.",
-        "assigned" => "The assignment is saved. Every check from now on uses it.",
+        "assigned" => "The assignment is saved.",
         "resent" => "The message is sent again.",
         "settled" => "The key is completed. Its retries get the response that you entered.",
         "freed" => "The key is released. The next request with it runs again.",

@@ -9,13 +9,16 @@ pub mod messages;
 pub mod usage;
 
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, Render, html};
+use maud::{Markup, html};
 use onceward_core::webhooks::EndpointId;
 use onceward_http::problem::Problem;
 
-use super::session::PortalSession;
+use super::{
+    frame::{self, PlainPage},
+    session::PortalSession,
+};
 use crate::page::{
-    self, NavLink, PageLayout, icon,
+    NavLink, PageLayout, icon,
     ui::{self, Tone},
 };
 
@@ -35,8 +38,8 @@ impl From<Problem> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.status, render_page(None, "Error", ui::error_page(&self.0, "/portal", "Back to endpoints")))
-            .into_response()
+        let content = ui::error_page(&self.0, "/portal", "Back to endpoints");
+        PlainPage { status: self.0.status, title: "Error", content }.into_response()
     }
 }
 
@@ -45,33 +48,29 @@ pub fn endpoint_path(endpoint: EndpointId, query: &str) -> String {
 }
 
 pub fn render_page(session: Option<&PortalSession>, title: &str, content: Markup) -> Markup {
-    let name = session.map_or("", |session| session.app.spec.name.as_str());
-    let links: &[NavLink] = match session {
-        None => &[],
-        Some(session) if session.shows_usage => &[ENDPOINTS, EVENT_TYPES, USAGE],
-        Some(_) => &[ENDPOINTS, EVENT_TYPES],
-    };
-    let initial = name.chars().find(|letter| letter.is_alphanumeric());
-    let frame = PageLayout {
-        root: "/portal",
-        name: if name.is_empty() { "Webhooks" } else { name },
-        logo: initial.map_or_else(|| icon::SEND.render(), |letter| letter.to_uppercase().to_string().render()),
-        title,
+    let session = session.unwrap();
+    let brand = &session.frontend.portal;
+    let links: &[NavLink] =
+        if session.shows_usage { &[ENDPOINTS, EVENT_TYPES, USAGE] } else { &[ENDPOINTS, EVENT_TYPES] };
+    let exit_text = brand.name.as_ref().map_or("Back".to_owned(), |name| format!("Back to {name}"));
+    // The page around a frame has its own ways out.
+    let layout = PageLayout {
         links,
         current: if links.iter().any(|link| link.name == title) { title } else { ENDPOINTS.name },
-        sign_out: session.map(|session| session.scoped_url("/portal/sign-out")),
-        styles: &[],
-        scripts: &[page::PORTAL],
+        sign_out: (!session.is_framed).then(|| session.scoped_url("/portal/sign-out")),
+        exit: brand.back_url.as_deref().filter(|_| !session.is_framed).map(|address| (address, exit_text)),
+        ..frame::layout(brand, &session.app.spec.name, title)
     };
-    frame.render_with_content(&content)
+    layout.render_with_content(&content)
 }
 
-pub fn render_sign_in_page(why: Option<&str>) -> Markup {
+pub fn render_sign_in_page(why: Option<&str>, next: &str) -> Markup {
     html! {
         h1 { "Sign in" }
         @if let Some(why) = why { div role="alert" { (ui::notice(Tone::Bad, why)) } }
         p.quiet { "This page opens by a link from the service whose webhooks you get. If you have a code instead, enter it here." }
         form method="post" action="/portal/session" {
+            (ui::hidden_field("next", next))
             div.field {
                 label for="token" { "Code" }
                 input #token name="token" required autocomplete="off" spellcheck="false";
