@@ -84,7 +84,7 @@ async function bans() {
 async function plans() {
   const policy = { rate: "10/day", plans: { pro: { rate: "100/day" }, max: { rate: "900/day" } } };
   await api("PUT", "/v1/policies/calls", policy);
-  await api("POST", "/v1/limits/check", { policy: "calls", key: "bob", cost: 3 });
+  await api("POST", "/v1/limits/check", { checks: [{ policy: "calls", key: "bob", cost: 3 }] });
   const page = await consolePage("/customer?key=bob");
   await api("PUT", "/v1/policies/calls", { ...policy, plans: { pro: policy.plans.pro }, overrides: { bob: { rate: "7/day" } } });
   await button(page, "Assign plan").click();
@@ -94,10 +94,10 @@ async function plans() {
   await dialog(page).getByLabel("Plan", { exact: true }).selectOption("pro");
   await pressTwice(page, dialog(page), "Assign");
   await says(page, "status", /^The assignment is saved.$/);
-  const { warnings } = await api("PUT", "/v1/policies/calls/assignments/bob", { plan: "pro" });
+  const { warnings } = await api("POST", "/v1/policies/calls/assignments", { assignments: [{ key: "bob", plan: "pro" }] });
   await page.getByText(warnings[0]).waitFor();
 
-  await api("POST", "/v1/limits/check", { policy: "calls", key: "bob", cost: 3 });
+  await api("POST", "/v1/limits/check", { checks: [{ policy: "calls", key: "bob", cost: 3 }] });
   await page.reload();
   await button(page, "Reset usage").click();
   await pressTwice(page, dialog(page), "Reset");

@@ -65,13 +65,12 @@ async fn without_the_setting_no_site_may_frame_the_portal_or_call_the_api() {
     let api = cluster.api(1);
     api.create_app("ann").await;
     let link = api.webhooks("POST", "/auth/app-portal-access/ann", &json!({})).await.json();
-    let (kind, form) = (
-        [("content-type", "application/x-www-form-urlencoded")],
-        format!("token={}", link["token"].as_str().unwrap().replace('+', "%2B")),
-    );
-    let answer = api.send("POST", "/portal/session", &kind, form.into_bytes()).await.unwrap().expect_status(303);
-    assert!(answer.header("set-cookie").unwrap().ends_with("; Path=/portal; HttpOnly; SameSite=Lax"), "{answer:?}");
-    assert!(answer.header("content-security-policy").unwrap().ends_with("base-uri 'none'; frame-ancestors 'none'"));
+    let browser = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build().unwrap();
+    let form = format!("token={}", link["token"].as_str().unwrap().replace('+', "%2B"));
+    let answer = browser.post(format!("{}/portal/session", api.url)).body(form).send().await.unwrap();
+    let header = |name| answer.headers()[name].to_str().unwrap();
+    assert!(header("set-cookie").ends_with("; Path=/portal; HttpOnly; SameSite=Lax"), "{answer:?}");
+    assert!(header("content-security-policy").ends_with("base-uri 'none'; frame-ancestors 'none'"));
     let preflight = [("origin", "https://app.example.com"), ("access-control-request-method", "GET")];
     let answer = api.send("OPTIONS", "/api/v1/app/ann/endpoint", &preflight, Vec::new()).await.unwrap();
     assert_eq!((answer.status, answer.header("access-control-allow-origin")), (405, None));
