@@ -167,6 +167,9 @@ pub async fn import_openapi(
     let body: ImportBody = read_allowing_nulls(&call.body, &mut validator)?;
     let mut flag = |field, name: &str| validator.optional(field, || name.to_owned(), "true or false") == Some(true);
     let (dry_run, replace_all) = (flag(body.dry_run, "dryRun"), flag(body.replace_all, "replaceAll"));
+    if dry_run {
+        onceward_http::audit::add_event_detail("dry_run", true);
+    }
     let source = parse_raw_document(&mut validator, body.spec, body.spec_raw);
     let source = validator.finish(source)?;
 
