@@ -19,6 +19,7 @@ mod layout;
 pub mod limits;
 pub mod lost_counts;
 pub mod policies;
+mod policy_changes;
 pub mod policy_warnings;
 pub mod preconditions;
 pub mod reencrypt;

@@ -26,7 +26,7 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
-use onceward_shard::{PutPolicyOutcome, time_zones};
+use onceward_shard::{PutPolicyOutcome, ServiceError, time_zones};
 use serde::{Serialize, Serializer, de::MapAccess};
 use tokio::time::Instant;
 use tracing::info;
@@ -36,7 +36,7 @@ use crate::{
     App,
     capabilities::{require_cluster_format, require_plans_capability},
     hazards::{self, Force},
-    policy_warnings,
+    policy_changes, policy_warnings,
     preconditions::{self, Precondition, etag_header},
 };
 
@@ -539,15 +539,23 @@ pub async fn put_policy(
     let name = parse_policy_name(&policy)?;
     // Bad input gets its error also while the stored policy can't be read.
     parse(&name, &body, None, app.service.format())?;
-    let before = app.service.policy(name.clone(), deadline).await?;
-    let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
-    let after = unstored_policy(name, spec);
-    if !is_forced {
-        let of_keys = hazards::of_keys(&app, before.as_ref(), &after, deadline).await?;
-        hazards::refuse([hazards::of_policy_at_gates(&app, before.as_ref(), &after), of_keys].concat())?;
+    loop {
+        let before = app.service.policy(name.clone(), deadline).await?;
+        let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
+        let (before, mut after) = (before.as_ref(), unstored_policy(name.clone(), spec));
+        if !is_forced {
+            let of_keys = hazards::of_keys(&app, before, &after, deadline).await?;
+            hazards::refuse([hazards::of_policy_at_gates(&app, before, &after), of_keys].concat())?;
+        }
+        adapt_to_cluster_format(&app, &mut after.spec)?;
+        let is_unchanged = || before.is_some_and(|before| before.spec == after.spec);
+        if condition.as_ref().is_some_and(|it| !it.is_satisfied_by(before)) && !is_unchanged() {
+            return Err(preconditions::precondition_failed());
+        }
+        if let Some((status, stored)) = replace_policy(&app, before, after, deadline).await? {
+            return Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response());
+        }
     }
-    let (status, stored) = store_policy(&app, after.name, after.spec, condition, deadline).await?;
-    Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response())
 }
 
 /// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
@@ -574,23 +582,33 @@ pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), P
     Ok(())
 }
 
-/// Stores a policy. The returned status code tells whether it is new, and whether all shards have it yet.
-pub async fn store_policy(
+/// Stores a policy that [`adapt_to_cluster_format`] has accepted, in place of `before`. The returned status code tells
+/// whether it is new, and whether all shards have it yet.
+///
+/// Returns `None` if another write came between, so that the hazards and the audit event are always about the policy
+/// that is really replaced. Before the upgrade to format 7 is finished, that goes unnoticed.
+pub async fn replace_policy(
     app: &App,
-    name: PolicyName,
-    mut spec: PolicySpec,
-    condition: Option<WriteCondition>,
+    before: Option<&Policy>,
+    after: Policy,
     deadline: Instant,
-) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    adapt_to_cluster_format(app, &mut spec)?;
-    let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
+) -> Result<Option<(StatusCode, PolicyAnswerBody)>, Problem> {
+    let unchanged = before.map_or(WriteCondition::Absent, |before| WriteCondition::Revisions(vec![before.revision]));
+    let condition = app.service.format().supports(Capability::ConditionalPolicies).then_some(unchanged);
+    let write = app.service.put_policy(after.name.clone(), after.spec.clone(), condition, deadline).await;
+    match write {
+        Ok(PutPolicyOutcome::PreconditionFailed) => return Ok(None),
+        Ok(PutPolicyOutcome::Stored { .. }) | Err(ServiceError::Unknown) => policy_changes::record(before, &after),
+        _ => {}
+    }
+    let write = write?;
     let is_new = matches!(write, PutPolicyOutcome::Stored { created: true, .. });
     let (status, mut body) = put_outcome_response(app, write).await?;
     if is_new {
-        let reused = crate::deleted_policies::reused_name_warning(app, &name, deadline).await;
+        let reused = crate::deleted_policies::reused_name_warning(app, &after.name, deadline).await;
         body.warnings.extend(reused.unwrap_or_default());
     }
-    Ok((status, body))
+    Ok(Some((status, body)))
 }
 
 /// Returns a policy that is not stored yet, and so has no revision.

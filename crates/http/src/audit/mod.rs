@@ -144,7 +144,7 @@ pub async fn set_caller(caller: &Caller, has_permission: bool) {
 
 /// Adds a named value to the current call's audit event, for information that is not in the request's path. Never pass
 /// a secret.
-pub fn add_event_detail(name: &'static str, value: impl Display) {
+pub fn add_event_detail(name: &str, value: impl Display) {
     // Do nothing if the call is not audited.
     let _ = CURRENT_CALL.try_with(|call| {
         let about = &mut call.draft().event.about;

@@ -2,8 +2,8 @@
 
 use std::{array, collections::BTreeSet};
 
-use super::policy_form::{PLAIN_FIELDS, format_key_lines, parse_key_lines, plan_cells};
-use crate::page::Form;
+use super::policy_form::{PLAIN_FIELDS, format_key_lines, labels::label, parse_key_lines, plan_cells};
+use crate::page::{Form, usage::algorithm_display_name};
 
 const PLAN: [&str; 4] = ["plan_name", "plan_limit", "plan_burst", "plan_overage"];
 const LISTS: [&str; 2] = ["exempt", "deny"];
@@ -41,8 +41,13 @@ impl PolicySetting {
     /// Describes this setting as newly set if `is_new`, and otherwise as removed.
     fn describe(&self, is_new: bool) -> String {
         match (self, if is_new { "now" } else { "no longer" }) {
-            (PolicySetting::Field(name, value), _) if is_new => format!("the field {name} is now {value}"),
-            (PolicySetting::Field(name, _), _) => format!("the field {name} is now empty"),
+            (PolicySetting::Field("shadow", _), when) => format!("the policy is {when} a shadow"),
+            (PolicySetting::Field("default", _), when) => format!("keys without a plan are {when} denied"),
+            (PolicySetting::Field("algorithm", value), _) => {
+                format!("the algorithm is now {}", algorithm_display_name(value))
+            }
+            (PolicySetting::Field(name, value), _) if is_new => format!("{} is now {value}", label(name)),
+            (PolicySetting::Field(name, _), _) => format!("{} is now empty", label(name)),
             (PolicySetting::Key("deny", key), when) => format!("the key {key:?} is {when} denied"),
             (PolicySetting::Key(_, key), when) => format!("the key {key:?} is {when} exempt"),
             (PolicySetting::Plan([name, limit, burst, overage]), _) if is_new => {
@@ -132,7 +137,7 @@ mod tests {
             apply_form(&stored, &merged).unwrap(),
             policy("7/s", &["c", "d"], &[("free", "2/s"), ("new", "3/s")])
         );
-        let expected = "the field rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
+        let expected = "Rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
                         the key \"a\" is no longer denied; the plan pro is gone";
         assert_eq!(changes.join("; "), expected);
     }

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use axum::{
     Extension,
     extract::{Query, Request, State},
+    http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{hazards, limits, lost_counts, now_ms, policies, policy_warnings};
-use onceward_core::{
-    format::Capability,
-    limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
-    system::WriteCondition,
-};
+use onceward_api::{limits, now_ms, policies, policy_warnings};
+use onceward_core::limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     audit,
     auth::AccessRequirement::Unbound,
@@ -21,15 +18,15 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    Console, ConsoleQuery,
-    customer_list::ASSIGNMENTS_READ,
-    customers, form_merge, nodes,
+    Console, ConsoleQuery, customers, form_merge, nodes,
     pages::{self, ErrorPage, policy::PolicyPage},
-    policy_form, refusals,
+    policy_form::{self, labels::problem_in_form_words, risks::Risks},
+    refusals,
     session::ConsoleSession,
 };
 use crate::page::{
@@ -42,6 +39,27 @@ use crate::page::{
 const FORM_BYTES_MAX: usize = 8 * SPEC_BYTES_MAX;
 /// The most assignments that a policy's page shows. The *Customers* page lists all.
 const ASSIGNMENTS_SHOWN: usize = 10;
+
+/// Why a form was not saved.
+struct NotSaved {
+    /// What the form shows above its fields.
+    feedback: Markup,
+    /// The outcome for the audit log, which can't take it from the status of a page that shows the form again.
+    problem: Problem,
+}
+
+impl NotSaved {
+    fn asking(feedback: Markup) -> NotSaved {
+        NotSaved { feedback, problem: Problem::new(Code::Conflict, "nothing is saved yet") }
+    }
+}
+
+impl From<Problem> for NotSaved {
+    fn from(problem: Problem) -> NotSaved {
+        let problem = problem_in_form_words(problem);
+        NotSaved { feedback: ui::error_notice(&problem), problem }
+    }
+}
 
 pub async fn list(
     State(console): State<Arc<Console>>,
@@ -78,40 +96,74 @@ pub async fn create(
     let name = form.first_value("name").trim();
     audit::add_event_detail("policy", name);
     Ok(match store_new(&console, name, &form, deadline).await {
-        Ok(()) => Redirect::to(&pages::policy_path(name, &[("done", "created")])).into_response(),
-        Err(problem) => {
-            let content = pages::policy_form::render_new_policy_page(&form, Some(&problem));
+        Ok(status) => redirect_after_saving(name, "", status, "created"),
+        Err(NotSaved { feedback, problem }) => {
+            let content = pages::policy_form::render_new_policy_page(&form, Some(&feedback));
             (problem.status, session.render_subpage(pages::POLICIES, "Create policy", content)).into_response()
         }
     })
 }
 
-async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<(), Problem> {
+/// Creates a policy. One that already has exactly these settings counts as created, so the form can be sent twice.
+async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<StatusCode, NotSaved> {
     let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    let spec = spec_from_form(console, &name, None, form)?;
-    if console.api.service.policy(name.clone(), deadline).await?.is_some() {
-        return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
+    let new = policy_from_form(console, &name, None, form)?;
+    loop {
+        let before = console.api.service.policy(name.clone(), deadline).await.map_err(Problem::from)?;
+        if before.as_ref().is_some_and(|before| before.spec != new.spec) {
+            return Err(Problem::new(Code::Conflict, "a policy with this name exists already").into());
+        }
+        if let Some(status) = store_if_confirmed(console, before.as_ref(), new.clone(), form, deadline).await? {
+            return Ok(status);
+        }
     }
-    let new = policies::unstored_policy(name, spec);
-    let of_keys = hazards::of_keys(&console.api, None, &new, deadline).await?;
-    hazards::refuse([hazards::of_policy_at_gates(&console.api, None, &new), of_keys].concat())?;
-    let is_absent = condition_if_supported(console, WriteCondition::Absent);
-    policies::store_policy(&console.api, new.name, new.spec, is_absent, deadline).await.map(drop)
+}
+
+/// Stores a policy if the form has confirmed all risks. Returns `None` if `before` has been changed meanwhile.
+async fn store_if_confirmed(
+    console: &Console,
+    before: Option<&Policy>,
+    after: Policy,
+    form: &Form,
+    deadline: Instant,
+) -> Result<Option<StatusCode>, NotSaved> {
+    let risks = Risks::of_write(&console.api, before, &after, deadline).await?;
+    if !risks.are_confirmed_by(form.first_value("drops")) {
+        let button = if before.is_some() { "Save anyway" } else { "Create anyway" };
+        return Err(NotSaved::asking(pages::policy_form::render_risks(&risks, button)));
+    }
+    Ok(policies::replace_policy(&console.api, before, after, deadline).await?.map(|(status, _)| status))
+}
+
+fn redirect_after_saving(name: &str, key: &str, status: StatusCode, done: &str) -> Response {
+    let done = if status == StatusCode::ACCEPTED { "pending" } else { done };
+    // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
+    Redirect::to(&format!("{}#main", pages::policy_path(name, &[("key", key), ("done", done)]))).into_response()
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
-fn spec_from_form(
+fn policy_from_form(
     console: &Console,
     name: &PolicyName,
     stored: Option<&Policy>,
     form: &Form,
-) -> Result<PolicySpec, Problem> {
+) -> Result<Policy, Problem> {
     let body = policy_form::apply_form(&stored.map(as_json).unwrap_or_default(), form)?.to_string();
-    policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec), console.api.service.format())
+    let mut spec =
+        policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec), console.api.service.format())?;
+    policies::adapt_to_cluster_format(&console.api, &mut spec)?;
+    Ok(policies::unstored_policy(name.clone(), spec))
 }
 
 fn as_json(policy: &Policy) -> Value {
     serde_json::to_value(policies::policy_body(policy.clone(), &[])).expect("strings and numbers are JSON")
+}
+
+/// The search for a key's usage. Unlike the parameter `key` of a link, it is read like a line of the form's keys, so
+/// spaces around it don't count.
+#[derive(Deserialize)]
+pub struct KeySearch {
+    find: Option<String>,
 }
 
 pub async fn show(
@@ -119,9 +171,13 @@ pub async fn show(
     session: ConsoleSession,
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
-    Query(shown): Query<ConsoleQuery>,
+    Query(mut shown): Query<ConsoleQuery>,
+    Query(search): Query<KeySearch>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Limits)?;
+    if let Some(typed) = search.find {
+        shown.key = policy_form::parse_key_lines(&typed).pop().unwrap_or_default();
+    }
     let policy = policies::stored_policy(&console.api, &policy, deadline).await?;
     let form = policy_form::from_policy(&as_json(&policy));
     Ok(render_policy_page(&console, &session, &policy, &form, &shown, None, deadline).await)
@@ -187,89 +243,72 @@ pub async fn submit_edit(
 ) -> Result<Response, ErrorPage> {
     session.authorize(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
-    let (policy, merged, form_feedback, refused) = loop {
-        let before = policies::stored_policy(&console.api, &name, deadline).await?;
-        if let Some((merged, changes)) = form_merge::merge(&form, &policy_form::from_policy(&as_json(&before))) {
-            audit::add_event_detail("saved", "no");
-            break (before, Some(merged), pages::policy::render_concurrent_edit_warning(&changes), None);
+    edit(&console, &session, &name, &form, form.has("try"), deadline).await
+}
+
+/// Shows the preview of an edit. It has its own route, so that the audit log doesn't list it.
+pub async fn preview_edit(
+    State(console): State<Arc<Console>>,
+    session: ConsoleSession,
+    PathSegments(name): PathSegments<String>,
+    Deadline(deadline): Deadline,
+    request: Request,
+) -> Result<Response, ErrorPage> {
+    session.authorize(Unbound(Permission::Policies))?;
+    edit(&console, &session, &name, &Form::read(request, FORM_BYTES_MAX).await?, true, deadline).await
+}
+
+async fn edit(
+    console: &Console,
+    session: &ConsoleSession,
+    name: &str,
+    form: &Form,
+    is_preview: bool,
+    deadline: Instant,
+) -> Result<Response, ErrorPage> {
+    if is_preview {
+        // The page of an older node asks the audited route for a preview.
+        audit::add_event_detail("dry_run", true);
+    }
+    let (policy, merged, outcome) = loop {
+        let before = policies::stored_policy(&console.api, name, deadline).await?;
+        let wanted = policy_from_form(console, &before.name, Some(&before), form);
+        // A form that asks for what is stored has no conflict, so it can be sent twice.
+        let is_stored = wanted.as_ref().is_ok_and(|wanted| wanted.spec == before.spec);
+        if !is_stored
+            && let Some((merged, changes)) = form_merge::merge(form, &policy_form::from_policy(&as_json(&before)))
+        {
+            let feedback = pages::policy_form::render_concurrent_edit_warning(&changes);
+            break (before, Some(merged), Err(NotSaved::asking(feedback)));
         }
-        // What an edit takes from keys is no error here, because the page asks for confirmation.
-        let wanted = spec_from_form(&console, &before.name, Some(&before), &form).and_then(|spec| {
-            let after = policies::unstored_policy(before.name.clone(), spec);
-            hazards::refuse(hazards::of_policy_at_gates(&console.api, Some(&before), &after)).map(|()| after.spec)
-        });
-        let wanted = match wanted {
-            Ok(wanted) => wanted,
-            // Attach the problem for the audit log, which can't take the outcome from the status, because the form is
-            // shown again with 200.
-            Err(problem) => break (before, None, ui::error_notice(&problem), Some(Extension(problem))),
+        let outcome = match wanted {
+            Err(problem) => Err(problem.into()),
+            Ok(wanted) if is_preview => Ok(render_preview(console, &before, &wanted.spec).await),
+            Ok(wanted) => match store_if_confirmed(console, Some(&before), wanted, form, deadline).await {
+                Ok(Some(status)) => return Ok(redirect_after_saving(name, form.first_value("key"), status, "changed")),
+                Ok(None) => continue,
+                Err(not_saved) => Err(not_saved),
+            },
         };
-        if let Some(form_feedback) = preview_or_confirmation(&console, &before, &wanted, &form, deadline).await? {
-            audit::add_event_detail("saved", "no");
-            break (before, None, form_feedback, None);
-        }
-        let unchanged = condition_if_supported(&console, WriteCondition::Revisions(vec![before.revision]));
-        match policies::store_policy(&console.api, before.name, wanted, unchanged, deadline).await {
-            Err(problem) if problem.code == Code::PreconditionFailed => continue,
-            stored => stored?,
-        };
-        let back = pages::policy_path(&name, &[("key", form.first_value("key")), ("done", "changed")]);
-        // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
-        return Ok(Redirect::to(&format!("{back}#main")).into_response());
+        break (before, None, outcome);
+    };
+    let (feedback, refused) = match outcome {
+        Ok(preview) => (preview, None),
+        Err(NotSaved { feedback, problem }) => (feedback, Some(Extension(problem))),
     };
     let key = if session.has_permission(Permission::Limits) { form.first_value("key") } else { "" };
     let (shown, form) =
-        (ConsoleQuery { key: key.to_owned(), ..ConsoleQuery::default() }, merged.as_ref().unwrap_or(&form));
-    Ok((refused, render_policy_page(&console, &session, &policy, form, &shown, Some(form_feedback), deadline).await)
+        (ConsoleQuery { key: key.to_owned(), ..ConsoleQuery::default() }, merged.as_ref().unwrap_or(form));
+    Ok((refused, render_policy_page(console, session, &policy, form, &shown, Some(feedback), deadline).await)
         .into_response())
 }
 
-/// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
-/// finished.
-fn condition_if_supported(console: &Console, condition: WriteCondition) -> Option<WriteCondition> {
-    console.api.service.format().supports(Capability::ConditionalPolicies).then_some(condition)
-}
-
-/// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit
-/// would lose data.
-async fn preview_or_confirmation(
-    console: &Console,
-    before: &Policy,
-    wanted: &PolicySpec,
-    form: &Form,
-    deadline: Instant,
-) -> Result<Option<Markup>, Problem> {
-    if form.first_value("try") == "true" {
-        // Only plain rates have a preview. The traffic sample doesn't include the keys' plans, their usage before that
-        // hour, or their leases.
-        if !(before.spec.is_plain_rate() && wanted.is_plain_rate()) {
-            return Ok(Some(ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.")));
-        }
-        let (hour, now_ms) = (nodes::query_policy_hour_report(console, before.name.as_str()).await, now_ms());
-        return Ok(Some(pages::policy::render_edit_preview(
-            hour.simulate_policy(&before.spec, now_ms),
-            hour.simulate_policy(wanted, now_ms),
-        )));
+async fn render_preview(console: &Console, before: &Policy, wanted: &PolicySpec) -> Markup {
+    // Only plain rates have a preview. The traffic sample doesn't include the keys' plans, their usage before that hour,
+    // or their leases.
+    if !(before.spec.is_plain_rate() && wanted.is_plain_rate()) {
+        return ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.");
     }
-    let plans = removed_plans_in_use(console, before, wanted, deadline).await?;
-    let counts = lost_counts::describe_counts_lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
-    let all = Vec::from_iter([plans.as_deref(), counts.as_deref()].into_iter().flatten()).join("; ");
-    let is_confirmed = all.is_empty() || all == form.first_value("drops");
-    Ok((!is_confirmed).then(|| pages::policy::render_data_loss_warning(plans.as_deref(), counts.as_deref(), &all)))
-}
-
-/// Returns the names of the plans that an edit removes, if customers have them or may have them.
-async fn removed_plans_in_use(
-    console: &Console,
-    before: &Policy,
-    wanted: &PolicySpec,
-    deadline: Instant,
-) -> Result<Option<String>, Problem> {
-    let mut removed: Vec<&str> =
-        before.spec.plans.keys().filter(|plan| !wanted.plans.contains_key(*plan)).map(String::as_str).collect();
-    if !removed.is_empty() {
-        let found = limits::assignments::list_page(&console.api, before, None, ASSIGNMENTS_READ, deadline).await?;
-        removed.retain(|plan| !found.done || found.data.iter().any(|it| it.plan.as_deref() == Some(plan)));
-    }
-    Ok((!removed.is_empty()).then(|| removed.join(", ")))
+    let (hour, now_ms) = (nodes::query_policy_hour_report(console, before.name.as_str()).await, now_ms());
+    pages::policy::render_edit_preview(hour.simulate_policy(&before.spec, now_ms), hour.simulate_policy(wanted, now_ms))
 }

@@ -14,10 +14,13 @@ use super::{
     render_action_confirmation, warning,
 };
 use crate::{
-    console::ConsoleQuery,
+    console::{
+        ConsoleQuery,
+        policy_form::{format_key_lines, labels::in_form_words},
+    },
     page::{
         Form, icon,
-        text::{format_duration, format_number, format_percent, pluralize, to_sentence},
+        text::{format_duration, format_number, format_percent, pluralize},
         ui::{self, Tone},
         usage::{UsageMeter, algorithm_display_name, limit_text, plan_text},
     },
@@ -25,8 +28,6 @@ use crate::{
 
 /// The number of overrides on one page. A policy may have a thousand.
 const OVERRIDES_SHOWN: usize = 50;
-/// The most concurrent changes that are listed when a stale form is submitted.
-const CHANGES_SHOWN: usize = 10;
 
 pub struct PolicyPage<'p> {
     pub policy: &'p Policy,
@@ -58,14 +59,15 @@ impl PolicyPage<'_> {
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
             @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (format_duration(spec.ban_ms)) }
         };
+        let key = format_key_lines([self.shown.key.as_str()].into_iter());
         html! {
             (ui::back_link(POLICIES.address, POLICIES.name))
-            (ui::heading(name, about, ui::search_form(&policy_path(name, &[]), "key", "Usage of a key", &self.shown.key, "")))
-            (render_action_confirmation(&self.shown.done))
+            (ui::heading(name, about, ui::search_form(&policy_path(name, &[]), "find", "Usage of a key", &key, "")))
+            (self.render_confirmation())
             @if spec.is_shadow {
                 (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing."))
             }
-            @for text in &self.warnings { (warning(text)) }
+            @for text in &self.warnings { (warning(&in_form_words(text))) }
             @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
             @if let Some(meter) = &self.meter { (self.render_key_usage(meter.as_ref())) }
             (self.render_last_hour())
@@ -74,6 +76,21 @@ impl PolicyPage<'_> {
                 div { (self.render_limits()) (self.assignments()) (self.render_overrides()) }
                 @if self.may_change { (self.render_settings()) }
             }
+        }
+    }
+
+    /// Renders the notice of the action that led here. It promises no effect, because a shadow or a warning below it may
+    /// say otherwise.
+    fn render_confirmation(&self) -> Markup {
+        match self.shown.done.as_str() {
+            "created" => ui::success_notice("The policy is created."),
+            "changed" => ui::success_notice("The policy is saved."),
+            "pending" => html! {
+                div role="status" {
+                    (ui::notice(Tone::Warning, "The policy is saved, but some shards were unavailable. Their keys get it when they are back."))
+                }
+            },
+            other => render_action_confirmation(other),
         }
     }
 
@@ -157,15 +174,17 @@ impl PolicyPage<'_> {
     fn render_settings(&self) -> Markup {
         let name = self.policy.name.as_str();
         let body = html! {
-            @if let Some(form_feedback) = &self.form_feedback { (form_feedback) }
             // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer
             // hidden original.
             form.policy #policy-form method="post" autocomplete="off" action={ (policy_path(name, &[])) "#settings" } {
+                (policy_form::render_feedback(self.form_feedback.as_ref()))
                 (ui::lossless_hidden_field("key", &self.shown.key))
                 (ui::original_form_field(self.original))
                 (policy_form::render_fields(self.form, false))
                 div.buttons {
-                    @if self.policy.spec.is_plain_rate() { button name="try" value="true" { "Preview on the last hour" } }
+                    @if self.policy.spec.is_plain_rate() {
+                        button formaction={ (policy_path(name, &[])) "/preview#settings" } { "Preview on the last hour" }
+                    }
                     button.primary { "Save" }
                 }
             }
@@ -226,36 +245,4 @@ pub fn render_edit_preview(present: PolicyEstimate, wanted: PolicyEstimate) -> M
             }
         }
     }
-}
-
-/// Renders the confirmation prompt for an edit that removes plans in use, or loses counts. Its button submits
-/// `confirmation`.
-pub fn render_data_loss_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &str) -> Markup {
-    ui::notice(
-        Tone::Warning,
-        html! {
-            "Nothing is saved yet. "
-            @if let Some(plans) = plans {
-                "This removes or renames " strong { (plans) } ", and its customers would get the default limit. "
-                "To keep them, add the new plan, assign it, and remove the old one afterwards. "
-            }
-            @if let Some(counts) = counts { "This loses " strong { (counts) } ". " }
-            // Pressing Enter in a field submits the form's first button, which must not be "Save anyway".
-            button hidden form="policy-form" { "Save" }
-            button.small form="policy-form" name="drops" value=(confirmation) { "Save anyway" }
-        },
-    )
-}
-
-/// Renders the list of changes that somebody else has saved since the form was shown.
-pub fn render_concurrent_edit_warning(changes: &[String]) -> Markup {
-    let text = html! {
-        p { "Nothing is saved yet, because somebody else has changed this policy:" }
-        ul {
-            @for change in changes.iter().take(CHANGES_SHOWN) { li { (to_sentence(change)) } }
-            @if changes.len() > CHANGES_SHOWN { li { "There are " (changes.len() - CHANGES_SHOWN) " more." } }
-        }
-        p { "The form now has your changes on top of these. Check it, and save again." }
-    };
-    html! { div role="alert" { (ui::notice(Tone::Warning, text)) } }
 }

@@ -2,6 +2,9 @@
 //!
 //! Anything that the form doesn't contain stays as it is stored, so that saving never drops an override or a plan.
 
+pub mod labels;
+pub mod risks;
+
 use onceward_api::policies::NO_RATE;
 use onceward_core::limits::Rate;
 use onceward_http::problem::Problem;
@@ -112,7 +115,7 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     for name in ["keep_periods", "notify_below"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), parse_number_or_string(one(name)));
     }
-    if form.has("ban_ms") {
+    if form.has("ban_ms") && !matches!(algorithm, "calendar" | "concurrency") {
         let ban = if ["", "0"].contains(&one("ban_ms")) {
             "".into()
         } else {
@@ -124,7 +127,9 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
         policy.insert("shadow".to_owned(), if one("shadow") == "true" { true.into() } else { one("shadow").into() });
     }
     if form.has("notify_at") {
-        let percentages = one("notify_at").split([',', ' ', '%']).filter(|part| !part.is_empty());
+        let percentages = one("notify_at")
+            .split(|it: char| it.is_whitespace() || [',', '%'].contains(&it))
+            .filter(|part| !part.is_empty());
         policy.insert("notify_at".to_owned(), percentages.map(parse_number_or_string).collect());
     }
     policy.retain(|name, value| match name.as_str() {
@@ -152,6 +157,11 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     }
     let mut overrides = stored["overrides"].as_object().cloned().unwrap_or_default();
     overrides.retain(|_, value| value.is_object());
+    if algorithm == "sliding_window" {
+        for limit in overrides.values_mut().filter_map(Value::as_object_mut) {
+            limit.remove("burst");
+        }
+    }
     overrides.extend(parse_key_lines(form.first_value("deny")).into_iter().map(|key| (key, "deny".into())));
     policy.insert("overrides".to_owned(), overrides.into());
     policy.insert("exempt".to_owned(), parse_key_lines(form.first_value("exempt")).into());
