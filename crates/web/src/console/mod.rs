@@ -87,6 +87,7 @@ pub fn page_routes() -> PageRouter<Arc<Console>> {
         .route("/console/policies/new", post(policies::create), Change(AuditSection::Cluster))
         .route("/console/policy/{policy}", get(policies::show), Unaudited)
         .route("/console/policy/{policy}", post(policies::submit_edit), Change(AuditSection::Cluster))
+        .route("/console/policy/{policy}/preview", post(policies::preview_edit), Unaudited)
         .route("/console/policy/{policy}/fill", post(refusals::reset_key), Change(AuditSection::Cluster))
         .route("/console/refusals", get(refusals::list), Unaudited)
         .route("/console/bans", get(bans::list), Unaudited)
