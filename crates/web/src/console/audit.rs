@@ -1,18 +1,21 @@
 //! Reads and searches the audit log, the newest event first.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use axum::extract::{Query, State};
+use axum::{
+    extract::{Query, State},
+    http::StatusCode,
+};
 use maud::Markup;
-use onceward_core::audit::{AuditCursor, AuditEvent, AuditQuery, AuditSection, PAGE_MAX};
+use onceward_api::App;
+use onceward_core::audit::{AuditCursor, AuditEntry, AuditQuery, AuditSection, PAGE_MAX};
 use onceward_http::call::Deadline;
 use onceward_settings::Permission;
-use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
 use super::{
     Console, ConsoleQuery, applications,
-    pages::{self, ErrorPage},
+    pages::{self, ErrorPage, audit::EventRow},
     session::ConsoleSession,
 };
 
@@ -26,36 +29,71 @@ pub async fn list(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), AuditSection::parse(&shown.section));
-    // An audit event may refer to an application by its id or by its uid, so search for both.
-    let application = applications::find(app, text, deadline).await.ok().flatten();
-    let names = application.into_iter().flat_map(|found| [found.id.to_string(), found.account()]);
-    let texts = Vec::from_iter(names.chain([text.to_owned()]).map(|text| text.to_lowercase()));
+    let (customers, lacks_customers) = find_customers(app, &session, text, deadline).await;
+    let words = Vec::from_iter(text.split_whitespace()).join(" ").to_lowercase();
 
     // Names have no index, so keep scanning until half of the time is used up.
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    let (mut entries, mut older) = (Vec::new(), shown.before.parse().ok());
+    let (mut rows, mut older) = (Vec::new(), shown.before.parse().ok());
     loop {
-        let query =
-            AuditQuery { section, from: older.map_or(AuditCursor::NEWEST, AuditCursor::Before), limit: PAGE_MAX };
+        let from = older.map_or(AuditCursor::NEWEST, AuditCursor::Before);
+        // A call that is refused after it has started, and any call of a tenant, stays in its own section.
+        let query = AuditQuery { section: section.filter(|it| *it != AuditSection::Forbidden), from, limit: PAGE_MAX };
         let page = onceward_api::audit::read_page(app, query, deadline).await?;
         older = page.last().filter(|_| page.len() == PAGE_MAX as usize).map(|last| last.number);
-        entries.extend(page.into_iter().filter(|entry| event_matches_search(&entry.event, &texts)));
-        if older.is_none() || entries.len() > EVENTS_SHOWN || Instant::now() >= half_time {
+        for entry in page.into_iter().filter(|entry| section != Some(AuditSection::Forbidden) || is_forbidden(entry)) {
+            let mut row = EventRow::new(entry, &app.frontend);
+            let customer = row.subjects().find_map(|subject| customer_of(&customers, subject));
+            if customer.is_some() || row.contains(&words) {
+                row.add_customer(customer.filter(|name| !name.is_empty()));
+                rows.push(row);
+            }
+        }
+        if older.is_none() || rows.len() > EVENTS_SHOWN || Instant::now() >= half_time {
             break;
         }
     }
-    if entries.len() > EVENTS_SHOWN {
-        entries.truncate(EVENTS_SHOWN);
-        older = entries.last().map(|last| last.number);
+    if rows.len() > EVENTS_SHOWN {
+        rows.truncate(EVENTS_SHOWN);
+        older = rows.last().map(EventRow::number);
     }
-    let page = pages::audit::AuditPage { entries: &entries, section, text, older, frontend: &app.frontend };
+    let page = pages::audit::AuditPage { rows: &rows, section, text, older, lacks_customers };
     Ok(session.render_page(pages::AUDIT, page.content()))
 }
 
-/// Returns whether the event's path, subjects or actor contain one of the lower-case `texts`.
-fn event_matches_search(event: &AuditEvent, texts: &[String]) -> bool {
-    let path = percent_decode_str(&event.path).decode_utf8_lossy();
-    let names = event.about.iter().map(|(_, value)| value.as_str());
-    let own = names.chain([&*path]).chain(event.actor.account()).chain(event.actor.token_name());
-    own.map(str::to_lowercase).any(|own| texts.iter().any(|text| own.contains(text)))
+fn is_forbidden(entry: &AuditEntry) -> bool {
+    entry.event.status == Some(StatusCode::FORBIDDEN.as_u16()) || entry.section == AuditSection::Forbidden
+}
+
+/// Returns the names of the customers that a search means, by the id and by the uid of their applications, because an
+/// event may have either. Also returns whether some may be missing. A session that may not see names finds a customer
+/// only by a whole id or uid, and gets an empty name.
+async fn find_customers(
+    app: &App,
+    session: &ConsoleSession,
+    text: &str,
+    deadline: Instant,
+) -> (BTreeMap<String, String>, bool) {
+    let mut customers = BTreeMap::new();
+    if text.is_empty() {
+        return (customers, false);
+    }
+    let sees_names = session.has_permission(Permission::Webhooks) || session.has_permission(Permission::Support);
+    // Leave time for the events, also while a shard with applications is unavailable.
+    let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let by_name =
+        async { if sees_names { applications::search(app, text, None, until).await } else { Ok((Vec::new(), None)) } };
+    let (exact, by_name) = tokio::join!(applications::find(app, text, until), by_name);
+    let is_incomplete = exact.is_err() || !matches!(by_name, Ok((_, None)));
+    for found in by_name.unwrap_or_default().0.into_iter().chain(exact.ok().flatten()) {
+        let name = if sees_names { found.spec.name.clone() } else { String::new() };
+        customers.extend([(found.id.to_string(), name.clone()), (found.account(), name)]);
+    }
+    (customers, is_incomplete)
+}
+
+/// Returns the name of the customer whom an id, an account or a key like `cus_1:exports` belongs to.
+fn customer_of<'c>(customers: &'c BTreeMap<String, String>, subject: &str) -> Option<&'c str> {
+    let prefixes = subject.match_indices(':').map(|(at, _)| &subject[..at]);
+    prefixes.chain([subject]).find_map(|it| customers.get(it)).map(String::as_str)
 }
