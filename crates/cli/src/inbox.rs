@@ -82,6 +82,8 @@ struct InboxEvent {
     status_text: String,
     next_attempt: Option<String>,
     blocking: bool,
+    #[serde(default)]
+    skipped: bool,
 }
 
 pub async fn run(command: InboxCommand) -> Result<ExitCode, CliError> {
@@ -175,6 +177,7 @@ fn render_events(response: &ApiResponse) -> Result<(String, ExitCode), CliError>
             (_, Some(at)) => format!("waits until {at}"),
             ("success", _) => "delivered".to_owned(),
             ("pending", _) => "waits for an earlier one".to_owned(),
+            _ if event.skipped => "skipped".to_owned(),
             _ if event.blocking => "failed, and later ones wait".to_owned(),
             _ => "failed".to_owned(),
         };

@@ -171,6 +171,9 @@ pub enum Capability {
     EventTypeGroups,
     /// Several routes of a gate can have one inbox.
     SharedInboxes,
+    /// A delivery records that it was skipped, and a job can leave those out. An attempt is recorded even if its
+    /// delivery was cancelled while it ran.
+    SkippedDeliveries,
 }
 
 impl Capability {
@@ -246,7 +249,8 @@ impl Capability {
             | Capability::SealedPaths
             | Capability::ReplacedSecrets
             | Capability::EventTypeGroups
-            | Capability::SharedInboxes => Format::NINE,
+            | Capability::SharedInboxes
+            | Capability::SkippedDeliveries => Format::NINE,
         }
     }
 }

@@ -320,6 +320,8 @@ pub async fn resend(
 }
 
 /// Stops delivering a message to an endpoint. On an ordered endpoint, the next message follows.
+///
+/// An attempt that is running can still deliver it.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/skip", tag = "webhooks",
     operation_id = "v1.message-attempt.skip",

@@ -56,6 +56,8 @@ pub struct DeliveryOut {
     next_attempt: Option<Instant>,
     /// The message's retries are exhausted, and other messages wait until it is skipped or delivered.
     blocking: bool,
+    /// The status is 2 because the message was skipped.
+    skipped: bool,
     #[serde(flatten)]
     common: EndpointCommonOut,
 }
@@ -72,6 +74,7 @@ fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
         status_text: status.text,
         next_attempt: delivery.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: delivery.blocks,
+        skipped: delivery.skipped,
         common: to_common_out(endpoint),
     })
 }

@@ -56,6 +56,8 @@ pub struct EndpointMessageOut {
     next_attempt: Option<Instant>,
     /// The message's retries are exhausted, and other messages wait until it is skipped or delivered.
     blocking: bool,
+    /// The status is 2 because the message was skipped.
+    skipped: bool,
 }
 
 fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
@@ -66,6 +68,7 @@ fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> En
         status_text: status.text,
         next_attempt: found.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: found.blocks,
+        skipped: found.skipped,
     }
 }
 

@@ -196,7 +196,7 @@ fn to_job_out(job: JobView) -> JobOut {
         },
         task: match job.which {
             // Reuse one of Svix's kinds, because its SDKs reject a list with a kind that they don't know.
-            JobSelection::Failed | JobSelection::Waiting(_) => "endpoint.recover",
+            JobSelection::Failed | JobSelection::Waiting(_) | JobSelection::Undelivered => "endpoint.recover",
             JobSelection::Missing => "endpoint.replay",
             JobSelection::Succeeded | JobSelection::Sent | JobSelection::Chosen { .. } => "endpoint.bulk-replay",
         },
@@ -230,9 +230,9 @@ async fn start_job(
 
 /// Redelivers an endpoint's failed messages.
 ///
-/// These are the messages whose retries are exhausted, and those that arrived while the endpoint was disabled. Each
-/// gets one more attempt; those that were never tried are then retried by the schedule. The response is a background
-/// job.
+/// These are the messages with the status `fail`: those whose retries are exhausted, that were skipped, or that arrived
+/// while the endpoint was disabled. Each gets one more attempt; those that arrived then are retried by the schedule. The
+/// response is a background job.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", tag = "webhooks",
     operation_id = "v1.endpoint.recover", request_body = SinceBody,

@@ -296,6 +296,9 @@ impl WebhookAction {
             WebhookAction::StartJob(StartJob { which: JobSelection::Waiting(_), .. }) => {
                 return Capability::Waking.format();
             }
+            WebhookAction::StartJob(StartJob { which: JobSelection::Undelivered, .. }) => {
+                return Capability::SkippedDeliveries.format();
+            }
             WebhookAction::Receive(ReceiveEvent { subscriber: Some(_), .. }) => {
                 return Capability::SubscriberSecrets.format();
             }

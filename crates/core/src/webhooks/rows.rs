@@ -172,6 +172,9 @@ pub(crate) struct DeliveryRow {
     /// Set once a 429 has postponed the delivery, until it ends or is resent. Requires format 9.
     #[serde(default)]
     pub postponed: Option<Postponement>,
+    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    #[serde(default)]
+    pub skipped: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,8 +200,24 @@ impl Serialize for DeliveryRow {
             trace,
             resends,
             postponed,
+            skipped,
         } = self;
-        if postponed.is_some() {
+        if *skipped {
+            (
+                sequence,
+                tries,
+                status,
+                due,
+                status_before_resend,
+                requested,
+                queue_position,
+                trace,
+                resends,
+                postponed,
+                skipped,
+            )
+                .serialize(serializer)
+        } else if postponed.is_some() {
             (sequence, tries, status, due, status_before_resend, requested, queue_position, trace, resends, postponed)
                 .serialize(serializer)
         } else if *resends != ExtraAttempts::default() {
@@ -239,6 +258,7 @@ impl DeliveryRow {
             trace,
             resends,
             postponed: None,
+            skipped: false,
         }
     }
 
@@ -257,6 +277,18 @@ impl DeliveryRow {
             resends: ExtraAttempts::default(),
             postponed: None,
             ..self
+        }
+    }
+
+    /// Returns whether the delivery was withheld, has failed for good or waits for a retry, and was not skipped.
+    pub(crate) fn is_recoverable(&self) -> bool {
+        match self.status {
+            DeliveryStatus::Failed | DeliveryStatus::Withheld => !self.skipped,
+            DeliveryStatus::Pending => {
+                let has_succeeded = self.status_before_resend == Some(DeliveryStatus::Succeeded);
+                self.postponed.is_some() || (self.tries > 0 && !has_succeeded)
+            }
+            DeliveryStatus::Succeeded | DeliveryStatus::Offered => false,
         }
     }
 

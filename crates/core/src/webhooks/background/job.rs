@@ -61,7 +61,7 @@ const BATCH_FILTERED_BYTES_MAX: usize = 1 << 20;
 /// How long a job stays visible in the API after it has ended.
 const ENDED_JOB_RETENTION_US: u64 = 14 * 86_400 * 1_000_000;
 
-/// Which messages a job resends. Only `Waiting` selects pending deliveries.
+/// Which messages a job resends. Only `Waiting` and `Undelivered` select pending deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobSelection {
     /// Messages whose delivery failed for good, or that were published while the endpoint was disabled.
@@ -80,6 +80,8 @@ pub enum JobSelection {
     },
     /// Deliveries that are waiting for a retry. Requires format 5.
     Waiting(WakeTrigger),
+    /// The messages of `Failed` that were not skipped, and those that wait for a retry. Requires format 9.
+    Undelivered,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -259,8 +261,8 @@ impl WebhookTx<'_> {
         job.ended_before = due.first().map_or(self.now, |oldest| oldest.at);
         let mut state = self.endpoint_state(endpoint)?;
         let backlog = match job.which {
-            // Don't count queued messages, because their queues can't advance until this job has woken their heads.
-            JobSelection::Waiting(_) => due.len(),
+            // Don't count queued messages, because their queues can't advance until this job has reached their heads.
+            JobSelection::Waiting(_) | JobSelection::Undelivered => due.len(),
             _ => self.backlog(endpoint, cached.row.spec.ordering, &due, state.queued)?,
         };
         let mut capacity = BACKLOG_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
@@ -316,7 +318,14 @@ impl WebhookTx<'_> {
                         }
                     };
                 }
-                if is_wanted && self.redeliver(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)? {
+                // A resend that is due already is counted, but not requested again.
+                let is_being_resent = before.as_ref().is_some_and(|it| {
+                    it.status_before_resend.is_some() && it.due.is_some_and(|due| due.at <= self.now)
+                });
+                if is_wanted
+                    && (is_being_resent
+                        || self.redeliver(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)?)
+                {
                     job.sent += 1;
                     capacity -= 1;
                 }
@@ -438,6 +447,7 @@ impl JobSelection {
     fn selects(self, delivery: Option<&DeliveryRow>, endpoint: &EndpointSpec, message: &MessageRow) -> bool {
         use DeliveryStatus::{Failed, Offered, Pending, Succeeded, Withheld};
         match (self, delivery.map(|delivery| delivery.status)) {
+            (JobSelection::Undelivered, _) => delivery.is_some_and(DeliveryRow::is_recoverable),
             (JobSelection::Waiting(_), _) | (_, Some(Pending)) => false,
             (JobSelection::Missing, None) => endpoint.matches(&message.event_type, &message.channels),
             (_, None) => false,

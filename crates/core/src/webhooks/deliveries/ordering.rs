@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     counts::PreviousStatus,
     dispatch::{DueIndexEntry, EndpointKey},
+    outcome::DeliveryStatus,
 };
 use crate::{
     codec::{self, keys},
@@ -21,6 +22,7 @@ use crate::{
     time::ShardTime,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
+        old_formats::format8,
         rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedMessageRow},
         transaction::{WebhookTx, find_message},
     },
@@ -53,8 +55,8 @@ impl DeliveryOrder {
     }
 }
 
-/// An action that cancels the delivery of a message to an endpoint. If the message was the head of its queue, the next
-/// one becomes due.
+/// An action that cancels the delivery of a message to an endpoint, and marks it as skipped unless it has succeeded. If
+/// the message was the head of its queue, the next one becomes due.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipDelivery {
     pub app: AppRef,
@@ -69,6 +71,14 @@ impl SkipDelivery {
         let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key;
         let delivery = read(tx.rows, &keys::delivery(endpoint, message))?.ok_or(WebhookRefusal::NoMessage)?;
         tx.cancel_delivery(endpoint, message, delivery)?;
+        let is_undelivered = |it: &DeliveryRow| matches!(it.status, DeliveryStatus::Failed | DeliveryStatus::Withheld);
+        if !format8::lacks_skipped_deliveries(tx.rows)?
+            && let Some(delivery) = tx.delivery(endpoint, message)?.filter(is_undelivered)
+        {
+            let before = PreviousStatus::Status(delivery.status);
+            let skipped = DeliveryRow { status: DeliveryStatus::Failed, skipped: true, ..delivery };
+            tx.put_delivery((endpoint, message), before, &skipped)?;
+        }
         Ok(WebhookReply::Done)
     }
 }

@@ -17,7 +17,7 @@ use crate::{
             self, AttemptDetails, DisableTrigger, EndpointDetails, LastAttempt, OperationalEvent,
         },
         messages::endpoint_cache::CachedEndpoint,
-        old_formats::{format2, format4},
+        old_formats::{format2, format4, format8},
         rows::{
             AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, Postponement, QueuePosition,
         },
@@ -155,9 +155,9 @@ impl RecordOutcomes {
         let Some(cached) = cached_endpoints.iter().find(|known| known.id == outcome.endpoint) else { return Ok(false) };
         let Some(mut delivery) = tx.delivery(endpoint, outcome.message)? else { return Ok(false) };
         let before = PreviousStatus::Status(delivery.status);
-        let Some(due) = delivery.due else { return Ok(false) };
+        let Some(due) = delivery.due else { return self.record_after_cancellation(tx, endpoint, outcome, delivery) };
         if outcome.verdict == DeliveryVerdict::Probed {
-            return self.record_probe(tx, endpoint, outcome);
+            return self.record_uncounted_attempt(tx, endpoint, outcome, false);
         }
         if let DeliveryVerdict::Postponed { after_us } = outcome.verdict {
             return self.postpone(tx, endpoint, outcome, after_us, delivery);
@@ -221,6 +221,38 @@ impl RecordOutcomes {
         if outcome.app != AppId::OPERATIONAL {
             self.report_and_maybe_disable(tx, cached, outcome, verdict, id, failing)?;
         }
+        Ok(true)
+    }
+
+    /// Records an attempt that was running when its delivery was skipped or its payload removed, unless this is a
+    /// duplicate report. Returns whether it did. A success makes the message delivered, and a failure is not retried.
+    fn record_after_cancellation(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        endpoint: EndpointKey,
+        outcome: &DeliveryOutcome,
+        mut delivery: DeliveryRow,
+    ) -> Result<bool, RowsError> {
+        let is_success = outcome.verdict == DeliveryVerdict::Succeeded;
+        let is_new = delivery.tries == outcome.tries_before || (is_success && delivery.skipped);
+        let status = delivery.status_before_resend.unwrap_or(delivery.status);
+        let has_ended = matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
+        if !is_new || !has_ended || delivery.blocks() || format8::lacks_skipped_deliveries(tx.rows)? {
+            return Ok(false);
+        }
+        if matches!(outcome.verdict, DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. }) {
+            return self.record_uncounted_attempt(tx, endpoint, outcome, true);
+        }
+        self.record_attempt(tx, endpoint, outcome, true)?;
+        let before = PreviousStatus::Status(delivery.status);
+        delivery.tries = delivery.tries.saturating_add(1);
+        if is_success {
+            // If the message was resent since and waits in its queue, it is still sent once more.
+            *delivery.status_before_resend.as_mut().unwrap_or(&mut delivery.status) = DeliveryStatus::Succeeded;
+            delivery.skipped = false;
+            self.update_failing_since(tx, endpoint, outcome.verdict)?;
+        }
+        tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
         Ok(true)
     }
 
@@ -325,12 +357,14 @@ impl RecordOutcomes {
         Ok(true)
     }
 
-    /// Records a failed probe as an attempt, unless this is a duplicate report. Returns whether it did.
-    fn record_probe(
+    /// Records a failed attempt that changes nothing else, like a probe, unless this is a duplicate report. Returns
+    /// whether it did.
+    fn record_uncounted_attempt(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
         outcome: &DeliveryOutcome,
+        is_last: bool,
     ) -> Result<bool, RowsError> {
         let last = tx
             .rows
@@ -340,7 +374,7 @@ impl RecordOutcomes {
         if last.is_some_and(|last| last.response == outcome.response) {
             return Ok(false);
         }
-        self.record_attempt(tx, endpoint, outcome, false).map(|_| true)
+        self.record_attempt(tx, endpoint, outcome, is_last).map(|_| true)
     }
 
     fn record_attempt(
@@ -353,12 +387,8 @@ impl RecordOutcomes {
         let id = DeliveryAttemptId(tx.next_id(outcome.nonce)?);
         let status = match outcome.verdict {
             DeliveryVerdict::Succeeded => AttemptStatus::Succeeded,
-            DeliveryVerdict::Retry { .. } if !is_last => AttemptStatus::Retrying,
-            DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. } => AttemptStatus::Retrying,
-            DeliveryVerdict::Retry { .. }
-            | DeliveryVerdict::Exhausted
-            | DeliveryVerdict::Refused
-            | DeliveryVerdict::Gone => AttemptStatus::Failed,
+            verdict if verdict.status() == DeliveryStatus::Pending && !is_last => AttemptStatus::Retrying,
+            _ => AttemptStatus::Failed,
         };
         let (is_asked, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
         let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, response };

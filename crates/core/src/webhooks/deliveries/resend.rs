@@ -99,6 +99,7 @@ impl WebhookTx<'_> {
             status_before_resend: asked_from,
             requested: asked,
             postponed: None,
+            skipped: false,
             ..delivery
         };
         self.put_delivery((endpoint, message), counted, &again)?;

@@ -14,3 +14,8 @@ pub fn lacks_postponements(rows: &dyn ReadRows) -> Result<bool, RowsError> {
 pub(crate) fn lacks_sealed_paths(rows: &dyn ReadRows) -> Result<bool, RowsError> {
     Ok(!Format::load(rows)?.supports(Capability::SealedPaths))
 }
+
+/// Returns whether a skipped delivery only counts as failed, and an attempt that outlasts its delivery is forgotten.
+pub(crate) fn lacks_skipped_deliveries(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::load(rows)?.supports(Capability::SkippedDeliveries))
+}

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    codec::is_default,
     gates::GateName,
     id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     names::{AppRef, EndpointRef, MessageRef, Name},
@@ -292,6 +293,9 @@ pub struct DeliveryView {
     pub next_attempt_wall_ms: Option<u64>,
     /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
+    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skipped: bool,
 }
 
 /// A message with its delivery status for one endpoint.
@@ -304,6 +308,9 @@ pub struct EndpointMessageView {
     pub next_attempt_wall_ms: Option<u64>,
     /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
+    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skipped: bool,
 }
 
 /// How many messages of an endpoint have each [`DeliveryStatus`].

@@ -379,8 +379,8 @@ fn list_endpoint_messages(
         let bytes = payload.as_ref().map_or(0, Bytes::len);
         let message = MessageView { payload, ..row.view(id) };
         let next_attempt_wall_ms = delivery.due.filter(|_| !endpoint.row.spec.disabled).map(|due| due.wall_ms);
-        let blocks = delivery.blocks();
-        Ok(Some((EndpointMessageView { message, status: shown, next_attempt_wall_ms, blocks }, bytes)))
+        let (blocks, skipped) = (delivery.blocks(), delivery.skipped);
+        Ok(Some((EndpointMessageView { message, status: shown, next_attempt_wall_ms, blocks, skipped }, bytes)))
     })
 }
 
@@ -530,6 +530,7 @@ fn list_deliveries(
             endpoint_id,
             status: public_status(rows, key, &delivery)?,
             blocks: delivery.blocks(),
+            skipped: delivery.skipped,
             next_attempt_wall_ms: delivery.due.filter(|_| is_enabled).map(|due| due.wall_ms),
         };
         Ok(Some((view, 0)))

@@ -20,6 +20,7 @@ mod plans;
 mod postponements;
 mod responses;
 mod retired_attempts;
+mod skips;
 mod webhooks;
 
 use std::{fmt::Debug, fmt::Write, fs, path::Path};

@@ -467,6 +467,7 @@ pub fn answers() -> Vec<Answer> {
         endpoint_id: endpoint_id(),
         status,
         blocks: status == DeliveryStatus::Failed,
+        skipped: false,
     };
     let deliveries = [
         (DeliveryStatus::Pending, Some(endpoint_view())),
@@ -502,6 +503,7 @@ pub fn answers() -> Vec<Answer> {
             status: DeliveryStatus::Pending,
             next_attempt_wall_ms: Some(WALL_MS),
             blocks: false,
+            skipped: false,
         }])),
         WebhookAnswer::Tally(Tally { succeeded: 1, pending: 2, failed: 3, withheld: 4, next: Some(message_id()) }),
         WebhookAnswer::Polled(PolledMessages {

@@ -13,6 +13,7 @@ mod outcomes;
 mod polling;
 mod recovery;
 mod removal;
+mod skips;
 mod system;
 
 use onceward_core::{

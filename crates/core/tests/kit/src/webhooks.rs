@@ -159,6 +159,7 @@ impl StoredDelivery {
             #[serde(default)] Option<TraceContext>,
             #[serde(default)] serde::de::IgnoredAny,
             #[serde(default)] serde::de::IgnoredAny,
+            #[serde(default)] serde::de::IgnoredAny,
         );
         let Row(sequence, tries, status, due, _, _, place, ..) = codec::decode(bytes).expect("a delivery's row");
         let place = place.map(|(queue, ticket, blocks)| (queue[..].try_into().expect("16 bytes"), ticket, blocks));
