@@ -61,7 +61,7 @@ try {
   await page.getByRole("link", { name: "evt_paid" }).click();
   await page.getByText("<script>alert(1)</script>").waitFor();
   await page.getByRole("button", { name: "Resend" }).click();
-  await page.getByText("is being resent").waitFor();
+  await page.getByText(/The message is (being resent|delivered)/).waitFor();
   for (let tries = 0; got.filter((id) => id === "evt_paid").length < 2; tries++) {
     assert.ok(tries < 600, "the event is not resent");
     await sleep(100);

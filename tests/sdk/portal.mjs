@@ -83,7 +83,7 @@ async function aFailedMessageIsSentAgain() {
   const again = once(receiver, "request");
   await press(button("Resend"));
   await again;
-  await shown("The message is being resent");
+  await shown(/The message is (being resent|delivered)/);
 }
 
 async function theSecretIsCopiedAndReplaced() {

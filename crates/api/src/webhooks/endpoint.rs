@@ -721,7 +721,7 @@ pub async fn patch_endpoint(
         effect::check_creation_fields(&app, &owner.0, &call.body, &stored, deadline).await?;
     }
     let (filter, types) = (changes.options.filter.clone().flatten(), changes.event_types.clone().flatten());
-    let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, changes, deadline).await?;
+    let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, changes, None, deadline).await?;
     let warnings = warnings::warnings_for_write(&app, &owner.0, filter.as_deref(), types.as_ref(), deadline).await;
     Ok(upsert_response(&app, &caller, result, warnings))
 }
@@ -732,6 +732,7 @@ pub async fn patch(
     owner: ResourceOwner,
     endpoint: EndpointRef,
     mut patch: EndpointPatch,
+    request: Option<RequestIdempotencyKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
     if let Some(url) = &mut patch.url {
@@ -751,7 +752,7 @@ pub async fn patch(
     options::check_and_encrypt_oauth(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline)
         .await?;
     let patch = PatchEndpoint { app: owner.0, endpoint, patch, retention_us: app.webhooks.retention_us() };
-    submit_action(app, WebhookAction::PatchEndpoint(patch), None, deadline).await
+    submit_action(app, WebhookAction::PatchEndpoint(patch), request, deadline).await
 }
 
 /// Lets a patch store the URL's path encrypted, if the patch sets a chat's URL or makes the endpoint a chat.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::webhooks::{
-    AppRef, EndpointRef, Headers, SetHeaders, WebhookAction, WebhookQuery, bounds::HEADERS_MAX,
+    AppRef, EndpointRef, Headers, RequestIdempotencyKey, SetHeaders, WebhookAction, WebhookQuery, bounds::HEADERS_MAX,
 };
 use onceward_http::{
     call::Deadline,
@@ -124,6 +124,7 @@ pub async fn store_headers(
     (owner, endpoint): (AppRef, EndpointRef),
     patch: bool,
     headers: BTreeMap<String, Option<String>>,
+    request: Option<RequestIdempotencyKey>,
     deadline: Instant,
 ) -> Result<StatusCode, Problem> {
     let (given, removed): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -134,7 +135,7 @@ pub async fn store_headers(
     let given = encrypt_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
     let headers = removed.into_keys().map(|name| (name, None)).chain(given).collect();
     let set = SetHeaders { app: owner, endpoint, patch, headers };
-    submit_action::<()>(app, WebhookAction::SetHeaders(set), None, deadline).await?;
+    submit_action::<()>(app, WebhookAction::SetHeaders(set), request, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -180,7 +181,7 @@ pub async fn put_headers(
 ) -> Result<StatusCode, Problem> {
     let (mut headers, kept) = (parse(&call.body)?, parse_kept_names(&call.body)?);
     if kept.is_empty() {
-        return store_headers(&app, (owner, endpoint), false, headers, deadline).await;
+        return store_headers(&app, (owner, endpoint), false, headers, None, deadline).await;
     }
     // Send a patch that removes all other headers, so that the kept ones aren't touched.
     let query = WebhookQuery::Headers { app: owner.clone(), endpoint: endpoint.clone() };
@@ -191,7 +192,7 @@ pub async fn put_headers(
     }
     stored.retain(|name, _| !kept.iter().chain(headers.keys()).any(|it| it.eq_ignore_ascii_case(name)));
     headers.extend(stored.into_keys().map(|name| (name, None)));
-    store_headers(&app, (owner, endpoint), true, headers, deadline).await
+    store_headers(&app, (owner, endpoint), true, headers, None, deadline).await
 }
 
 /// Sets or removes the given headers of an endpoint.
@@ -214,5 +215,5 @@ pub async fn patch_headers(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
-    store_headers(&app, (owner, endpoint), true, parse_patch(&call.body)?, deadline).await
+    store_headers(&app, (owner, endpoint), true, parse_patch(&call.body)?, None, deadline).await
 }

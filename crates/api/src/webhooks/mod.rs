@@ -34,6 +34,7 @@ pub mod secret;
 pub mod token_renewal;
 mod url_guard;
 
+pub use fields::HEADERS_ALLOWED;
 use onceward_core::{
     limits::FieldError,
     webhooks::{MissingObject, WebhookRefusal},

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Query, State},
+    http::Uri,
     response::Redirect,
 };
 use maud::Markup;
@@ -20,12 +21,15 @@ use super::{
     pages::{self, ErrorPage, endpoint::EndpointPage},
     session::ConsoleSession,
 };
-use crate::{page::Form, portal::deliveries::DeliveryReader};
+use crate::{
+    page::Form,
+    portal::{deliveries::DeliveryReader, form_key, notices::Pressed},
+};
 
 const ATTEMPTS_SHOWN: u32 = 25;
 
-fn parse_endpoint_ids(app: &str, endpoint: &str) -> Result<(AppRef, EndpointRef), Problem> {
-    let names = AppId::parse(app).map(AppRef::Id).zip(EndpointRef::parse(endpoint).ok());
+fn parse_endpoint_ids(app: &str, endpoint: &str) -> Result<(AppId, EndpointRef), Problem> {
+    let names = AppId::parse(app).zip(EndpointRef::parse(endpoint).ok());
     names.ok_or_else(|| Problem::not_found("there is no such endpoint"))
 }
 
@@ -34,29 +38,40 @@ pub async fn show(
     session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
+    Query(pressed): Query<Pressed>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Either(Permission::Webhooks, Permission::Support))?;
     let (app, (owner, endpoint)) = (&console.api, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
-        run_query(app, WebhookQuery::App { app: owner.clone() }, deadline),
-        run_query(app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline),
+        run_query(app, WebhookQuery::App { app: AppRef::Id(owner) }, deadline),
+        run_query(app, WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint }, deadline),
     )?;
     let deliveries = DeliveryReader { app, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
-    let (messages, attempts, health) = tokio::try_join!(
+    let (messages, attempts, health, notice) = tokio::try_join!(
         deliveries.list(shown.q.trim(), false, before),
         deliveries.attempts_before(&shown.after, ATTEMPTS_SHOWN),
         deliveries.health(),
+        pressed.named_message_notice(deliveries),
     )?;
     let sees_urls = session.has_permission(Permission::Webhooks);
-    let page =
-        EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, health, shown: &shown, sees_urls };
+    let page = EndpointPage {
+        owner: &owner,
+        endpoint: &endpoint,
+        messages,
+        attempts,
+        health,
+        shown: &shown,
+        sees_urls,
+        notice,
+    };
     Ok(session.render_subpage(pages::CUSTOMERS, "Endpoint", page.content()))
 }
 
 pub async fn resend(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
+    uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
@@ -65,9 +80,10 @@ pub async fn resend(
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
         audit::add_event_detail(name, value);
     }
-    let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
+    let back = pages::endpoint::path(owner, endpoint, &[("done", "resent"), ("of", message)]);
     let (app, endpoint) = parse_endpoint_ids(owner, endpoint)?;
     let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
-    submit_action::<()>(&console.api, WebhookAction::Resend(Resend { app, message, endpoint }), None, deadline).await?;
+    let resend = WebhookAction::Resend(Resend { app: AppRef::Id(app), message, endpoint });
+    submit_action::<()>(&console.api, resend, form_key::request_key(&console.api, app, &uri, &form), deadline).await?;
     Ok(Redirect::to(&back))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Query, State},
+    http::Uri,
     response::Redirect,
 };
 use maud::Markup;
@@ -32,7 +33,11 @@ use super::{
 };
 use crate::{
     page::Form,
-    portal::deliveries::{DeliveryReader, attempts_of_message},
+    portal::{
+        deliveries::{DeliveryReader, attempts_of_message},
+        form_key,
+        notices::Pressed,
+    },
 };
 
 /// Returns the inbox with these names, and its stored state, which exists once it has received an event.
@@ -65,6 +70,11 @@ async fn find_event(
     Ok((inbox, stored.ok_or_else(inbox_not_found)?.endpoint, event))
 }
 
+async fn fetch_endpoint(console: &Console, key: EndpointKey, deadline: Instant) -> Result<EndpointView, Problem> {
+    let query = WebhookQuery::Endpoint { app: AppRef::Id(key.app), endpoint: EndpointRef::Id(key.endpoint) };
+    run_query(&console.api, query, deadline).await
+}
+
 pub async fn show(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
@@ -77,11 +87,10 @@ pub async fn show(
     let gates = api.service.local_gates().unwrap_or_default();
     let route = gates.get_by_name(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
     let events = match &stored {
-        Some(InboxView { endpoint: EndpointKey { app, endpoint }, .. }) => {
-            let query = WebhookQuery::Endpoint { app: AppRef::Id(*app), endpoint: EndpointRef::Id(*endpoint) };
-            let endpoint: EndpointView = run_query(api, query, deadline).await?;
+        Some(InboxView { endpoint: key, .. }) => {
+            let endpoint = fetch_endpoint(&console, *key, deadline).await?;
             let before: Option<Id> = MessageId::parse(&shown.before).map(|id| id.0);
-            let deliveries = DeliveryReader { app: api, owner: *app, endpoint: &endpoint, deadline };
+            let deliveries = DeliveryReader { app: api, owner: key.app, endpoint: &endpoint, deadline };
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
         }
         None if route.is_some() => ListPage { items: Vec::new(), done: true, cursor: None },
@@ -99,14 +108,19 @@ pub async fn show_event(
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
+    Query(pressed): Query<Pressed>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
-    let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
-    let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
-    let attempts = attempts_of_message(&console.api, (endpoint, event), &shown.before, deadline).await?;
+    let (inbox, key, event) = find_event(&console, &names, deadline).await?;
+    let (app, message) = (AppRef::Id(key.app), MessageRef::Id(event));
+    let endpoint = fetch_endpoint(&console, key, deadline).await?;
+    let reader = DeliveryReader { app: &console.api, owner: key.app, endpoint: &endpoint, deadline };
+    let delivery = reader.find_delivery(message.clone()).await?;
+    let attempts = attempts_of_message(&console.api, (key, event), &shown.before, deadline).await?;
     let event: MessageView =
         run_query(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
-    let content = pages::inbox::render_event_page(&inbox, &event, &attempts, &shown.done);
+    let notice = pressed.message_notice(&endpoint, delivery.as_ref());
+    let content = pages::inbox::render_event_page(&inbox, (&event, delivery.as_ref()), &attempts, notice);
     Ok(session.render_subpage(pages::GATES, event.event_type.as_str(), content))
 }
 
@@ -115,11 +129,13 @@ pub async fn resend_or_skip(
     State(console): State<Arc<Console>>,
     session: ConsoleSession,
     PathSegments(names): PathSegments<(String, String, String)>,
+    uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
+    let request = form_key::request_key(&console.api, app, &uri, &form);
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
     let (action, done) = match form.first_value("action") {
         "resend" => (WebhookAction::Resend(Resend { app, message, endpoint }), "resent"),
@@ -127,6 +143,6 @@ pub async fn resend_or_skip(
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
     audit::add_event_detail("action", form.first_value("action"));
-    submit_action::<()>(&console.api, action, None, deadline).await?;
+    submit_action::<()>(&console.api, action, request, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

@@ -41,6 +41,11 @@ impl DeliveryRow {
         self.message.status == DeliveryStatus::Pending && self.last_attempt.as_ref().is_some_and(has_failed)
     }
 
+    /// Returns whether a skip would change anything.
+    pub fn is_skippable(&self) -> bool {
+        self.message.status == DeliveryStatus::Pending || has_ended_undelivered(&self.message)
+    }
+
     fn has_failed(&self) -> bool {
         self.is_retrying() || has_ended_undelivered(&self.message)
     }
@@ -72,7 +77,7 @@ pub struct DeliveryReader<'d> {
 }
 
 impl DeliveryReader<'_> {
-    fn app_and_endpoint_refs(self) -> (AppRef, EndpointRef) {
+    pub fn app_and_endpoint_refs(self) -> (AppRef, EndpointRef) {
         (AppRef::Id(self.owner), EndpointRef::Id(self.endpoint.id))
     }
 
@@ -134,7 +139,7 @@ impl DeliveryReader<'_> {
 
     /// Returns a page of messages, newest first. `search` is empty, or the id or event id of a message, a status code,
     /// or an event type. With `only_failed`, the page has only the messages that are exhausted, were withheld, or are
-    /// waiting for a retry.
+    /// waiting for a retry, and that nobody has skipped.
     pub async fn list(
         self,
         search: &str,
@@ -211,11 +216,10 @@ impl DeliveryReader<'_> {
     }
 
     /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
-    async fn find_delivery(self, message: MessageRef) -> Result<Option<DeliveryRow>, Problem> {
+    pub async fn find_delivery(self, message: MessageRef) -> Result<Option<DeliveryRow>, Problem> {
         let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
-        let message: MessageView = match run_query(self.app, query, self.deadline).await {
-            Err(problem) if problem.code == Code::NotFound => return Ok(None),
-            found => found?,
+        let Some(message) = if_found::<MessageView>(run_query(self.app, query, self.deadline).await)? else {
+            return Ok(None);
         };
         let mut page = newest_first_page(None, PAGE_MAX);
         loop {
@@ -223,8 +227,8 @@ impl DeliveryReader<'_> {
                 WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
             let found: ListPage<DeliveryView> = run_query(self.app, query, self.deadline).await?;
             if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
-                let DeliveryView { status, next_attempt_wall_ms, blocks, .. } = *own;
-                let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks };
+                let DeliveryView { status, next_attempt_wall_ms, blocks, skipped, .. } = *own;
+                let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks, skipped };
                 return self.attach_last_attempt(message, &[]).await.map(Some);
             }
             if found.done {
@@ -315,12 +319,20 @@ pub async fn attempts_of_message(
         .await
 }
 
+/// Converts the error that something was not found to `None`.
+pub fn if_found<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    match read {
+        Err(problem) if problem.code == Code::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 pub fn has_failed(attempt: &AttemptView) -> bool {
     attempt.status != AttemptStatus::Succeeded
 }
 
 fn has_ended_undelivered(message: &EndpointMessageView) -> bool {
-    matches!(message.status, DeliveryStatus::Failed | DeliveryStatus::Withheld)
+    matches!(message.status, DeliveryStatus::Failed | DeliveryStatus::Withheld) && !message.skipped
 }
 
 fn newest_first_page(cursor: Option<Id>, limit: u32) -> PageRequest {

@@ -1,11 +1,11 @@
 //! Converts between the portal's forms and the API's request bodies.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use onceward_api::webhooks::endpoint;
+use onceward_api::{
+    now_ms,
+    webhooks::{HEADERS_ALLOWED, endpoint, headers},
+};
 use onceward_core::{
     limits::FieldError,
     webhooks::{EndpointOptions, EndpointView, Preset},
@@ -16,8 +16,6 @@ use serde_json::{json, value::RawValue};
 use crate::page::Form;
 
 const HOUR_MS: u64 = 3_600_000;
-/// How far back a recovery may reach, in hours. It is the same as for `recover` in the API.
-const HOURS_MAX: u64 = 14 * 24;
 
 impl Form {
     /// Builds the form for editing an endpoint.
@@ -109,11 +107,31 @@ impl Form {
         fields.into_iter().map(|(name, value)| (name, value.to_string())).chain(typed).collect()
     }
 
-    /// Returns the wall-clock time that lies as many hours back as the form's field `hours` says.
-    pub fn since_wall_ms(&self) -> u64 {
-        let hours = self.first_value("hours").parse::<u64>().unwrap_or(HOURS_MAX).min(HOURS_MAX);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        now.saturating_sub(hours * HOUR_MS)
+    /// Returns the wall-clock time that lies as many hours back as the form's field `hours` says, unless that is empty.
+    pub fn since_wall_ms(&self) -> Option<u64> {
+        let hours = self.first_value("hours").parse::<u64>().ok()?;
+        Some(now_ms().saturating_sub(hours.saturating_mul(HOUR_MS)))
+    }
+}
+
+/// Validates the form of a header. A header without a value is removed.
+pub fn header_patch(name: &str, value: Option<&str>) -> Result<BTreeMap<String, Option<String>>, Problem> {
+    let parse = |value| headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes());
+    parse(None).map_err(|problem| in_words_of_header_form(problem, "Name"))?;
+    parse(value).map_err(|problem| in_words_of_header_form(problem, "Value"))
+}
+
+/// Rewords an error of the API about the JSON field `headers`, so that it speaks of `subject` instead.
+pub fn in_words_of_header_form(problem: Problem, subject: &str) -> Problem {
+    match problem.errors.first() {
+        None => problem,
+        Some(error) if error.message.starts_with(HEADERS_ALLOWED) => {
+            Problem::invalid(format!("the endpoint's headers {}", error.message))
+        }
+        Some(error) => Problem::invalid(format!(
+            "{subject} {}",
+            error.message.replace("is not a header's name:", "must consist of")
+        )),
     }
 }
 

@@ -4,14 +4,18 @@
 //! It is opened by a link with a token, which is then kept in a cookie. Every page validates the token with its shard
 //! again, so that revoking it takes effect at once. The pages call the same functions as the API.
 
+mod actions;
 pub mod deliveries;
 mod form;
 mod frame;
+pub mod form_key;
+pub mod notices;
 pub mod pages;
 mod preview;
 mod session;
 mod usage;
 
+use actions::{endpoint_action, resend_message, skip_message};
 use axum::{
     extract::{Query, State},
     http::{StatusCode, Uri},
@@ -20,24 +24,22 @@ use axum::{
 };
 use deliveries::DeliveryReader;
 use maud::Markup;
+use notices::Pressed;
 use onceward_api::{
     App,
     webhooks::{
         confidential::decrypt_secret_path,
         endpoint, endpoint_message, event_type, headers,
-        request::{ResourceOwner, run_query, submit_action},
+        request::{ResourceOwner, run_query},
         secret,
     },
 };
 use onceward_core::webhooks::{
-    EndpointId, EndpointKey, EndpointPatch, EndpointRef, EndpointView, EventTypeView, JobId, JobSelection, JobView,
-    MessageFilter, MessageId, MessageRef, MessageView, Name, Resend, SkipDelivery, StartJob, WebhookAction,
-    WebhookQuery, bounds::GRACE_SECONDS_DEFAULT,
+    EndpointId, EndpointKey, EndpointRef, EndpointView, EventTypeView, MessageId, MessageRef, MessageView, WebhookQuery,
 };
 use onceward_http::{
     PageRouter,
     audit::{
-        self,
         AuditMode::{Change, Secret, Unaudited},
         AuditSection,
     },
@@ -51,7 +53,6 @@ use pages::{
     render_page,
 };
 use serde::Deserialize;
-use serde_json::json;
 use session::PortalSession;
 pub use session::set_cookie_and_redirect;
 use tokio::time::Instant;
@@ -93,14 +94,16 @@ async fn endpoints_page(
     State(app): State<App>,
     session: PortalSession,
     Query(shown): Query<PortalQuery>,
+    Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
+    let notice = pressed.deletion_notice(&app, session.app.id, deadline).await?;
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
     let (found, health) = deliveries::list_endpoints_with_health(&app, session.app.id, before, deadline).await?;
     Ok(render_page(
         Some(&session),
         "Endpoints",
-        pages::endpoints::content(&found, &health, &session.scoped_url("/portal/new")),
+        pages::endpoints::content(&found, &health, &session.scoped_url("/portal/new"), notice),
     ))
 }
 
@@ -148,8 +151,9 @@ async fn create_endpoint(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
+    let request = form_key::request_key(&app, session.app.id, &uri, &form);
     let made = match form.endpoint_body().and_then(|body| endpoint::parse(&body)) {
-        Ok(described) => endpoint::create(&app, ResourceOwner(session.app_ref()), described, None, deadline).await,
+        Ok(described) => endpoint::create(&app, ResourceOwner(session.app_ref()), described, request, deadline).await,
         Err(problem) => Err(problem),
     };
     match made {
@@ -230,8 +234,9 @@ async fn update_endpoint(
 ) -> Result<Response, ErrorPage> {
     let changed = match form.endpoint_body().and_then(|body| endpoint::parse_patch(&body)) {
         Ok(patch) => {
-            endpoint::patch(&app, ResourceOwner(session.app_ref()), parse_endpoint_ref(&endpoint)?, patch, deadline)
-                .await
+            let request = form_key::request_key(&app, session.app.id, &uri, &form);
+            let (owner, endpoint) = (ResourceOwner(session.app_ref()), parse_endpoint_ref(&endpoint)?);
+            endpoint::patch(&app, owner, endpoint, patch, request, deadline).await
         }
         Err(problem) => Err(problem),
     };
@@ -257,10 +262,6 @@ pub struct PortalQuery {
     status: String,
     /// The pagination cursor: only older messages, attempts or endpoints are listed.
     before: String,
-    /// The id of a recovery job that was started on this page, whose progress is shown.
-    job: String,
-    /// The action that redirected to this page, for which a confirmation is shown.
-    done: String,
 }
 
 impl PortalQuery {
@@ -279,12 +280,7 @@ async fn render_message_list(
     let deliveries = DeliveryReader { app, owner: session.app.id, endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let found = deliveries.list(shown.q.trim(), shown.only_failed(), before).await?;
-    let job = match JobId::parse(&shown.job) {
-        Some(job) => Some(run_query::<JobView>(app, WebhookQuery::Job { job }, deadline).await?),
-        None => None,
-    };
-    let job = job.filter(|job| job.app == session.app.id);
-    Ok(pages::messages::render_list(endpoint.id, &found, shown, job.as_ref()))
+    Ok(pages::messages::render_list(endpoint.id, &found, shown))
 }
 
 async fn messages_fragment(
@@ -302,11 +298,18 @@ async fn status_fragment(
     State(app): State<App>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
+    Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let health = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline }.health().await?;
-    Ok(pages::endpoint::render_status_line(&found, &health))
+    let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    Ok(render_state(deliveries, &pressed).await?)
+}
+
+/// Renders an endpoint's status, below the notice about the last button. Both follow the state while the page is open.
+async fn render_state(deliveries: DeliveryReader<'_>, pressed: &Pressed) -> Result<Markup, Problem> {
+    let (notice, health) = tokio::try_join!(pressed.endpoint_notice(deliveries), deliveries.health())?;
+    Ok(pages::endpoint::render_status_line(deliveries.endpoint, &health, notice))
 }
 
 async fn stats_fragment(
@@ -325,6 +328,7 @@ async fn endpoint_page(
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
+    Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
@@ -333,67 +337,17 @@ async fn endpoint_page(
     let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
-        health: deliveries.health().await?,
+        owner: session.app.id,
+        state: render_state(deliveries, &pressed).await?,
         stats: deliveries.stats().await?,
         secret: secret::newest_secret(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
         headers: headers::fetch_headers(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
         messages: render_message_list(&app, &session, &found, &shown, deadline).await?,
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
         shown: &shown,
+        pressed: &pressed,
     };
     Ok(render_page(Some(&session), "Endpoint", shown.content()))
-}
-
-/// Handles the buttons on an endpoint's page.
-async fn endpoint_action(
-    State(app): State<App>,
-    session: PortalSession,
-    PathSegments((endpoint, action)): PathSegments<(String, String)>,
-    Deadline(deadline): Deadline,
-    form: Form,
-) -> Result<Redirect, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?.id;
-    let (owner, endpoint) = (session.app_ref(), EndpointRef::Id(found));
-    let done = match action.as_str() {
-        "enable" | "disable" => {
-            let patch = EndpointPatch { disabled: Some(action == "disable"), ..EndpointPatch::default() };
-            endpoint::patch(&app, ResourceOwner(owner), endpoint, patch, deadline).await?;
-            format!("?done={action}d")
-        }
-        "delete" => {
-            endpoint::delete(&app, owner, endpoint, deadline).await?;
-            return Ok(Redirect::to("/portal"));
-        }
-        "rotate" => {
-            let drawn = (secret::generate(), GRACE_SECONDS_DEFAULT);
-            secret::rotate(&app, owner, endpoint, drawn, None, deadline).await?;
-            "?done=rotated".to_owned()
-        }
-        "set-header" | "remove-header" => {
-            let (name, value) =
-                (form.first_value("name").trim(), (action == "set-header").then(|| form.first_value("value").trim()));
-            audit::add_event_detail("header", name);
-            let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
-            headers::store_headers(&app, (owner, endpoint), true, patch, deadline).await?;
-            "?done=headers".to_owned()
-        }
-        "example" => {
-            let event_type =
-                Name::parse(form.first_value("eventType")).map_err(|_| Problem::invalid("choose an event type"))?;
-            endpoint_message::publish_example(&app, owner, endpoint, event_type, None, deadline).await?;
-            "?done=example".to_owned()
-        }
-        "recover" => {
-            let which =
-                if form.first_value("which") == "missing" { JobSelection::Missing } else { JobSelection::Failed };
-            let filter = MessageFilter { after_wall_ms: Some(form.since_wall_ms()), ..MessageFilter::default() };
-            let start = StartJob { app: owner, endpoint, which, filter };
-            let job: JobView = submit_action(&app, WebhookAction::StartJob(start), None, deadline).await?;
-            format!("?job={}", job.id)
-        }
-        _ => return Err(Problem::not_found("there is no such button").into()),
-    };
-    Ok(Redirect::to(&pages::endpoint_path(found, &done)))
 }
 
 async fn message_page(
@@ -401,53 +355,21 @@ async fn message_page(
     session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Query(shown): Query<PortalQuery>,
+    Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     let query =
         WebhookQuery::Message { app: session.app_ref(), message: parse_message_ref(&message)?, with_payload: true };
-    let message_view: MessageView = run_query(&app, query, deadline).await?;
+    let message: MessageView = run_query(&app, query, deadline).await?;
+    let reader = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let delivery = reader.find_delivery(MessageRef::Id(message.id)).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
-    let attempts = deliveries::attempts_of_message(&app, (key, message_view.id), &shown.before, deadline).await?;
-    Ok(render_page(
-        Some(&session),
-        "Message",
-        pages::messages::render_message_page(&found, &message_view, &attempts, &shown.done),
-    ))
+    let attempts = deliveries::attempts_of_message(&app, (key, message.id), &shown.before, deadline).await?;
+    let content = pages::messages::render_message_page(&found, (&message, delivery.as_ref()), &attempts, &pressed);
+    Ok(render_page(Some(&session), "Message", content))
 }
 
 fn parse_message_ref(text: &str) -> Result<MessageRef, Problem> {
     MessageRef::parse(text).map_err(|_| Problem::not_found("there is no such message"))
-}
-
-async fn resend_message(
-    State(app): State<App>,
-    session: PortalSession,
-    PathSegments((endpoint, message)): PathSegments<(String, String)>,
-    Deadline(deadline): Deadline,
-) -> Result<Redirect, ErrorPage> {
-    let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
-    let resend = Resend {
-        app: session.app_ref(),
-        message: parse_message_ref(&message)?,
-        endpoint: parse_endpoint_ref(&endpoint)?,
-    };
-    submit_action::<()>(&app, WebhookAction::Resend(resend), None, deadline).await?;
-    Ok(Redirect::to(&back))
-}
-
-async fn skip_message(
-    State(app): State<App>,
-    session: PortalSession,
-    PathSegments((endpoint, message)): PathSegments<(String, String)>,
-    Deadline(deadline): Deadline,
-) -> Result<Redirect, ErrorPage> {
-    let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
-    let skip = SkipDelivery {
-        app: session.app_ref(),
-        message: parse_message_ref(&message)?,
-        endpoint: parse_endpoint_ref(&endpoint)?,
-    };
-    submit_action::<()>(&app, WebhookAction::Skip(skip), None, deadline).await?;
-    Ok(Redirect::to(&back))
 }

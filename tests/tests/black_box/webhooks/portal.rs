@@ -114,7 +114,10 @@ async fn customer_goes_from_portal_link_to_delivered_message_even_if_a_node_dies
     let api = cluster.api(leader % 3 + 1);
     until("another node leads", SOON, async || browser.get(&api, &endpoint).await.status == 200).await;
     let page = browser.post(&api, &format!("{endpoint}/example"), "eventType=invoice.paid").await.expect_status(200);
-    assert!(page.body.contains("The example is on its way"), "{page:?}");
+    assert!(
+        ["on its way", "delivered"].iter().any(|it| page.body.contains(&format!("The example is {it}"))),
+        "{page:?}"
+    );
     assert_eq!(receiver.wait("/", 1, SOON).await[0].text(), "{\"amount\":42}");
 
     receiver.behave("/", Behaviour::Answer(500));
@@ -127,7 +130,7 @@ async fn customer_goes_from_portal_link_to_delivered_message_even_if_a_node_dies
     browser.post(&api, &format!("{page}/resend"), "").await.expect_status(200);
     until("it has arrived", SOON, async || browser.get(&api, &page).await.body.contains(">200<")).await;
     let page = browser.post(&api, &format!("{endpoint}/recover"), "which=failed&hours=1").await.expect_status(200);
-    assert!(page.body.contains("Resending "), "{page:?}");
+    browser.sees(&api, after(&page, "hx-get=\"").replace("&amp;", "&").as_str(), "Nothing was resent").await;
 
     let refused = browser.post_from(&api, &format!("{endpoint}/delete"), "", "cross-site").await;
     assert_eq!(refused.status, 403, "{refused:?}");

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::webhooks::{AppView, AttemptView, DeliveryAttemptId, EndpointView, ListPage, MessageId};
 use url::Url;
 
-use super::{customer_path, render_action_confirmation};
+use super::customer_path;
 use crate::{
     console::ConsoleQuery,
     page::{
@@ -14,6 +14,7 @@ use crate::{
     },
     portal::{
         deliveries::{DeliveryRow, EndpointHealth},
+        form_key,
         pages::{endpoints, messages},
     },
 };
@@ -26,6 +27,8 @@ pub struct EndpointPage<'p> {
     pub health: EndpointHealth,
     pub shown: &'p ConsoleQuery,
     pub sees_urls: bool,
+    /// The notice about the message that was just resent.
+    pub notice: Markup,
 }
 
 pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
@@ -59,7 +62,7 @@ impl EndpointPage<'_> {
         html! {
             (ui::back_link(&customer_path(&self.owner.account()), &self.owner.account()))
             (ui::heading(&display_url(self.endpoint, self.sees_urls), about, search))
-            (render_action_confirmation(&self.shown.done))
+            (self.notice)
             (ui::card("Messages", "", self.messages()))
             div #attempts { (ui::card("Attempts", "", self.attempts())) }
         }
@@ -99,7 +102,7 @@ impl EndpointPage<'_> {
                 td.end {
                     @if !self.endpoint.spec.polled {
                         form method="post" action="/console/endpoint/resend" {
-                            (self.render_hidden_id_fields()) (ui::hidden_field("message", &id))
+                            (self.render_hidden_id_fields()) (ui::hidden_field("message", &id)) (form_key::new_field())
                             button.small aria-label={ "Resend " (id) } { "Resend" }
                         }
                     }

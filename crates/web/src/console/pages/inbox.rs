@@ -17,10 +17,7 @@ use crate::{
         text::{NONE, exact_time, format_number, relative_time, to_sentence},
         ui::{self, Tone, badge},
     },
-    portal::{
-        deliveries::DeliveryRow,
-        pages::{messages, render_action_confirmation},
-    },
+    portal::{deliveries::DeliveryRow, form_key, pages::messages},
 };
 
 pub fn path(inbox: &QualifiedInboxName) -> String {
@@ -138,19 +135,22 @@ fn event_id(event: &MessageView) -> &str {
 
 pub fn render_event_page(
     inbox: &QualifiedInboxName,
-    event: &MessageView,
+    (event, delivery): (&MessageView, Option<&DeliveryRow>),
     attempts: &ListPage<AttemptView>,
-    what: &str,
+    notice: Markup,
 ) -> Markup {
     let actions = html! {
-        form method="post" { button name="action" value="skip" { "Skip" } }
-        form method="post" { button.primary name="action" value="resend" { "Resend" } }
+        @if delivery.is_some_and(DeliveryRow::is_skippable) {
+            form method="post" { (form_key::new_field()) button name="action" value="skip" { "Skip" } }
+        }
+        form method="post" { (form_key::new_field()) button.primary name="action" value="resend" { "Resend" } }
     };
     html! {
         (ui::back_link(&path(inbox), inbox.as_str()))
         (ui::heading(event.event_type.as_str(), "", actions))
-        (render_action_confirmation(what))
+        (notice)
         dl.card.details {
+            (messages::status_detail(delivery))
             div { dt { "Event ID" } dd.mono { (event_id(event)) } }
             div { dt { "Message ID" } dd.mono { (event.id) } }
             div { dt { "Received" } dd { (exact_time(event.created_wall_ms)) } }

@@ -2,12 +2,11 @@
 
 use maud::{Markup, html};
 use onceward_api::webhooks::{endpoint::warnings, headers::HeadersOut};
-use onceward_core::webhooks::{AttemptView, EndpointView, PING};
+use onceward_core::webhooks::{AppId, AttemptView, EndpointView, PING};
 
 use super::{
     endpoint_path,
     endpoints::{display_url, render_event_types, render_status},
-    render_action_confirmation,
 };
 use crate::{
     page::{
@@ -18,6 +17,8 @@ use crate::{
     portal::{
         PortalQuery,
         deliveries::{EndpointHealth, EndpointStats, has_failed},
+        form_key,
+        notices::Pressed,
     },
     slowed_endpoints,
 };
@@ -28,13 +29,15 @@ const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", 
 
 pub struct EndpointPage<'p> {
     pub endpoint: &'p EndpointView,
-    pub health: EndpointHealth,
+    pub owner: AppId,
+    pub state: Markup,
     pub stats: EndpointStats,
     pub secret: String,
     pub headers: HeadersOut,
     /// The event types that have an example.
     pub examples: Vec<&'p str>,
     pub shown: &'p PortalQuery,
+    pub pressed: &'p Pressed,
     pub messages: Markup,
 }
 
@@ -44,17 +47,14 @@ impl EndpointPage<'_> {
     }
 
     pub fn content(&self) -> Markup {
-        let PortalQuery { status, before, job, q, .. } = self.shown;
-        let list = self.path(&format!(
-            "/messages?{}",
-            query_string(&[("status", status), ("before", before), ("job", job), ("q", q)])
-        ));
+        let PortalQuery { status, before, q } = self.shown;
+        let list =
+            self.path(&format!("/messages?{}", query_string(&[("status", status), ("before", before), ("q", q)])));
         html! {
             (ui::back_link("/portal", "Endpoints"))
             (ui::heading(display_url(self.endpoint), &self.endpoint.spec.description, self.render_action_buttons()))
-            (render_action_confirmation(&self.shown.done))
             @for text in self.warnings() { (ui::notice(Tone::Warning, to_sentence(&text))) }
-            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (render_status_line(self.endpoint, &self.health)) }
+            div hx-get={ (self.path("/state")) (self.pressed.query()) } hx-trigger="every 2s" { (self.state) }
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
             (ui::card("Messages", html! { (self.render_send_example_dialog()) (self.render_recover_dialog()) }, html! {
@@ -76,7 +76,7 @@ impl EndpointPage<'_> {
     /// Returns warnings about probable mistakes in the filter that was just saved. No other field of the form can have
     /// any.
     fn warnings(&self) -> Vec<String> {
-        let is_saved = ["created", "changed"].contains(&self.shown.done.as_str());
+        let is_saved = ["created", "changed"].contains(&self.pressed.done.as_str());
         let filter = self.endpoint.spec.options.filter.as_ref().filter(|_| is_saved);
         filter.map(|filter| warnings::filter_warnings(filter)).unwrap_or_default()
     }
@@ -93,8 +93,11 @@ impl EndpointPage<'_> {
         };
         html! {
             a.button href=(self.path("/edit")) { "Edit" }
-            form method="post" action=(self.path(toggle)) { button { (label) } }
-            (delete.render_with_body(html! { p { "Messages that wait for it are never sent. This can't be undone." } }))
+            form method="post" action=(self.path(toggle)) { (form_key::new_field()) button { (label) } }
+            (delete.render_with_body(html! {
+                (ui::hidden_field("app", &self.owner.to_string()))
+                p { "Messages that wait for it are never sent. This can't be undone." }
+            }))
         }
     }
 
@@ -108,6 +111,7 @@ impl EndpointPage<'_> {
             is_destructive: false,
         };
         dialog.render_with_body(html! {
+            (form_key::new_field())
             div.field {
                 label for="example" { "Event type" }
                 select #example name="eventType" {
@@ -128,23 +132,25 @@ impl EndpointPage<'_> {
             is_destructive: false,
         };
         dialog.render_with_body(html! {
+            (form_key::new_field())
             div.field {
                 label for="which" { "Messages" }
                 select #which name="which" {
-                    option value="failed" { "Failed, or missed while disabled" }
+                    option value="failed" { "Failed, retrying, or missed while disabled" }
                     option value="missing" { "Never sent to this endpoint" }
                 }
             }
             div.field {
-                label for="hours" { "From the last" }
+                label for="hours" { "From" }
                 select #hours name="hours" {
-                    option value="1" { "hour" }
-                    option value="24" selected { "day" }
-                    option value="168" { "week" }
-                    option value="336" { "two weeks" }
+                    option value="" { "any time" }
+                    option value="1" { "the last hour" }
+                    option value="24" { "the last day" }
+                    option value="168" { "the last week" }
+                    option value="336" { "the last two weeks" }
                 }
             }
-            p.quiet { "Messages that will be retried keep their schedule. To resend one now, open it." }
+            p.quiet { "Skipped messages are left out. To resend one, open it." }
         })
     }
 
@@ -158,6 +164,7 @@ impl EndpointPage<'_> {
             is_destructive: true,
         };
         let warning = html! {
+            (form_key::new_field())
             p { "The endpoint gets a new secret. The old one works for 24 more hours, so update your server within that time." }
         };
         let body = html! {
@@ -183,6 +190,7 @@ impl EndpointPage<'_> {
             is_destructive: false,
         };
         let fields = html! {
+            (form_key::new_field())
             (ui::text_field("name", "Name", "", "It replaces a header with the same name."))
             (ui::text_field("value", "Value", "", "The values of credentials are not shown again."))
         };
@@ -199,7 +207,7 @@ impl EndpointPage<'_> {
                             div.quiet { @if let Some(value) = value { span.mono { (value) } } @else { "Value hidden" } }
                         }
                         form method="post" action=(self.path("/remove-header")) {
-                            (ui::hidden_field("name", name))
+                            (form_key::new_field()) (ui::hidden_field("name", name))
                             button.small aria-label=(format!("Remove {name}")) { "Remove" }
                         }
                     }
@@ -210,9 +218,10 @@ impl EndpointPage<'_> {
     }
 }
 
-/// Renders an endpoint's status, with notices if it is throttled or failing.
-pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
+/// Renders an endpoint's status, with notices if it is throttled or failing. `notice` is about the last button.
+pub fn render_status_line(endpoint: &EndpointView, health: &EndpointHealth, notice: Markup) -> Markup {
     html! {
+        (notice)
         p.state { (render_status(endpoint, health)) span.quiet { "Subscribed to" } " " (render_event_types(endpoint, usize::MAX)) }
         @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
             (ui::notice(Tone::Warning, html! {
@@ -238,7 +247,7 @@ pub fn stats(EndpointStats { attempts, succeeded, median_ms, messages }: &Endpoi
     let parts = [
         ("good", "Delivered", messages.succeeded),
         ("warning", "Pending", messages.pending),
-        ("bad", "Failed", messages.failed),
+        ("bad", "Failed or skipped", messages.failed),
         ("neutral", "Withheld", messages.withheld),
     ];
     let all: u64 = parts.iter().map(|(_, _, value)| value).sum();

@@ -12,7 +12,7 @@ use crate::{
         Form,
         ui::{self, Tone},
     },
-    portal::preview::MessagePreview,
+    portal::{form_key, preview::MessagePreview},
 };
 
 /// The ordering modes of an endpoint, with their labels.
@@ -111,6 +111,7 @@ pub fn content(
         // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer hidden
         // original.
         form.card.narrow method="post" autocomplete="off" action=(action) {
+            (form_key::kept_field(form))
             @if let Some(original) = original { (ui::original_form_field(original)) }
             @if form.is_polled_endpoint() {
                 (ui::hidden_field("polling", "true"))

@@ -15,10 +15,11 @@ use crate::portal::deliveries::{EndpointHealth, has_failed};
 const TYPES_SHOWN: usize = 3;
 
 /// Renders the page. `health` has one entry for each endpoint.
-pub fn content(found: &ListPage<EndpointView>, health: &[EndpointHealth], add_address: &str) -> Markup {
+pub fn content(found: &ListPage<EndpointView>, health: &[EndpointHealth], add_address: &str, notice: Markup) -> Markup {
     let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
+        (notice)
         div.card {
             @if found.items.is_empty() {
                 (ui::empty_state(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))

@@ -2,20 +2,22 @@
 
 use maud::{Markup, html};
 use onceward_core::webhooks::{
-    AttemptView, DeliveryAttemptId, DeliveryOrder, DeliveryStatus, EndpointId, EndpointView, JobState, JobView,
-    ListPage, MessageId, MessageView,
+    AttemptView, DeliveryAttemptId, DeliveryOrder, DeliveryStatus, EndpointId, EndpointView, ListPage, MessageId,
+    MessageView,
 };
 
-use super::{endpoint_path, endpoints::display_url, render_action_confirmation};
+use super::{endpoint_path, endpoints::display_url};
 use crate::{
     page::{
         icon, query_string, render_pretty_json,
-        text::{NONE, exact_time, format_number, pluralize, relative_time},
+        text::{NONE, exact_time, format_number, relative_time},
         ui::{self, Tone, badge},
     },
     portal::{
         PortalQuery,
         deliveries::{DeliveryRow, has_failed},
+        form_key,
+        notices::Pressed,
     },
 };
 
@@ -31,6 +33,7 @@ pub fn render_status(delivery: &DeliveryRow) -> Markup {
         };
     }
     match message.status {
+        DeliveryStatus::Failed if message.skipped => badge(Tone::Neutral, "Skipped"),
         DeliveryStatus::Failed if message.blocks => {
             html! { (badge(Tone::Bad, "Failed")) " " div.quiet { "Later messages wait for it" } }
         }
@@ -44,24 +47,9 @@ pub fn render_status(delivery: &DeliveryRow) -> Markup {
     }
 }
 
-/// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
-pub fn render_list(
-    endpoint: EndpointId,
-    found: &ListPage<DeliveryRow>,
-    shown: &PortalQuery,
-    job: Option<&JobView>,
-) -> Markup {
+/// Renders the messages of an endpoint, newest first.
+pub fn render_list(endpoint: EndpointId, found: &ListPage<DeliveryRow>, shown: &PortalQuery) -> Markup {
     html! {
-        @if let Some(job) = job {
-            (ui::success_notice(html! {
-                "Resending " (pluralize(job.sent, "message"))
-                @match job.state {
-                    JobState::Running => ", and more will follow.",
-                    JobState::Finished => ".",
-                    JobState::Cancelled | JobState::Failed => ". The rest was cancelled.",
-                }
-            }))
-        }
         @if !found.items.is_empty() {
             table {
                 thead { tr { th { "Message ID" } th { "Event type" } th { "Status" } th { "Response" } th { "Created" } } }
@@ -99,24 +87,26 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
     }
 }
 
+/// Renders the page of a message. It has no delivery if it was never sent to the endpoint.
 pub fn render_message_page(
     endpoint: &EndpointView,
-    message: &MessageView,
+    (message, delivery): (&MessageView, Option<&DeliveryRow>),
     attempts: &ListPage<AttemptView>,
-    what: &str,
+    pressed: &Pressed,
 ) -> Markup {
     let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
     let actions = html! {
-        @if endpoint.spec.ordering != DeliveryOrder::BestEffort {
-            form method="post" action=(path("skip")) { button { "Skip" } }
+        @if endpoint.spec.ordering != DeliveryOrder::BestEffort && delivery.is_some_and(DeliveryRow::is_skippable) {
+            form method="post" action=(path("skip")) { (form_key::new_field()) button { "Skip" } }
         }
-        form method="post" action=(path("resend")) { button.primary { "Resend" } }
+        form method="post" action=(path("resend")) { (form_key::new_field()) button.primary { "Resend" } }
     };
     html! {
         (ui::back_link(&endpoint_path(endpoint.id, ""), "Endpoint"))
         (ui::heading(message.event_type.as_str(), "", actions))
-        (render_action_confirmation(what))
+        (pressed.message_notice(endpoint, delivery))
         dl.card.details {
+            (status_detail(delivery))
             div { dt { "Message ID" } dd.mono { (message.id) } }
             @if let Some(id) = &message.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
             div { dt { "Created" } dd { (exact_time(message.created_wall_ms)) } }
@@ -124,6 +114,12 @@ pub fn render_message_page(
         }
         (payload_and_attempts(message, attempts))
     }
+}
+
+/// Renders the status of a message, for use in a `dl.details`.
+pub fn status_detail(delivery: Option<&DeliveryRow>) -> Markup {
+    let status = delivery.map_or_else(|| badge(Tone::Neutral, "Never sent to this endpoint"), render_status);
+    html! { div { dt { "Status" } dd { (status) } } }
 }
 
 pub fn payload_and_attempts(message: &MessageView, attempts: &ListPage<AttemptView>) -> Markup {
