@@ -231,8 +231,8 @@ async fn start_job(
 /// Redelivers an endpoint's failed messages.
 ///
 /// These are the messages with the status `fail`: those whose retries are exhausted, that were skipped, or that arrived
-/// while the endpoint was disabled. Each gets one more attempt; those that arrived then are retried by the schedule. The
-/// response is a background job.
+/// while the endpoint was disabled. Each gets one more attempt; those that arrived then are retried by the schedule.
+/// The response is a background job.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", tag = "webhooks",
     operation_id = "v1.endpoint.recover", request_body = SinceBody,

@@ -23,8 +23,8 @@ pub fn new_field() -> Markup {
     ui::hidden_field(FIELD, &format!("{:032x}", OsEntropy.nonce()))
 }
 
-/// Renders the hidden field of a form that may have been submitted before. It keeps its value, because a submission that
-/// got an error may still have been applied.
+/// Renders the hidden field of a form that may have been submitted before. It keeps its value, because a submission
+/// that got an error may still have been applied.
 pub fn kept_field(form: &Form) -> Markup {
     if form.has(FIELD) { ui::hidden_field(FIELD, form.first_value(FIELD)) } else { new_field() }
 }

@@ -1,7 +1,7 @@
 //! The notices that follow the buttons for endpoints and messages, in the portal and in the console.
 //!
-//! A page's URL says only which button was pressed, and for what. The notice describes the state that is read when it is
-//! shown, because the button may have found nothing to do, and others may have acted since.
+//! A page's URL says only which button was pressed, and for what. The notice describes the state that is read when it
+//! is shown, because the button may have found nothing to do, and others may have acted since.
 
 use maud::{Markup, Render, html};
 use onceward_api::{
