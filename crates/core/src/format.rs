@@ -158,6 +158,8 @@ pub enum Capability {
     HeldLapsedKeys,
     /// A read of a stored response can name the largest size that it takes.
     BoundedReplays,
+    /// A node's statistics for the console count a shadow's verdicts apart from denials.
+    ShadowCounts,
     /// A route can admit anonymous callers, and read the claims of `identify`. One without methods requires an
     /// idempotency key only for POST and PATCH.
     StatedCallers,
@@ -244,6 +246,7 @@ impl Capability {
             | Capability::ReleasedKeys
             | Capability::HeldLapsedKeys
             | Capability::BoundedReplays
+            | Capability::ShadowCounts
             | Capability::StatedCallers
             | Capability::Postponements
             | Capability::SealedPaths
