@@ -1,15 +1,15 @@
 //! A per-thread buffer of checks that haven't been added to the statistics yet. Recording a check copies it into reused
 //! storage, so it neither allocates nor waits for another thread's check.
 
-use crate::{CheckOutcome, CheckedItem};
+use crate::{CheckOutcome, CheckedItem, counts::Verdict};
 
 #[derive(Debug, Default)]
 pub(crate) struct CheckBuffer {
     /// The policy, key and plan strings of all items, concatenated.
     text: String,
     items: Vec<BufferedItem>,
-    /// For each request, whether it was allowed, and its time in milliseconds.
-    requests: Vec<(bool, u64)>,
+    /// For each request, its verdict, and its time in milliseconds.
+    requests: Vec<(Verdict, u64)>,
     /// The time of the first buffered check, or `None` if the buffer is empty.
     pub(crate) since_ms: Option<u64>,
 }
@@ -39,8 +39,8 @@ impl CheckBuffer {
         self.since_ms.get_or_insert(at_ms);
     }
 
-    pub(crate) fn push_request(&mut self, is_allowed: bool, at_ms: u64) {
-        self.requests.push((is_allowed, at_ms));
+    pub(crate) fn push_request(&mut self, verdict: Verdict, at_ms: u64) {
+        self.requests.push((verdict, at_ms));
         self.since_ms.get_or_insert(at_ms);
     }
 
@@ -58,7 +58,7 @@ impl CheckBuffer {
         })
     }
 
-    pub(crate) fn requests(&self) -> &[(bool, u64)] {
+    pub(crate) fn requests(&self) -> &[(Verdict, u64)] {
         &self.requests
     }
 

@@ -4,16 +4,42 @@ use std::iter::Sum;
 
 use serde::{Deserialize, Serialize};
 
-/// The numbers of allowed and denied checks in one span of time.
+/// What became of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Allowed,
+    Refused,
+    /// A shadow would have denied the check, but let it pass.
+    WouldRefuse,
+}
+
+/// The numbers of checks in one span of time. Each check is in exactly one of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckCounts {
     pub allowed: u64,
     pub refused: u64,
+    /// The checks that a shadow would have denied. Nodes know this field from format 9 on.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub would_refuse: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 impl CheckCounts {
     pub fn total(self) -> u64 {
-        self.allowed + self.refused
+        self.allowed + self.refused + self.would_refuse
+    }
+
+    /// Converts to the counts of format 8, which has a shadow's verdicts among the denials.
+    pub fn convert_to_format8(&mut self) {
+        self.refused += std::mem::take(&mut self.would_refuse);
+    }
+
+    /// Converts a shadow policy's counts from format 8, in which its verdicts are denials.
+    pub fn convert_shadow_from_format8(&mut self) {
+        self.would_refuse += std::mem::take(&mut self.refused);
     }
 }
 
@@ -22,6 +48,7 @@ impl Sum for CheckCounts {
         tallies.fold(CheckCounts::default(), |sum, next| CheckCounts {
             allowed: sum.allowed + next.allowed,
             refused: sum.refused + next.refused,
+            would_refuse: sum.would_refuse + next.would_refuse,
         })
     }
 }
@@ -40,7 +67,7 @@ impl CountsRing {
         CountsRing { slots: vec![CheckCounts::default(); slots].into(), slot_ms, newest: 0 }
     }
 
-    pub(crate) fn record(&mut self, allowed: bool, now_ms: u64) {
+    pub(crate) fn record(&mut self, verdict: Verdict, now_ms: u64) {
         let number = now_ms / self.slot_ms;
         let len = self.slots.len() as u64;
         let passed = number.saturating_sub(self.newest).min(len);
@@ -54,7 +81,11 @@ impl CountsRing {
             self.newest = number;
         }
         let slot = &mut self.slots[(number % len) as usize];
-        *(if allowed { &mut slot.allowed } else { &mut slot.refused }) += 1;
+        match verdict {
+            Verdict::Allowed => slot.allowed += 1,
+            Verdict::Refused => slot.refused += 1,
+            Verdict::WouldRefuse => slot.would_refuse += 1,
+        }
     }
 
     /// Returns the counts of all slots up to `now_ms`, oldest first.
@@ -80,7 +111,18 @@ pub(crate) fn merge_counts(sum: &mut Vec<CheckCounts>, other: &[CheckCounts]) {
 
 #[cfg(test)]
 mod tests {
+    use onceward_core::codec::{decode, encode};
+
     use super::*;
+
+    #[test]
+    fn counts_have_a_third_number_only_in_format_9() {
+        let mut counts = CheckCounts { allowed: 1, refused: 2, would_refuse: 4 };
+        assert_eq!(encode(&counts), encode(&(1, 2, 4)));
+        counts.convert_to_format8();
+        assert_eq!(encode(&counts), encode(&(1, 6)));
+        assert_eq!(decode(&encode(&(1, 6))).ok(), Some(counts));
+    }
 
     #[test]
     fn ring_keeps_the_most_recent_slots_and_clears_old_ones() {
@@ -88,17 +130,17 @@ mod tests {
         let allowed =
             |counts: &CountsRing, now| counts.counts_until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
         for at in [100, 105, 110, 129] {
-            counts.record(true, at);
+            counts.record(Verdict::Allowed, at);
         }
         assert_eq!(allowed(&counts, 129), [2, 1, 1]);
         assert_eq!(allowed(&counts, 135), [1, 1, 0]);
         assert_eq!(allowed(&counts, 119), [0, 2, 1], "the clock of another node is a bit behind");
-        counts.record(true, 150);
+        counts.record(Verdict::Allowed, 150);
         assert_eq!(allowed(&counts, 150), [0, 0, 1]);
-        counts.record(true, 140);
+        counts.record(Verdict::Allowed, 140);
         assert_eq!(allowed(&counts, 150), [0, 1, 1]);
         assert_eq!(allowed(&counts, 1_000), [0, 0, 0]);
-        counts.record(true, 55);
+        counts.record(Verdict::Allowed, 55);
         assert_eq!(allowed(&counts, 55), [0, 0, 1], "the clock was wrong before");
     }
 }

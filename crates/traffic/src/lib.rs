@@ -8,12 +8,14 @@
 //!
 //! - [`busiest`]: the keys with the most checks, and those with the most denials
 //! - [`counts`]: allowed and denied checks over time
+//! - [`day_count`]: the number of one key's denials in the last day
 //! - [`refusals`]: the keys that were denied in the last day
 //! - [`sample`]: all requests of a sample of keys in the last hour, and what another policy would have done to them
 
 mod buffer;
 mod busiest;
 mod counts;
+mod day_count;
 mod refusals;
 mod sample;
 
@@ -28,7 +30,7 @@ use buffer::CheckBuffer;
 use busiest::BusiestKeys;
 pub use busiest::{KEYS_SHOWN, KeyRate};
 pub use counts::CheckCounts;
-use counts::CountsRing;
+use counts::{CountsRing, Verdict};
 use refusals::RefusalTable;
 pub use refusals::{KeyMatch, REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalFilter, RefusalList, RefusalSearch, RefusedKey};
 use sample::KeySample;
@@ -101,6 +103,16 @@ pub struct CheckedItem<'c> {
     pub is_shadow: bool,
 }
 
+impl CheckedItem<'_> {
+    fn verdict(&self) -> Verdict {
+        match self.outcome {
+            CheckOutcome::Allowed => Verdict::Allowed,
+            CheckOutcome::Denied(_) if self.is_shadow => Verdict::WouldRefuse,
+            CheckOutcome::Denied(_) => Verdict::Refused,
+        }
+    }
+}
+
 /// A report of one policy's checks in the last hour.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct HourReport {
@@ -118,15 +130,15 @@ impl Default for TrafficStats {
 }
 
 impl TrafficStats {
-    /// Records the outcome of each item of a request. The request counts as denied if any item is.
+    /// Records the outcome of each item of a request. The request counts as denied if an enforced item is.
     pub fn record<'c>(&self, items: impl IntoIterator<Item = CheckedItem<'c>>, now_ms: u64) {
         self.with_thread_buffer(now_ms, |pending| {
-            let mut is_allowed = true;
+            let mut is_refused = false;
             for checked in items {
-                is_allowed &= checked.outcome == CheckOutcome::Allowed;
+                is_refused |= checked.verdict() == Verdict::Refused;
                 pending.push_item(checked, now_ms);
             }
-            pending.push_request(is_allowed, now_ms);
+            pending.push_request(if is_refused { Verdict::Refused } else { Verdict::Allowed }, now_ms);
         });
     }
 
@@ -202,15 +214,15 @@ impl Aggregates {
         taken.sort_unstable_by_key(|pending| pending.since_ms);
         for pending in &mut taken {
             pending.items().for_each(|(checked, at_ms)| self.count_item(checked, at_ms));
-            pending.requests().iter().for_each(|&(is_allowed, at_ms)| self.seconds.record(is_allowed, at_ms));
+            pending.requests().iter().for_each(|&(verdict, at_ms)| self.seconds.record(verdict, at_ms));
             pending.clear();
         }
         self.spares = taken;
     }
 
     fn count_item(&mut self, checked: CheckedItem<'_>, at_ms: u64) {
-        let CheckedItem { policy, key, cost, outcome, .. } = checked;
-        self.busiest.record(policy, key, outcome, at_ms);
+        let CheckedItem { policy, key, cost, outcome, is_shadow, .. } = checked;
+        self.busiest.record(policy, key, if is_shadow { CheckOutcome::Allowed } else { outcome }, at_ms);
         if let CheckOutcome::Denied(reason) = outcome {
             self.refusals.record(checked, reason, at_ms);
         }
@@ -219,7 +231,7 @@ impl Aggregates {
             None => self.insert_policy(policy),
         };
         policy_stats.checked_at_ms = at_ms;
-        policy_stats.minutes.record(outcome == CheckOutcome::Allowed, at_ms);
+        policy_stats.minutes.record(checked.verdict(), at_ms);
         policy_stats.sample.record(key, cost, at_ms);
     }
 
@@ -302,12 +314,18 @@ mod tests {
         assert_eq!(now.busiest.len(), 2);
         assert_eq!(
             now.seconds[SECONDS - 2..],
-            [CheckCounts { allowed: 1, refused: 2 }, CheckCounts { allowed: 1, refused: 0 }]
+            [
+                CheckCounts { allowed: 1, refused: 2, would_refuse: 0 },
+                CheckCounts { allowed: 1, refused: 0, would_refuse: 0 }
+            ]
         );
-        assert_eq!(other.policies(at + 1_000)["login"], CheckCounts { allowed: 1, refused: 0 });
+        assert_eq!(other.policies(at + 1_000)["login"], CheckCounts { allowed: 1, refused: 0, would_refuse: 0 });
         let mut hour = one.hour_report("api", at);
         hour.merge(other.hour_report("api", at));
-        assert_eq!(hour.minutes.iter().copied().sum::<CheckCounts>(), CheckCounts { allowed: 1, refused: 2 });
+        assert_eq!(
+            hour.minutes.iter().copied().sum::<CheckCounts>(),
+            CheckCounts { allowed: 1, refused: 2, would_refuse: 0 }
+        );
         assert_eq!(one.hour_report("unknown", at), HourReport::default());
     }
 
@@ -322,7 +340,10 @@ mod tests {
         ];
         traffic.record(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
         let now = traffic.live_report(1_000_000);
-        assert_eq!(now.seconds.into_iter().sum::<CheckCounts>(), CheckCounts { allowed: 0, refused: 1 });
+        assert_eq!(
+            now.seconds.into_iter().sum::<CheckCounts>(),
+            CheckCounts { allowed: 0, refused: 1, would_refuse: 0 }
+        );
         assert_eq!(
             now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),
             [("b", Some(DenialReason::Slots)), ("c", None)]

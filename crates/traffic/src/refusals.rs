@@ -11,7 +11,10 @@ use std::{
 use onceward_core::limits::{AddressKeys, DenialReason};
 use serde::{Deserialize, Serialize};
 
-use crate::CheckedItem;
+use crate::{
+    CheckedItem,
+    day_count::{DayCount, is_recent},
+};
 
 pub const REFUSALS_KEPT_MS: u64 = 86_400_000;
 /// The most rows that a search returns.
@@ -20,11 +23,11 @@ pub const REFUSALS_SHOWN: usize = 200;
 const LIMITS_MAX: usize = 200;
 /// The memory budget for the rows of all limits. While a table is rebuilt, the old one takes up to as much again.
 const BYTES_MAX: usize = 11 << 20;
-/// The memory overhead of a row beyond its strings: its slot in a hash table that may be less than half full, and two
-/// allocations.
+/// The memory overhead of a row beyond its strings and counts: its slot in a hash table that may be less than half
+/// full, and its allocations.
 const ROW_BYTES: usize = 184;
 
-/// A summary of the denials of one key under one limit.
+/// A summary of the last day's denials of one key under one limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedKey {
     pub policy: String,
@@ -125,22 +128,18 @@ struct LimitRefusals {
     forgotten_ms: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RefusalRow {
     plan: Option<Box<str>>,
     names_plan: bool,
     reason: Option<DenialReason>,
-    count: u64,
-    first_ms: u64,
-    last_ms: u64,
+    denials: DayCount,
 }
 
-fn is_recent(at_ms: u64, now_ms: u64) -> bool {
-    at_ms > now_ms.saturating_sub(REFUSALS_KEPT_MS)
-}
-
-fn row_size_bytes(key: &str, plan: Option<&str>) -> usize {
-    ROW_BYTES + key.len() + plan.map_or(0, str::len)
+impl RefusalRow {
+    fn size_bytes(&self, key: &str) -> usize {
+        ROW_BYTES + key.len() + self.plan.as_deref().map_or(0, str::len) + self.denials.heap_bytes()
+    }
 }
 
 impl RefusalTable {
@@ -193,18 +192,27 @@ impl RefusalTable {
             if is_recent(share.forgotten_ms, now_ms) {
                 list.record_eviction(policy.clone(), share.forgotten_ms);
             }
-            for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
+            for (key, row) in &share.rows {
+                let Some((count, first_ms)) = row.denials.count_and_first_ms(now_ms) else { continue };
                 let key_match = text.match_key(key).filter(|it| *it == KeyMatch::WholeSegment || !search.only_parts);
                 found.extend(key_match.map(|key_match| {
-                    ((key_match, selection.sort_key(row.count, row.last_ms)), is_shadow, policy, key, row)
+                    (
+                        (key_match, selection.sort_key(count, row.denials.last_ms)),
+                        is_shadow,
+                        policy,
+                        key,
+                        row,
+                        count,
+                        first_ms,
+                    )
                 }));
             }
         }
         found.sort_unstable_by_key(|(order, ..)| *order);
         list.has_more = found.len() > REFUSALS_SHOWN;
-        for (_, is_shadow, policy, key, row) in found.into_iter().take(REFUSALS_SHOWN) {
+        for (_, is_shadow, policy, key, row, count, first_ms) in found.into_iter().take(REFUSALS_SHOWN) {
             let (policy, key, plan) = (policy.clone(), key.to_string(), row.plan.as_deref().map(str::to_owned));
-            let RefusalRow { names_plan, reason, count, first_ms, last_ms, .. } = *row;
+            let (names_plan, reason, last_ms) = (row.names_plan, row.reason, row.denials.last_ms);
             list.rows.push(RefusedKey { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms });
         }
         RefusalList { limits_forgotten_ms: Some(self.limits_forgotten_ms).filter(|at| is_recent(*at, now_ms)), ..list }
@@ -219,38 +227,26 @@ impl LimitRefusals {
         now_ms: u64,
     ) {
         self.last_ms = self.last_ms.max(now_ms);
-        let Some(row) = self.rows.get_mut(key) else {
-            let row = RefusalRow {
-                plan: plan.map(Box::from),
-                names_plan,
-                reason,
-                count: 1,
-                first_ms: now_ms,
-                last_ms: now_ms,
-            };
-            self.rows.insert(key.into(), row);
-            self.bytes += row_size_bytes(key, plan);
-            return;
+        let (bytes_before, row) = match self.rows.get_mut(key) {
+            Some(row) => (row.size_bytes(key), row),
+            None => (0, self.rows.entry(key.into()).or_default()),
         };
-        if !is_recent(row.last_ms, now_ms) {
-            (row.count, row.first_ms) = (0, now_ms);
-        }
         if row.plan.as_deref() != plan {
-            self.bytes = self.bytes - row_size_bytes(key, row.plan.as_deref()) + row_size_bytes(key, plan);
             row.plan = plan.map(Box::from);
         }
-        (row.names_plan, row.reason, row.count) = (names_plan, reason, row.count + 1);
-        (row.first_ms, row.last_ms) = (row.first_ms.min(now_ms), row.last_ms.max(now_ms));
+        (row.names_plan, row.reason) = (names_plan, reason);
+        row.denials.record(now_ms);
+        self.bytes = self.bytes - bytes_before + row.size_bytes(key);
     }
 
     /// Evicts the oldest quarter of the rows. It rebuilds the hash table, because that never shrinks by itself.
     fn evict_oldest(&mut self) {
         let mut rows = Vec::from_iter(std::mem::take(&mut self.rows));
         let kept = rows.len() * 3 / 4;
-        rows.select_nth_unstable_by_key(kept, |(_, row)| Reverse(row.last_ms));
-        self.forgotten_ms = self.forgotten_ms.max(rows[kept].1.last_ms);
+        rows.select_nth_unstable_by_key(kept, |(_, row)| Reverse(row.denials.last_ms));
+        self.forgotten_ms = self.forgotten_ms.max(rows[kept].1.denials.last_ms);
         rows.truncate(kept);
-        self.bytes = rows.iter().map(|(key, row)| row_size_bytes(key, row.plan.as_deref())).sum();
+        self.bytes = rows.iter().map(|(key, row)| row.size_bytes(key)).sum();
         self.rows = rows.into_iter().collect();
     }
 }
@@ -411,7 +407,8 @@ mod tests {
             .map(|(.., it)| it.rows.capacity() * 8 / 7 * (size_of::<(Box<str>, RefusalRow)>() + 1));
         let texts =
             refusals.iter_limits().flat_map(|(.., it)| it.rows.keys()).map(|key| key.len().next_multiple_of(16));
-        assert!(tables.chain(texts).sum::<usize>() <= BYTES_MAX);
+        let counts = refusals.iter_limits().flat_map(|(.., it)| it.rows.values()).map(|row| row.denials.heap_bytes());
+        assert!(tables.chain(texts).chain(counts).sum::<usize>() <= BYTES_MAX);
         let found = |text| refusals.find_matching(&RefusalSearch { only_parts: true, ..search(text) }, AT + 1_000_000);
         assert_eq!([found("7").rows.len(), found("bot-999999").rows.len(), found("bot-0").rows.len()], [200, 1, 0]);
         assert!(refusals.iter_limits().all(|(_, policy, share)| policy == "flooded" || share.rows.len() == 100));

@@ -66,7 +66,7 @@ pub struct RefusedBody {
     pub reason: &'static str,
     /// These requests passed, because the policy or the check was a shadow.
     pub shadow: bool,
-    /// It begins anew after a day without a refusal.
+    /// The refusals since `first_at`, all in the last 24 hours. It may lack some that are older than 23 hours.
     pub count: u64,
     #[schema(value_type = String, format = DateTime)]
     pub first_at: Instant,

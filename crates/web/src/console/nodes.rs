@@ -99,8 +99,20 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
             }
             codec::encode(&now)
         }
-        Ok(NodeQuery::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
-        Ok(NodeQuery::Policy(name)) => codec::encode(&console.api.traffic.hour_report(&name, now_ms())),
+        Ok(NodeQuery::Policies) => {
+            let mut policies = console.api.traffic.policies(now_ms());
+            if !counts_shadows_apart(console) {
+                policies.values_mut().for_each(CheckCounts::convert_to_format8);
+            }
+            codec::encode(&policies)
+        }
+        Ok(NodeQuery::Policy(name)) => {
+            let mut hour = console.api.traffic.hour_report(&name, now_ms());
+            if !counts_shadows_apart(console) {
+                hour.minutes.iter_mut().for_each(CheckCounts::convert_to_format8);
+            }
+            codec::encode(&hour)
+        }
         Ok(NodeQuery::Node) => codec::encode(&local_node_report(console)),
         Ok(NodeQuery::Failing) => codec::encode(&local_failing_endpoints(console)),
         Ok(NodeQuery::Activity) => codec::encode(&console.history.finished_slots(now_ms())),
@@ -108,6 +120,15 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
         Ok(NodeQuery::Gates) => codec::encode(&local_gates_report(console)),
         Err(_) => Bytes::new(),
     }
+}
+
+fn counts_shadows_apart(console: &Console) -> bool {
+    console.api.service.format().supports(Capability::ShadowCounts)
+}
+
+/// Returns whether the nodes report a policy's verdicts as denials although it is a shadow, as they do before format 9.
+fn is_shadow_in_format8(console: &Console, policy: &str) -> bool {
+    !counts_shadows_apart(console) && console.api.service.is_shadow(policy)
 }
 
 fn local_node_report(console: &Console) -> NodeReport {
@@ -173,9 +194,12 @@ pub async fn query_live_report(console: &Console) -> LiveReport {
 /// Returns the check counts of each policy in the last hour, summed over all nodes.
 pub async fn query_policy_check_counts(console: &Console) -> BTreeMap<String, CheckCounts> {
     let mut sum: BTreeMap<String, CheckCounts> = BTreeMap::new();
-    for (name, tally) in
+    for (name, mut tally) in
         query_all_nodes::<BTreeMap<String, CheckCounts>>(console, NodeQuery::Policies).await.into_values().flatten()
     {
+        if is_shadow_in_format8(console, &name) {
+            tally.convert_shadow_from_format8();
+        }
         let known = sum.entry(name).or_default();
         *known = [*known, tally].into_iter().sum();
     }
@@ -186,6 +210,9 @@ pub async fn query_policy_hour_report(console: &Console, policy: &str) -> HourRe
     let mut hours = query_all_nodes::<HourReport>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.merge(hour));
+    if is_shadow_in_format8(console, policy) {
+        sum.minutes.iter_mut().for_each(CheckCounts::convert_shadow_from_format8);
+    }
     sum
 }
 

@@ -36,9 +36,12 @@ impl<'c> Chart<'c> {
             colour,
             counts: tallies.iter().map(count).collect(),
         };
-        let series =
+        let mut all =
             vec![series("Allowed", "one", |tally| tally.allowed), series("Denied", "bad", |tally| tally.refused)];
-        Chart { id, title: "Checks", slot_s, series }
+        if tallies.iter().any(|tally| tally.would_refuse > 0) {
+            all.push(series("Would be denied", "two", |tally| tally.would_refuse));
+        }
+        Chart { id, title: "Checks", slot_s, series: all }
     }
 
     /// Returns the sum of a series over the last [`RECENT_S`] seconds, or its last slot if that is longer.

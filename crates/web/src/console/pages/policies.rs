@@ -66,7 +66,12 @@ fn row(Policy { name, spec, .. }: &Policy, tally: CheckCounts) -> Markup {
             }
             td.number data-label="Overrides" { (format_number(spec.overrides.len() as u64)) }
             td.number data-label="Checks, last hour" { (format_number(tally.total())) }
-            td.number data-label="Denied" { (format_percent(tally.refused, tally.total())) @if spec.is_shadow { div.quiet { "if enforced" } } }
+            td.number data-label="Denied" {
+                div {
+                    (format_percent(tally.refused, tally.total()))
+                    @if tally.would_refuse > 0 { div.quiet { (format_percent(tally.would_refuse, tally.total())) " would be denied" } }
+                }
+            }
         }
     }
 }
