@@ -114,13 +114,9 @@ impl PolicyPage<'_> {
                 ui::empty_state(icon::PULSE, "No checks in the last hour", "They appear here by minute."),
             );
         }
-        let values = [hour.allowed, hour.refused]
+        let values = [hour.allowed, hour.refused, hour.would_refuse]
             .map(|part| format!("{} ({})", format_number(part), format_percent(part, hour.total())));
-        let mut chart = Chart::from_checks("minutes", self.minutes, 60);
-        if self.policy.spec.is_shadow {
-            (chart.series[1].name, chart.series[1].colour) = ("Would be denied".to_owned(), "two");
-        }
-        chart.render_scaled_card(1, "/min", |series| values[series].clone())
+        Chart::from_checks("minutes", self.minutes, 60).render_scaled_card(1, "/min", |series| values[series].clone())
     }
 
     fn render_limits(&self) -> Markup {
