@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use onceward_core::{
-    cluster::NodeId,
+    cluster::{NodeId, ShardId},
     layout::{LayoutNode, ReplicaRole, ShardLayout},
 };
 use onceward_shard::ClusterStatus;
@@ -47,7 +47,7 @@ pub fn describe_problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, Node
         problems.extend(node.slow_disk.clone());
         if let Some(why) = &node.refusal {
             problems.push(format!("Node {} is refused: {why}.", node.id));
-        } else if !node.reachable {
+        } else if !node.reachable || (status.cluster_id.is_some() && !reports.contains_key(&node.id)) {
             problems.push(format!("Node {} can't be reached.", node.id));
         }
         if let Some(offset) = node.wall_clock_offset_ms.filter(|offset| offset.abs() > CLOCK_OFFSET_MAX_MS) {
@@ -142,6 +142,21 @@ fn apply_lag_by_node(shard: u16, reports: &BTreeMap<NodeId, NodeReport>) -> BTre
     replicas.into_iter().map(|(node, replica)| (node, newest - replica.applied_index)).collect()
 }
 
+/// Names the replicas of a shard that are behind or haven't reported. It is in sync only if there are none.
+fn describe_lag(status: &ClusterStatus, shard: ShardId, reports: &BTreeMap<NodeId, NodeReport>) -> String {
+    let lags = apply_lag_by_node(shard.0, reports);
+    let holders = status
+        .nodes
+        .iter()
+        .filter(|node| status.layout.as_ref().is_none_or(|layout| layout.shard(shard).replica_on(node.id).is_some()));
+    let behind = Vec::from_iter(holders.filter_map(|node| match lags.get(&node.id).filter(|_| node.reachable) {
+        Some(0) => None,
+        Some(lag) => Some(format!("node {}: {lag}", node.id)),
+        None => Some(format!("node {}: unknown", node.id)),
+    }));
+    if behind.is_empty() { "In sync".to_owned() } else { behind.join(", ") }
+}
+
 fn format_bytes(value: u64) -> String {
     const GIB: f64 = (1_u64 << 30) as f64;
     let gib = value as f64 / GIB;
@@ -207,7 +222,7 @@ fn render_nodes_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeRep
                         td data-label="Status" {
                             @if is_draining(status, node.id) { (badge(Tone::Info, "Draining")) }
                             @else if node.refusal.is_some() { (badge(Tone::Bad, "Refused")) }
-                            @else if report.is_none() { (badge(Tone::Bad, "Unreachable")) }
+                            @else if !node.reachable || report.is_none() { (badge(Tone::Bad, "Unreachable")) }
                             @else if matches!(node.not_ready, Some(Some(_))) { (badge(Tone::Warning, "Not ready")) }
                             @else { (badge(Tone::Good, "Ready")) }
                         }
@@ -238,15 +253,13 @@ fn render_shards_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeRe
             thead { tr { th { "Shard" } th { "Leader" } th { "Replicas on nodes" } th { "Lag" } th.number { "Log entries" } } }
             tbody {
                 @for shard in &status.shards {
-                    @let lags = apply_lag_by_node(shard.id.0, reports);
-                    @let behind: Vec<String> = lags.iter().filter(|(_, lag)| **lag > 0).map(|(node, lag)| format!("node {node}: {lag}")).collect();
                     @let entries = reports.values().filter_map(|report| Some(find_replica_report(report, shard.id.0)?.last_log_index)).max();
                     tr {
                         td.name { @if shard.id.is_system() { "System" } @else { "Shard " (shard.id) } }
                         td data-label="Leader" { @if let Some(leader) = shard.leader { "Node " (leader) } @else { (badge(Tone::Bad, "None")) } }
                         td data-label="Replicas on nodes" { @if let Some(layout) = &status.layout { (replica_nodes(layout.shard(shard.id))) } }
-                        td data-label="Lag" { @if behind.is_empty() { "In sync" } @else { (behind.join(", ")) } }
-                        td.number data-label="Log entries" { (format_number(entries.unwrap_or(0))) }
+                        td data-label="Lag" { (describe_lag(status, shard.id, reports)) }
+                        td.number data-label="Log entries" { @if let Some(entries) = entries { (format_number(entries)) } }
                     }
                 }
             }
