@@ -82,11 +82,16 @@ pub struct CustomerUsage {
     pub left_out: usize,
 }
 
+/// Moves the policies that a customer's page shows to the front, and returns their number.
+pub fn sort_shown_policies(policies: &mut [Policy]) -> usize {
+    policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
+    policies.len().min(POLICIES_SHOWN)
+}
+
 pub async fn read_customer_usage(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
     let mut policies = app.service.list_policies(deadline).await?;
-    policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
-    let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
-    policies.truncate(POLICIES_SHOWN);
+    let shown = sort_shown_policies(&mut policies);
+    let left_out = policies.split_off(shown).len();
     let mut meters = Vec::new();
     for batch in policies.chunks(READ_CONCURRENCY) {
         meters.extend(join_all(batch.iter().map(|policy| read_usage_meter(app, policy, key, deadline))).await);
