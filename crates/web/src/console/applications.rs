@@ -58,7 +58,8 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
-    let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
+    let (mut items, older) =
+        search(&console.api, &shown.q, AppId::parse(&shown.before), APPLICATIONS_SHOWN, deadline).await?;
     // An exact id or uid finds its application even if the search didn't read that far back.
     let named = find(&console.api, shown.q.trim(), deadline).await?;
     let named = named.filter(|named| items.iter().all(|app| app.id != named.id));
@@ -73,17 +74,18 @@ pub async fn list(
 }
 
 /// Returns the applications before the cursor `older` whose name or account contains the text, and the cursor at which
-/// the search stopped.
+/// the search stopped. It may stop once it has more than `enough`.
 pub async fn search(
     app: &App,
     text: &str,
     mut older: Option<AppId>,
+    enough: usize,
     deadline: Instant,
 ) -> Result<(Vec<AppView>, Option<AppId>), Problem> {
     let (text, mut items) = (text.trim().to_lowercase(), Vec::new());
     let matches = |app: &AppView| [&app.spec.name, &app.account()].iter().any(|own| own.to_lowercase().contains(&text));
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    let goes_on = |found: usize| !text.is_empty() && found <= APPLICATIONS_SHOWN && Instant::now() < half_time;
+    let goes_on = |found: usize| !text.is_empty() && found <= enough && Instant::now() < half_time;
     for pages in 1..=PAGES_SEARCHED {
         let page = PageRequest { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
         let found = app.service.list_apps(page, deadline).await?;

@@ -75,10 +75,13 @@ impl UsageMeter {
     pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
         let plan =
             if app.service.format().supports(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
-        let (usage, periods) = tokio::try_join!(
+        let (mut usage, periods) = tokio::try_join!(
             query_usage(app, policy, key, plan, deadline),
             periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)
         )?;
+        // An exempt key is counted under no plan, but keeps its assignment.
+        let assigned = policy.spec.known_plan(usage.assignment.as_ref().and_then(|it| it.plan.as_deref()));
+        usage.plan = usage.plan.or_else(|| assigned.map(str::to_owned));
         let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
         let zone = spec.kind.calendar().map_or("UTC", |calendar| &calendar.time_zone).to_owned();
@@ -105,13 +108,28 @@ impl UsageMeter {
         (algorithm == "token_bucket").then(|| limit.saturating_sub(used).saturating_sub(reserved))
     }
 
-    /// Renders the usage in a few words.
+    /// Returns whether the key has a limit, and has spent or reserved all of it.
+    pub fn is_used_up(&self) -> bool {
+        let UsageBody { limit, used, reserved, remaining, banned_for_ms, exempt, .. } = self.usage;
+        limit > 0 && remaining == 0 && (used > 0 || reserved > 0) && banned_for_ms.is_none() && !exempt
+    }
+
+    /// Returns the used share of what the plan includes, in thousandths. Credits and overage take it above 1000.
+    pub fn used_per_mille(&self) -> u128 {
+        u128::from(self.usage.used) * 1_000 / u128::from(self.allowance().unwrap_or(0).max(1))
+    }
+
+    /// Renders the first line of [`UsageMeter::to_markup`] in a few words.
     pub fn summary(&self) -> Markup {
-        let limit = self.usage.limit;
-        match self.remaining_tokens() {
+        match (self.allowance(), self.remaining_tokens()) {
+            _ if self.usage.exempt => html! { "Unlimited" },
             _ if self.usage.banned_for_ms.is_some() => badge(self.tone(true, true), "Banned"),
-            Some(tokens) => html! { (format_number(tokens)) " of " (pluralize(limit, "token")) " left" },
-            None => html! { (format_number(self.usage.used)) " of " (format_number(limit)) },
+            (None, _) => html! { "No access" },
+            (_, Some(tokens)) => {
+                html! { (format_number(tokens)) " of " (pluralize(self.usage.limit, "token")) " left" }
+            }
+            (Some(0), None) => html! { (format_number(self.usage.used)) " used" },
+            (Some(allowance), None) => html! { (format_number(self.usage.used)) " of " (format_number(allowance)) },
         }
     }
 

@@ -14,11 +14,17 @@ use crate::{
     page::{
         icon, query_string,
         ui::{self, Dialog, Tone},
+        usage::UsageMeter,
     },
 };
 
 /// The results of a search other than customers.
+#[derive(Default)]
 pub struct OtherSearchResults {
+    /// Whether the session may search the names of applications.
+    pub sees_names: bool,
+    /// Whether the usage of the key that was searched for could not be read.
+    pub has_unread_usage: bool,
     /// Whether the search stopped before it reached the oldest applications.
     pub has_unread_names: bool,
     pub bans: CustomerBans,
@@ -28,7 +34,7 @@ pub struct OtherSearchResults {
 /// Renders the page. `gates` are the gates that can identify a customer by an API key.
 pub fn content(
     customers: &CustomerListPage<'_>,
-    OtherSearchResults { has_unread_names, bans, refusals }: &OtherSearchResults,
+    found @ OtherSearchResults { has_unread_names, bans, refusals, .. }: &OtherSearchResults,
     policies: &[Policy],
     gates: &[Arc<Gate>],
     shown: &ConsoleQuery,
@@ -62,13 +68,11 @@ pub fn content(
         div.card {
             @if !customers.by_key.is_empty() {
                 table {
-                    thead { tr { th { "Customer" } th { "Plan and policies" } th { "Usage" } } }
+                    thead { tr { th { "Customer" } th { "Plan and policies" } th { "Tightest limit" } } }
                     tbody { @for (key, customer) in &customers.by_key { (row(key, customer)) } }
                 }
-            } @else if text.is_empty() && shown.plan.is_empty() {
-                (ui::empty_state(icon::PERSON, "No plans assigned", "Add plans to a policy, then search for a customer to assign one."))
             } @else {
-                (ui::empty_state(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
+                (render_empty_list(customers, found, shown))
             }
             @if *has_unread_names { p.quiet.unused { "The names of older applications were not searched. Try a longer text, or the whole UID." } }
             @if may_open || customers.more_after.is_some() {
@@ -81,6 +85,27 @@ pub fn content(
             }
         }
     }
+}
+
+/// Renders a page without customers. It says that there are none only as far as the search has looked.
+fn render_empty_list(customers: &CustomerListPage<'_>, found: &OtherSearchResults, shown: &ConsoleQuery) -> Markup {
+    let (title, hint) = if customers.more_after.is_some() {
+        ("The search is not finished", "Press Next to go on.")
+    } else if found.has_unread_names || found.has_unread_usage {
+        ("The search is not finished", "Not everything could be read in time.")
+    } else if !shown.after.is_empty() {
+        ("No more customers", "")
+    } else if !shown.plan.is_empty() {
+        ("No such assignment", "A customer whose checks name the plan is found only by their whole id.")
+    } else if shown.q.trim().is_empty() {
+        let hint = "Add plans to a policy, then search for a customer to assign one.";
+        return ui::empty_state(icon::PERSON, "No plans assigned", hint);
+    } else if !found.sees_names {
+        ("No such id found", "A search for names needs the permission support or webhooks.")
+    } else {
+        ("No customer found", "A key that has only usage is found only as a whole, and in the same case.")
+    };
+    ui::empty_state(icon::SEARCH, title, hint)
 }
 
 /// Renders the dialog that finds a customer by API key. Unlike the search it uses POST, so that the key never appears
@@ -112,22 +137,28 @@ fn render_api_key_search_dialog(gates: &[Arc<Gate>]) -> Markup {
     })
 }
 
-fn row(key: &str, CustomerRow { name, plans, meter }: &CustomerRow<'_>) -> Markup {
+fn row(key: &str, customer: &CustomerRow<'_>) -> Markup {
+    let plans = customer.policies_by_plan(|meter| meter.usage.plan.as_deref());
     html! {
         tr {
             td.name {
                 a href=(customer_path(key)) { (key) }
-                @if let Some(name) = name.as_deref().filter(|name| *name != key) { div.quiet { (name) } }
+                @if let Some(name) = customer.name.as_deref().filter(|name| *name != key) { div.quiet { (name) } }
             }
             td data-label="Plan" {
-                @if plans.is_empty() { span.quiet { "Default" } }
-                @for (plan, policies) in plans {
-                    @let names: Vec<&str> = policies.iter().map(|policy| policy.name.as_str()).collect();
-                    div { (ui::badge(Tone::Info, plan)) " " span.quiet { (names.join(", ")) } }
+                div {
+                    @if plans.is_empty() && !customer.has_unread_usage { span.quiet { "No plan" } }
+                    @for (plan, policies) in plans {
+                        div { (ui::badge(Tone::Info, plan)) " " span.quiet { (Vec::from_iter(policies).join(", ")) } }
+                    }
+                    @for plan in customer.policies_by_plan(UsageMeter::overridden_assigned_plan).keys() {
+                        div.quiet { (plan) " is assigned, but checks name another plan" }
+                    }
                 }
             }
-            td data-label="Usage" {
-                @if let Some(meter) = meter { (meter.summary()) " " span.quiet { (meter.usage.policy) } }
+            td data-label="Tightest limit" {
+                @if customer.has_unread_usage { span.quiet { "Can't be read right now" } }
+                @else if let Some(meter) = customer.tightest_meter() { span { (meter.summary()) " " span.quiet { (meter.usage.policy) } } }
             }
         }
     }
