@@ -39,6 +39,8 @@ pub fn content(
                         }
                     }
                 }
+            } @else if older.is_some() || !before.is_empty() {
+                (ui::empty_state(icon::SEARCH, "None on this page", "A page covers only a part of the applications."))
             } @else if q.is_empty() {
                 (ui::empty_state(icon::GRID, "No applications yet", html! { "Create one with " code { "POST /api/v1/app" } "." }))
             } @else {
