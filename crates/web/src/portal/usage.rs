@@ -2,7 +2,8 @@
 //!
 //! Many limits are defences, such as one on failed logins, and even their names are confidential. So a customer sees
 //! only the limits that are sold to them: a policy in which they have an assignment, or one with plans, overage or
-//! credits that counts their requests. Kept periods say nothing, since every quota has them.
+//! credits that counts their requests. Kept periods say nothing, since every quota has them. Any other quota is shown
+//! only while they have used it up, because they then need to know when it resets.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -72,6 +73,7 @@ async fn read_account_meter(
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
     let is_sold = !policy.spec.plans.is_empty() || policy.spec.sells_units() || meter.usage.billing.is_some();
-    let is_shown = meter.usage.assignment.is_some() || (is_counted && is_sold);
+    let is_spent_quota = policy.spec.kind.calendar().is_some() && meter.is_used_up();
+    let is_shown = meter.usage.assignment.is_some() || (is_counted && is_sold) || is_spent_quota;
     Ok(is_shown.then_some(meter))
 }

@@ -9,7 +9,7 @@ pub fn content(meters: &[UsageMeter]) -> Markup {
         (ui::heading("Usage", "What you have used of your limits, and when they reset.", ""))
         (ui::card("Your limits", "", html! {
             @if meters.is_empty() {
-                (ui::empty_state(icon::GAUGE, "No usage yet", "Your limits appear here once you have a plan or make requests."))
+                (ui::empty_state(icon::GAUGE, "No limits to show", "This page lists the limits of your plan, and any quota that you have used up."))
             } @else {
                 div.meters { @for meter in meters { (meter.to_markup(&meter.usage.policy, "")) } }
             }
