@@ -22,7 +22,7 @@ async function urlsOf(app) {
 }
 
 async function isRefused(tab, role, name) {
-  const [answer] = await Promise.all([tab.waitForNavigation(), tab.getByRole(role, { name, exact: true }).first().click()]);
+  const [answer] = await Promise.all([tab.waitForResponse(/\/portal\/(new|sign-out)\?/), tab.getByRole(role, { name, exact: true }).first().click()]);
   assert.equal(answer.status(), 409, name);
   await tab.getByText("Open the link of the first account again").waitFor();
 }
@@ -43,7 +43,8 @@ try {
 
   // What was typed is not lost.
   await open("ann");
-  await form.reload();
+  await form.getByRole("button", { name: "Save", exact: true }).click();
+  await form.waitForURL(/\/endpoint\//);
   assert.deepEqual([await urlsOf("ann"), await urlsOf("bob")], [[URL_OF_ANN], []]);
 } finally {
   await browser.close();

@@ -81,8 +81,9 @@ async fn find_customers(
     let sees_names = session.has_permission(Permission::Webhooks) || session.has_permission(Permission::Support);
     // Leave time for the events, also while a shard with applications is unavailable.
     let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    let by_name =
-        async { if sees_names { applications::search(app, text, None, until).await } else { Ok((Vec::new(), None)) } };
+    let by_name = async {
+        if sees_names { applications::search(app, text, None, usize::MAX, until).await } else { Ok((Vec::new(), None)) }
+    };
     let (exact, by_name) = tokio::join!(applications::find(app, text, until), by_name);
     let is_incomplete = exact.is_err() || !matches!(by_name, Ok((_, None)));
     for found in by_name.unwrap_or_default().0.into_iter().chain(exact.ok().flatten()) {

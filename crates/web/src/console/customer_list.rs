@@ -152,7 +152,9 @@ pub async fn find_by_credential(
         .into_iter()
         .find(|gate| gate.name.as_str() == form.first_value("gate"));
     let gate = gate.ok_or_else(|| Problem::not_found("there is no such gate that knows customers by API keys"))?;
-    let account = account_of(&console.gateway, gate.name.as_str(), form.first_value("credential").trim()).await?;
+    let account = account_of(&console.gateway, gate.name.as_str(), form.first_value("credential").trim()).await;
+    // The API calls it a credential.
+    let account = account.map_err(|it| Problem { detail: it.detail.replace("credential", "API key"), ..it })?;
     Ok(Redirect::to(&pages::customer_path(&account)))
 }
 

@@ -7,8 +7,8 @@
 mod actions;
 pub mod deliveries;
 mod form;
-mod frame;
 pub mod form_key;
+mod frame;
 pub mod notices;
 pub mod pages;
 mod preview;
@@ -101,7 +101,7 @@ async fn endpoints_page(
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
     let (found, health) = deliveries::list_endpoints_with_health(&app, session.app.id, before, deadline).await?;
     Ok(render_page(
-        Some(&session),
+        &session,
         "Endpoints",
         pages::endpoints::content(&found, &health, &session.scoped_url("/portal/new"), notice),
     ))
@@ -113,7 +113,7 @@ async fn usage_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let meters = usage::read_account_meters(&app, &session.app.account(), deadline).await?;
-    Ok(render_page(Some(&session), "Usage", pages::usage::content(&meters)))
+    Ok(render_page(&session, "Usage", pages::usage::content(&meters)))
 }
 
 /// Returns the event types that the customer may see, sorted by name.
@@ -132,7 +132,7 @@ async fn event_types_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let all = visible_event_types(&app, &session, deadline).await?;
-    Ok(render_page(Some(&session), "Event types", pages::event_types::content(&all)))
+    Ok(render_page(&session, "Event types", pages::event_types::content(&all)))
 }
 
 async fn new_endpoint_page(
@@ -193,7 +193,7 @@ async fn form_page(
     let actions = [session.scoped_url(path), session.scoped_url(&format!("{path}/preview"))];
     let form = endpoint_form::content(actions, (form, original), &types, &outcome);
     let status = if let FormOutcome::Refused(problem) = outcome { problem.status } else { StatusCode::OK };
-    Ok((status, render_page(Some(session), title, form)).into_response())
+    Ok((status, render_page(session, title, form)).into_response())
 }
 
 /// Parses the endpoint id or uid in a URL path.
@@ -347,7 +347,7 @@ async fn endpoint_page(
         shown: &shown,
         pressed: &pressed,
     };
-    Ok(render_page(Some(&session), "Endpoint", shown.content()))
+    Ok(render_page(&session, "Endpoint", shown.content()))
 }
 
 async fn message_page(
@@ -367,7 +367,7 @@ async fn message_page(
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
     let attempts = deliveries::attempts_of_message(&app, (key, message.id), &shown.before, deadline).await?;
     let content = pages::messages::render_message_page(&found, (&message, delivery.as_ref()), &attempts, &pressed);
-    Ok(render_page(Some(&session), "Message", content))
+    Ok(render_page(&session, "Message", content))
 }
 
 fn parse_message_ref(text: &str) -> Result<MessageRef, Problem> {

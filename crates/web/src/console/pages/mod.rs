@@ -139,13 +139,10 @@ fn render_action_confirmation(what: &str) -> Markup {
         );
     }
     ui::success_notice(match what {
-        "created" => "The policy is created.",
-        "changed" => "The policy is saved. Every check from now on uses it.",
         "filled" => "The usage is reset.",
         "lifted" => "The key isn't banned now, and has its whole limit again.",
         "banned" => "The key is banned.",
         "assigned" => "The assignment is saved.",
-        "resent" => "The message is sent again.",
         "settled" => "The key is completed. Its retries get the response that you entered.",
         "freed" => "The key is released. The next request with it runs again.",
         _ => return html! {},

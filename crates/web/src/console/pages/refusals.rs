@@ -114,7 +114,10 @@ fn row(at: usize, refused: &RefusedBody, state: &RefusedKeyState, here: &str) ->
             }
             td.end {
                 div.actions {
-                    @if is_counted && state.may_reset { (key_actions::render_reset_dialog(&format!("refused-{at}"), "Reset", (policy, key), here)) }
+                    @if is_counted && state.may_reset {
+                        @if matches!(state.ban, BanState::Running { .. }) { (key_actions::render_lift_ban_dialog(&format!("refused-{at}"), (policy, key), here)) }
+                        @else { (key_actions::render_reset_dialog(&format!("refused-{at}"), "Reset", (policy, key), here)) }
+                    }
                     @if is_counted && state.may_ban { (key_actions::render_ban_dialog(&format!("ban-{at}"), &[policy], Some(key), here)) }
                 }
             }

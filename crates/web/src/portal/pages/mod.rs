@@ -47,8 +47,7 @@ pub fn endpoint_path(endpoint: EndpointId, query: &str) -> String {
     format!("/portal/endpoint/{endpoint}{query}")
 }
 
-pub fn render_page(session: Option<&PortalSession>, title: &str, content: Markup) -> Markup {
-    let session = session.unwrap();
+pub fn render_page(session: &PortalSession, title: &str, content: Markup) -> Markup {
     let brand = &session.frontend.portal;
     let links: &[NavLink] =
         if session.shows_usage { &[ENDPOINTS, EVENT_TYPES, USAGE] } else { &[ENDPOINTS, EVENT_TYPES] };
@@ -78,20 +77,4 @@ pub fn render_sign_in_page(why: Option<&str>, next: &str) -> Markup {
             button.primary { "Sign in" }
         }
     }
-}
-
-/// Renders the confirmation for the action that redirected to this page.
-pub fn render_action_confirmation(what: &str) -> Markup {
-    ui::success_notice(match what {
-        "created" => "The endpoint is ready. Send an example to test it.",
-        "changed" => "The changes are saved.",
-        "enabled" => "The endpoint is enabled. Use Recover to send the messages that it missed.",
-        "disabled" => "The endpoint is disabled. New messages are kept until you recover them.",
-        "rotated" => "The secret is rotated. For 24 hours, messages are signed with the old one too.",
-        "headers" => "The headers are saved.",
-        "example" => "The example is on its way. It appears below.",
-        "skipped" => "The message is skipped.",
-        "resent" => "The message is being resent.",
-        _ => return html! {},
-    })
 }
