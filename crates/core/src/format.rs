@@ -171,8 +171,6 @@ pub enum Capability {
     ReplacedSecrets,
     /// Endpoints and filters can name a group of event types, like `user.*`.
     EventTypeGroups,
-    /// Several routes of a gate can have one inbox.
-    SharedInboxes,
     /// A delivery records that it was skipped, and a job can leave those out. An attempt is recorded even if its
     /// delivery was cancelled while it ran.
     SkippedDeliveries,
@@ -252,7 +250,6 @@ impl Capability {
             | Capability::SealedPaths
             | Capability::ReplacedSecrets
             | Capability::EventTypeGroups
-            | Capability::SharedInboxes
             | Capability::SkippedDeliveries => Format::NINE,
         }
     }

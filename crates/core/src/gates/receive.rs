@@ -110,7 +110,6 @@ impl GateSpec {
         self.routes.iter().filter_map(|route| Some((route, route.receive.as_deref()?)))
     }
 
-    /// Returns the first route that has this inbox.
     pub fn route_of_inbox(&self, name: &str) -> Option<(&RouteSpec, &ReceiveSpec)> {
         self.receiving_routes().find(|(_, receive)| receive.inbox.as_str() == name)
     }

@@ -131,12 +131,8 @@ impl GateSpec {
             if !is_plain {
                 errors.add(&at, "can't be on a route with limits or idempotency; its rate_limit paces the upstream");
             }
-            if self
-                .route_of_inbox(receive.inbox.as_str())
-                .is_some_and(|(_, first)| first.signed_by != receive.signed_by)
-            {
-                let message = format!("must not be {}, which an earlier route of another provider has", receive.inbox);
-                errors.add(format!("{at}.inbox"), message);
+            if self.route_of_inbox(receive.inbox.as_str()).is_some_and(|(first, _)| !std::ptr::eq(first, route)) {
+                errors.add(format!("{at}.inbox"), format!("must not be {}, which an earlier route has", receive.inbox));
             }
             receive.check(&at, errors);
         }

@@ -31,7 +31,7 @@ async fn a_providers_retry_is_a_duplicate_after_any_edits_that_are_not_refused()
         cluster.wait_all_ready().await;
         let unnamed = json!([route(path, json!({ "secrets": [secret] }))]);
         let (status, said) = apply(&cluster, &app, "api", &unnamed);
-        assert!(status == 3 && said.contains(r#"set its receive.inbox to "a""#), "{number}: {said}");
+        assert!(status == 3 && said.contains(r#"set receive.inbox to "a""#), "{number}: {said}");
         put_routes(&cluster, &app, unnamed.clone()).await.expect_status(409);
 
         for routes in [json!([route(path, json!({ "secrets": [secret], "inbox": "a" }))]), unnamed] {
@@ -74,30 +74,19 @@ async fn a_new_route_must_name_its_inbox_only_if_another_may_have_its_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_paths_share_an_inbox_while_the_provider_changes_its_url() {
-    let (mut cluster, app) = (builder().start().await, Receiver::start().await);
+async fn neither_a_second_path_nor_another_name_for_the_gate_leaves_ids_behind_unnoticed() {
+    let (cluster, app) = (builder().start().await, Receiver::start().await);
     let (old, new) = (route("/old", json!({})), route("/new", json!({})));
     put_routes(&cluster, &app, json!([old])).await.expect_status(201);
-    assert!(!is_duplicate(&cluster, "/old", "before").await);
-    let (status, said) = apply(&cluster, &app, "api", &json!([old, new]));
-    assert!(status == 3 && said.contains(r#"set its receive.inbox to "old""#), "{said}");
-    for _ in 0..2 {
-        let (status, said) = apply(&cluster, &app, "api", &json!([route("/new", json!({ "inbox": "old" })), old]));
-        assert_eq!(status, 0, "{said}");
-    }
-    app.behave("/old", Behaviour::Answer(404));
-    assert!(is_duplicate(&cluster, "/new", "before").await);
-    assert!(!is_duplicate(&cluster, "/old", "waiting").await && !is_duplicate(&cluster, "/new", "during").await);
-    put_routes(&cluster, &app, json!([new])).await.expect_status(200);
-    cluster.kill_all();
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    for id in ["before", "waiting", "during"] {
-        assert!(is_duplicate(&cluster, "/new", id).await, "{id}");
-    }
+    assert!(!is_duplicate(&cluster, "/old", "1").await);
     wait_until_no_event_waits(&cluster).await;
-    assert!(app.deliveries("/new").iter().any(|got| id_of(got) == "waiting"));
-
-    let (status, said) = apply(&cluster, &app, "renamed", &json!([new]));
-    assert!(status == 3 && said.contains("Keep that name"), "{said}");
+    for (gate, routes, remedy) in [
+        ("api", json!([old, new]), "change the path of the route /old instead"),
+        ("shop", json!([old]), "Keep that name"),
+    ] {
+        let (status, said) = apply(&cluster, &app, gate, &routes);
+        assert!(status == 3 && said.contains(remedy), "{said}");
+    }
+    assert_eq!(apply(&cluster, &app, "api", &json!([new])).0, 0);
+    assert!(is_duplicate(&cluster, "/new", "1").await);
 }

@@ -23,30 +23,36 @@ pub async fn of_write(
     WrittenGate { gate, paths_without_inbox }: &WrittenGate,
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
-    let stored = Vec::from_iter(before.into_iter().flat_map(GateSpec::receiving_routes));
+    let stored_route = |inbox: &str| before?.route_of_inbox(inbox);
     let is_undecided = |route: &RouteSpec, spec: &ReceiveSpec| {
-        paths_without_inbox.contains(&route.path) && stored.iter().all(|(_, it)| it.inbox != spec.inbox)
+        paths_without_inbox.contains(&route.path) && stored_route(spec.inbox.as_str()).is_none()
     };
     let hazard = |(route, spec): (&RouteSpec, &ReceiveSpec), inbox: &str| {
-        let (path, own, is_kept) = (&route.path, &spec.inbox, gate.spec.route_of_inbox(inbox).is_some());
-        let of_inbox = || stored.iter().filter(|(_, it)| it.inbox.as_str() == inbox);
-        let mut of_secret = of_inbox().filter(|(_, it)| shares_secret(gateway, it, spec)).peekable();
-        let is_unrelated = of_inbox().any(|(_, it)| it.signed_by != spec.signed_by);
-        let remedy = if is_undecided(route, spec) && !is_unrelated && (!is_kept || of_secret.peek().is_some()) {
-            format!(
-                "If it continues that subscription, set its receive.inbox to \"{inbox}\". Otherwise set it to \"{own}\""
-            )
-        } else if !is_kept && of_secret.any(|(it, _)| path.covers(&it.path)) {
-            "Keep a route with that inbox until the provider has stopped retrying them".to_owned()
-        } else {
-            return None;
+        let (path, old, is_kept) = (&route.path, stored_route(inbox), gate.spec.route_of_inbox(inbox).is_some());
+        let of_secret = old.filter(|(_, old)| shares_secret(gateway, old, spec)).map(|(old, _)| &old.path);
+        let choice = |to_continue: String| {
+            let own = &spec.inbox;
+            format!("To continue that subscription, {to_continue}. For another one, set receive.inbox to \"{own}\"")
+        };
+        let remedy = match (is_undecided(route, spec), is_kept) {
+            (true, true) => choice(format!("change the path of the route {} instead", of_secret?)),
+            (true, false) if old.is_none_or(|(_, old)| old.signed_by == spec.signed_by) => {
+                choice(format!("set receive.inbox to \"{inbox}\", which only one route can have"))
+            }
+            (false, false) if path.covers(of_secret?) => {
+                "Only a route with that inbox does, so a merge must be forced".to_owned()
+            }
+            _ => return None,
         };
         Some(format!("the route {path} would not recognize duplicates of the events in the inbox {inbox}. {remedy}"))
     };
     let mut hazards = Vec::new();
     // Most writes need no data shard.
     if !gate.spec.receiving_routes().any(|(route, spec)| is_undecided(route, spec))
-        && stored.iter().all(|(_, it)| gate.spec.route_of_inbox(it.inbox.as_str()).is_some())
+        && before
+            .into_iter()
+            .flat_map(GateSpec::receiving_routes)
+            .all(|(_, it)| gate.spec.route_of_inbox(it.inbox.as_str()).is_some())
     {
         return Ok(hazards);
     }

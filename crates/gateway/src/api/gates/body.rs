@@ -345,7 +345,7 @@ pub fn parse(
     let routes =
         parser.object_list(routes, "routes").into_iter().filter_map(|(at, route)| parser.parse_route(&at, route));
     let mut routes: Vec<_> = routes.collect();
-    parser.choose_inboxes(&mut routes);
+    parser.inherit_inboxes(&mut routes);
     parser.secrets.inherit_secret_history(&mut routes);
     let upstream = servers.next();
     let identify =

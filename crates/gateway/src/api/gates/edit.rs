@@ -13,36 +13,20 @@ use super::{body::GateParser, receive::SecretContext};
 use crate::proxy::receiving::SecretFingerprints;
 
 impl GateParser<'_> {
-    /// Gives each route that names no inbox that of the stored route which it continues. Refuses two such routes whose
-    /// inboxes have one name by accident, because each would drop the other's events as duplicates.
-    pub(super) fn choose_inboxes(&mut self, routes: &mut [RouteSpec]) {
-        self.inherit_inboxes(routes);
-        let mut chosen = Vec::new();
-        for (at, route) in routes.iter().enumerate().filter(|(_, it)| self.paths_without_inbox.contains(&it.path)) {
-            let Some(ReceiveSpec { inbox, .. }) = route.receive.as_deref() else { continue };
-            if chosen.contains(&inbox) {
-                let message = format!("is missing, and an earlier route has the default {inbox}; name an inbox");
-                self.validator.reject(format!("routes[{at}].receive.inbox"), message);
-            }
-            chosen.push(inbox);
-        }
-    }
-
-    fn inherit_inboxes(&self, routes: &mut [RouteSpec]) {
+    /// Gives each route that names no inbox that of the stored route which it continues.
+    pub(super) fn inherit_inboxes(&self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.secrets.stored else { return };
         let (stored, written) = (self.secrets.inbox_routes(&stored.routes), self.secrets.inbox_routes(routes));
         let (unnamed, named): (Vec<_>, Vec<_>) =
             written.iter().partition(|route| self.paths_without_inbox.contains(&route.path));
-        let is_free = |from: &InboxRoute, to: &InboxRoute| {
-            named.iter().all(|it| it.spec.inbox != from.spec.inbox || it.shares_secret(to))
-        };
+        let is_free = |from: &&InboxRoute| named.iter().all(|it| it.spec.inbox != from.spec.inbox);
         let moved = |to: &InboxRoute| find_moved(to, &written, &stored);
         let has_moved =
             |from: &InboxRoute| unnamed.iter().filter_map(|to| moved(to)).any(|it| it.number == from.number);
         let inherited = |to: &InboxRoute| {
             let from =
                 moved(to).or_else(|| find_route_by_path(&to.path, &written, &stored).filter(|it| !has_moved(it)));
-            from.filter(|from| is_free(from, to)).map(|from| from.spec.inbox.clone())
+            from.filter(is_free).map(|from| from.spec.inbox.clone())
         };
         let inherited = Vec::from_iter(unnamed.iter().map(|to| inherited(to)));
         let is_used = |name: &InboxName| stored.iter().chain(&written).any(|it| it.spec.inbox == *name);

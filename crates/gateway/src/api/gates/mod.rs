@@ -17,7 +17,7 @@ mod successors;
 mod waiting_events;
 mod yaml;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Json,
@@ -104,10 +104,7 @@ pub fn parse_gate(
         .iter()
         .any(requires_keys)
         .then(|| ("required on a route without methods", Capability::StatedCallers.format()));
-    let inboxes = BTreeSet::from_iter(spec.receiving_routes().map(|(_, it)| it.inbox.as_str()));
-    let of_inboxes = (inboxes.len() < spec.receiving_routes().count())
-        .then(|| ("an inbox of several routes", Capability::SharedInboxes.format()));
-    match spec.required_format().into_iter().chain(of_methods).chain(of_inboxes).find(|(_, needed)| *needed > format) {
+    match spec.required_format().into_iter().chain(of_methods).find(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
         None => Ok(written),
     }

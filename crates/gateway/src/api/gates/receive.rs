@@ -55,8 +55,7 @@ pub struct ReceiveBody {
     #[schema(value_type = Vec<SuccessorBody>, required = false, max_items = 8)]
     successors: Field<BoundedList<Object<SuccessorBody>, SECRETS_MAX>>,
     /// The name of the inbox that keeps the events and their ids. Default: the one that the route has, even if its
-    /// path changes. A new route gets `hooks-stripe` for the path `/hooks/stripe`. Routes of one provider can share an
-    /// inbox.
+    /// path changes. A new route gets `hooks-stripe` for the path `/hooks/stripe`.
     #[schema(value_type = String, required = false)]
     inbox: Field<String>,
     /// Required for Meta: the token that you give Meta for its handshake.

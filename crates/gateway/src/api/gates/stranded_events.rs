@@ -19,11 +19,11 @@ use crate::{
     proxy::receiving::{SecretFingerprints, is_deliverable},
 };
 
-const EDIT_REMEDY: &str = "Wait for their delivery, or keep their secret and a route with their inbox. To rotate a secret at any \
-                           time, list the old and the new one, name them in successors, and remove the old one in a \
-                           second write. The successor then signs the old secret's events, so never name a live \
-                           secret for a test secret. If you force the write, only the events that lose their route or \
-                           their secret fail";
+const EDIT_REMEDY: &str = "Wait for their delivery, or keep their secret and a route with their inbox. To rotate a \
+                           secret at any time, list the old and the new one, name them in successors, and remove the \
+                           old one in a second write. The successor then signs the old secret's events, so never name \
+                           a live secret for a test secret. If you force the write, only the events that lose their \
+                           route or their secret fail";
 
 /// Returns a hazard for each inbox of a gate in which events wait.
 pub async fn of_deletion(
@@ -140,11 +140,12 @@ fn harmed_inboxes<'g>(
         Vec::from_iter(rivals.map(|other| (other.path.clone(), other.methods.clone(), other.exempt)))
     };
     let is_unharmed = |route: &RouteSpec, spec: &ReceiveSpec| {
-        let kept = after.receiving_routes().find(|(it, its)| (&it.path, &its.inbox) == (&route.path, &spec.inbox));
-        let Some((kept, kept_spec)) = kept else { return false };
+        let Some((kept, kept_spec)) = after.route_of_inbox(spec.inbox.as_str()) else { return false };
         let keeps_secrets =
             secrets_of(spec).is_none_or(|old| secrets_of(kept_spec).is_some_and(|new| new.covers(&old)));
-        before.paths == after.paths && rivals(before, route) == rivals(after, kept) && keeps_secrets
+        (before.paths, &route.path) == (after.paths, &kept.path)
+            && rivals(before, route) == rivals(after, kept)
+            && keeps_secrets
     };
     let harmed = before.receiving_routes().filter(|(route, spec)| !is_unharmed(route, spec));
     harmed.map(|(_, spec)| spec.inbox.as_str()).collect()
