@@ -201,7 +201,6 @@ async function skipAndResend(endpoint, { answer, publish, open }) {
     await endpoint.attempted(running, 1);
     const delivery = await endpoint.delivery(running);
     assert.deepEqual([delivery.status, delivery.skipped], [state, state === FAIL]);
-    await page.reload();
     await status(words);
     await notice(state === FAIL ? "The message is skipped" : "The message was delivered");
   }

@@ -98,7 +98,7 @@ async function theConsoleAsksBeforeItLosesPeriods() {
   await page.goto(`${urls[1]}/console/policy/quota`);
   await field("Periods to keep").fill("3");
   await unchangedBy("/v1/policies/quota", () => save("closed periods beyond the latest 3"));
-  await unchangedBy("/v1/policies/quota", () => Promise.all([page.waitForEvent("load"), field("Periods to keep").press("Enter")]));
+  await unchangedBy("/v1/policies/quota", () => Promise.all([page.waitForResponse(/policy\/quota$/), field("Periods to keep").press("Enter")]));
   await picture("lost-periods");
   assert.deepEqual(await page.locator(".notice button:visible").allTextContents(), ["Save anyway"]);
   await button("Save anyway").click();

@@ -52,10 +52,10 @@ async function search(text) {
   await page.getByRole("button", { name: "Search" }).click();
 }
 
-async function lift(row) {
-  await row.getByRole("button", { name: "Reset" }).click();
-  await row.getByRole("dialog").getByRole("button", { name: "Reset" }).click();
-  await shown("The usage is reset");
+async function lift(row, name = "Lift ban") {
+  await row.getByRole("button", { name }).click();
+  await row.getByRole("dialog").getByRole("button", { name }).click();
+  await shown(name === "Reset" ? "The usage is reset" : "The ban is lifted");
 }
 
 async function aBanAtAGateIsLifted() {
@@ -68,7 +68,7 @@ async function aBanAtAGateIsLifted() {
   await done("POST", "/api/v1/app", { name: "Ann's shop", uid: "cus_1" });
   await page.getByRole("link", { name: "Bans" }).click();
   await page.getByRole("row", { name: /cus_1 Banned orders The policy in 24 h/ }).waitFor();
-  assert.equal(await page.getByRole("button", { name: "Ban" }).count(), 0);
+  assert.equal(await page.getByRole("button", { name: /^Ban/ }).count(), 0);
   await search("ann's");
   await lift(page.getByRole("row", { name: /cus_1 orders Banned For another 24 hours 2 (now|\d+ s ago)/ }));
   await page.getByRole("row", { name: /cus_1 orders Ban has ended/ }).waitFor();
@@ -140,7 +140,7 @@ async function aRateWithoutAPolicyIsLifted() {
   await page.goto(`${urls[0]}/console/customer?key=cus_2`);
   const row = page.getByRole("row", { name: "1/d Rate exceeded" });
   assert.deepEqual([await row.getByRole("link").first().textContent(), await page.locator("main img").count()], [`${MARKUP}:cus_2`, 0]);
-  await lift(row);
+  await lift(row, "Reset");
   assert.deepEqual([new URL(page.url()).searchParams.get("key"), await check()], ["cus_2", 200]);
 }
 

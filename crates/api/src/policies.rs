@@ -539,6 +539,9 @@ pub async fn put_policy(
     let name = parse_policy_name(&policy)?;
     // Bad input gets its error also while the stored policy can't be read.
     parse(&name, &body, None, app.service.format())?;
+    // The first write is conditional, so that the audit log can say what it has replaced. If it loses against another,
+    // only the caller's own condition remains, or many writers would keep each other from finishing.
+    let mut is_conditional = true;
     loop {
         let before = app.service.policy(name.clone(), deadline).await?;
         let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
@@ -552,9 +555,10 @@ pub async fn put_policy(
         if condition.as_ref().is_some_and(|it| !it.is_satisfied_by(before)) && !is_unchanged() {
             return Err(preconditions::precondition_failed());
         }
-        if let Some((status, stored)) = replace_policy(&app, before, after, deadline).await? {
+        if let Some((status, stored)) = replace_policy(&app, (before, after), is_conditional, deadline).await? {
             return Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response());
         }
+        is_conditional = condition.is_some();
     }
 }
 
@@ -585,20 +589,24 @@ pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), P
 /// Stores a policy that [`adapt_to_cluster_format`] has accepted, in place of `before`. The returned status code tells
 /// whether it is new, and whether all shards have it yet.
 ///
-/// Returns `None` if another write came between, so that the hazards and the audit event are always about the policy
-/// that is really replaced. Before the upgrade to format 7 is finished, that goes unnoticed.
+/// A conditional write returns `None` if another write came between. Before the upgrade to format 7 is finished, that
+/// goes unnoticed.
 pub async fn replace_policy(
     app: &App,
-    before: Option<&Policy>,
-    after: Policy,
+    (before, after): (Option<&Policy>, Policy),
+    is_conditional: bool,
     deadline: Instant,
 ) -> Result<Option<(StatusCode, PolicyAnswerBody)>, Problem> {
     let unchanged = before.map_or(WriteCondition::Absent, |before| WriteCondition::Revisions(vec![before.revision]));
-    let condition = app.service.format().supports(Capability::ConditionalPolicies).then_some(unchanged);
+    let condition =
+        (is_conditional && app.service.format().supports(Capability::ConditionalPolicies)).then_some(unchanged);
     let write = app.service.put_policy(after.name.clone(), after.spec.clone(), condition, deadline).await;
     match write {
         Ok(PutPolicyOutcome::PreconditionFailed) => return Ok(None),
-        Ok(PutPolicyOutcome::Stored { .. }) | Err(ServiceError::Unknown) => policy_changes::record(before, &after),
+        Ok(PutPolicyOutcome::Stored { .. }) | Err(ServiceError::Unknown) => match is_conditional {
+            true => policy_changes::record(before, &after),
+            false => policy_changes::record_result(&after),
+        },
         _ => {}
     }
     let write = write?;

@@ -23,6 +23,13 @@ pub(crate) fn record(before: Option<&Policy>, after: &Policy) {
     }
 }
 
+/// Adds the whole policy to the current call's audit event, for a write that doesn't know what it has replaced.
+pub(crate) fn record_result(after: &Policy) {
+    let mut new = json!(policy_body(after.clone(), &[]));
+    new.as_object_mut().into_iter().for_each(|fields| drop(fields.remove("revision")));
+    audit::add_event_detail("changed", format_args!("amid other writes, to {new}"));
+}
+
 /// Describes each field in which two policies, as the API writes them, differ.
 fn describe<'p>(old: &'p Value, new: &'p Value) -> BTreeMap<&'p str, String> {
     let fields = [old, new].into_iter().filter_map(Value::as_object).flat_map(|all| all.keys().map(String::as_str));

@@ -56,8 +56,9 @@ impl Logo {
     fn load(path: PathBuf) -> Result<Logo, String> {
         let extension = path.extension().unwrap_or_default();
         let kind = LOGO_TYPES.iter().find(|(name, _)| extension.eq_ignore_ascii_case(name));
-        let (_, media_type) = kind.ok_or("must be a file that ends in .svg, .png, .jpg or .webp, and not a URL")?;
-        let unreadable = |error| format!("can't be read from {}: {error}", path.display());
+        let (_, media_type) = kind.ok_or("must be a file that ends in .svg, .png, .jpg or .webp")?;
+        let unreadable =
+            |error| format!("can't be read from {}, which must be a file and not a URL: {error}", path.display());
         if !(1..=LOGO_BYTES_MAX).contains(&fs::metadata(&path).map_err(unreadable)?.len()) {
             return Err(format!("must have 1 to {LOGO_BYTES_MAX} bytes"));
         }

@@ -4,7 +4,7 @@
 /* global document, DOMParser, history, htmx, location, window */
 /* exported createNotice, parsePage, reasonIn */
 
-const NO_ANSWER = "There was no answer, so this may or may not be done. It is safe to try again.";
+const NO_ANSWER = "There was no answer, so this may or may not be done.";
 
 /**
  * @param {string} tone
@@ -43,6 +43,16 @@ function showRefusal(form, reason) {
 }
 
 /**
+ * Says that a form's outcome is unknown. Returns whether the form stays locked, because it might act twice.
+ * @param {HTMLFormElement} form
+ */
+function showNoAnswer(form) {
+  const actsAgain = form.querySelector("[data-acts-again]") !== null;
+  showRefusal(form, `${NO_ANSWER} ${actsAgain ? "Reload the page to find out." : "It is safe to try again."}`);
+  return actsAgain;
+}
+
+/**
  * Shows a page with which the node has answered a form, such as a preview.
  * @param {Element} main
  * @param {string} anchor the id of the element to scroll to, or an empty string
@@ -57,7 +67,7 @@ function showContent(main, anchor) {
 }
 
 /**
- * Submits a form, and returns whether the browser goes on to another page.
+ * Submits a form. Returns whether it stays locked, as while the browser goes on to another page.
  * @param {HTMLFormElement} form
  * @param {HTMLElement | null} button
  */
@@ -73,14 +83,16 @@ async function submit(form, button) {
     location.assign(next);
     return true;
   }
-  if (response.headers.get("content-type")?.includes("json")) {
-    showRefusal(form, `This was refused: ${(await response.json()).detail}.`);
-    return false;
-  }
-  const page = parsePage(await response.text());
+  if (response.status === 504) return showNoAnswer(form);
+  const text = await response.text();
+  const page = parsePage(text);
   const main = page.querySelector("body:is(.console, .portal) > main");
+  // An answer that is neither a page nor a problem comes from a proxy, which may have passed the request on.
+  const detail = response.headers.get("content-type")?.includes("problem+json") && JSON.parse(text).detail;
+  const reason = reasonIn(page) ?? (detail && `This was refused: ${detail}.`);
   if (main) showContent(main, address.hash.slice(1));
-  else showRefusal(form, reasonIn(page) ?? NO_ANSWER);
+  else if (reason) showRefusal(form, reason);
+  else return showNoAnswer(form);
   return false;
 }
 
@@ -92,9 +104,9 @@ document.addEventListener("submit", async (event) => {
   event.preventDefault();
   if (form.ariaBusy) return;
   form.ariaBusy = "true";
-  document.querySelector(".refusal")?.remove();
-  const isLeaving = await submit(form, event.submitter).catch(() => showRefusal(form, NO_ANSWER));
-  if (!isLeaving) form.ariaBusy = null;
+  for (const notice of document.querySelectorAll(".refusal, main > [role=status]")) notice.remove();
+  const staysLocked = await submit(form, event.submitter).catch(() => showNoAnswer(form));
+  if (!staysLocked) form.ariaBusy = null;
 });
 
 // Back can bring a page from memory, with its figures and its forms as they were left.

@@ -1,4 +1,4 @@
-const withoutTimes = (root) => root.innerHTML.replace(/(<time [^>]*>)[^<]*/g, "$1");
+const withoutTimes = (root) => root.innerHTML.replace(/(<time [^>]*>)[^<]*/g, "$1").replace(/(<details [^>]*) open=""/g, "$1");
 
 // Some parts of a page are read again every two seconds. Somebody who reads or tabs through them must not lose their
 // place.

@@ -1,6 +1,6 @@
 // Says so when a live part of a page no longer follows the cluster, and greys that part.
 
-/* global clockOffsetMs, createNotice, document, parsePage, reasonIn */
+/* global clockOffsetMs, createNotice, document, fromNow, parsePage, reasonIn */
 
 /** Returns the time on the node's clock. */
 const nodeTime = () => new Date(Date.now() + clockOffsetMs);
@@ -27,7 +27,7 @@ function showStaleNotice() {
   if (!part) return;
   const since = (updatedAt.get(part) ?? loadedAt).toISOString();
   const exact = `${since.slice(0, 10)} ${since.slice(11, 19)} UTC`;
-  const ago = Object.assign(document.createElement("time"), { dateTime: since, title: exact, textContent: "just now" });
+  const ago = Object.assign(document.createElement("time"), { dateTime: since, title: exact, textContent: fromNow(Date.parse(since) - nodeTime().getTime()) });
   const reload = Object.assign(document.createElement("a"), { href: "", textContent: "Reload" });
   const notice = createNotice("warning stale-notice", `No update since ${exact} (`, ago, `). ${part.dataset.stale} `, reload);
   notice.dataset.reason = part.dataset.stale;

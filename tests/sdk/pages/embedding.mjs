@@ -79,6 +79,18 @@ try {
     await picture(page, `embedded-${colorScheme}-${width}`);
   }
 
+  await api("POST", "/api/v1/app", { name: "Bob's shop", uid: "bob" });
+  const other = await context.newPage();
+  await other.goto(`${dashboard}/?${new URLSearchParams({ src: `${urls[0]}/portal#${await portalToken("bob")}` })}`);
+  await other.frameLocator("iframe").getByText("No endpoints yet").waitFor();
+  await frame.getByRole("alert").getByText("the portal of another one").waitFor();
+  await frame.getByRole("main").getByRole("link", { name: "Endpoints" }).click();
+  await frame.getByText("the portal of another account").waitFor();
+  assert.equal(await frame.getByRole("link").count(), 0);
+  await other.close();
+  await embed(dashboard, `${urls[0]}/portal#${token}`);
+  await frame.getByRole("link", { name: "http://127.0.0.1:9/ann" }).waitFor();
+
   // The dashboard's own requests have the frame's cookie.
   const forged = page.waitForResponse((response) => response.url().endsWith("/delete"));
   await page.evaluate((action) => document.body.appendChild(Object.assign(document.createElement("form"), { method: "post", action })).submit(), `${urls[0]}/portal/endpoint/${id}/delete`);

@@ -48,7 +48,7 @@ async function signingIn() {
 }
 
 async function bans() {
-  await api("PUT", "/v1/policies/login", { rate: "5/min" });
+  await api("PUT", "/v1/policies/login", { rate: "5/day" });
   const isBanned = async () => (await api("GET", "/v1/bans")).data.some(({ key }) => key === "ann");
   const page = await consolePage("/bans");
   await button(page, "Ban a key").click();
@@ -63,19 +63,22 @@ async function bans() {
   assert.ok(await isBanned());
 
   const stale = await consolePage("/bans");
-  for (const tab of [page, stale]) {
-    await button(tab, "Lift ban").first().click();
-    await pressTwice(tab, dialog(tab), "Lift ban");
-    await says(tab, "status", "isn't banned now");
-    assert.ok(!(await isBanned()));
-  }
+  await button(page, "Lift ban").first().click();
+  await pressTwice(page, dialog(page), "Lift ban");
+  await says(page, "status", /ban is lifted|already ended/);
+  assert.ok(!(await isBanned()));
+  await api("POST", "/v1/limits/check", { checks: [{ policy: "login", key: "ann", cost: 3 }] });
+  await button(stale, "Lift ban").first().click();
+  await button(dialog(stale), "Lift ban").click();
+  await says(stale, "status", "already ended");
+  assert.equal((await api("GET", "/v1/limits/login/ann")).used, 3);
   await stale.reload();
   assert.equal(await stale.getByRole("status").count(), 0);
 
   await button(stale, "Ban a key").click();
   await stale.getByLabel("Key, exactly").fill("ann");
   await stale.getByLabel("Duration").fill("2h");
-  await api("PUT", "/v1/policies/login", { rate: "5/min", exempt: ["ann"] });
+  await api("PUT", "/v1/policies/login", { rate: "5/day", exempt: ["ann"] });
   await button(dialog(stale), "Ban").click();
   await says(dialog(stale), "alert", "exempt");
   assert.ok(!(await isBanned()));
@@ -103,6 +106,15 @@ async function plans() {
   await pressTwice(page, dialog(page), "Reset");
   await says(page, "status", "The usage is reset");
   assert.equal((await api("GET", "/v1/limits/calls/bob")).used, 0);
+
+  // A reset can't tell its repetition from a new one, so after a lost answer its form sends nothing more.
+  await api("POST", "/v1/limits/check", { checks: [{ policy: "calls", key: "bob", cost: 3 }] });
+  await page.reload();
+  await page.route(/\/fill$/, (route) => route.fulfill({ status: 502, json: { message: "Bad gateway" } }), { times: 1 });
+  await button(page, "Reset usage").click();
+  await button(dialog(page), "Reset").click();
+  await says(dialog(page), "alert", "may or may not be done. Reload the page");
+  assert.equal(await dialog(page).locator("form").getAttribute("aria-busy"), "true");
 }
 
 async function keys() {
@@ -152,7 +164,8 @@ async function outages(portal) {
   await assertKept(/signed out|no longer valid/);
   await context.addCookies(cookies);
   for (const pid of pids.slice(1)) process.kill(pid, "SIGKILL");
-  await assertKept(/^(The service can't do this right now|There was no answer in time)/);
+  await assertKept(/^(The service can't do this right now|There was no answer)/);
+  await (await consolePage("/limits")).getByText("lack those of nodes 2, 3").waitFor();
   await picture(portal, "no-majority");
   process.kill(pids[0], "SIGKILL");
   await assertKept("There was no answer, so");

@@ -230,6 +230,9 @@ pub async fn import_assignments(
         onceward_http::audit::add_event_detail("dry_run", true);
     }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
+    // An event keeps only the start of a long text, so the number comes first.
+    let keys = Vec::from_iter(changes.iter().map(|change: &AssignmentChange| change.key.as_str())).join(", ");
+    onceward_http::audit::add_event_detail("keys", format_args!("{}: {keys}", changes.len()));
     if dry_run == Some(true) {
         return require_plans_capability(&app, "an assignment")
             .map(|()| Json(StoredBody::new(&app, &policy, &changes)));

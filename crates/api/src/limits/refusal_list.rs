@@ -197,3 +197,10 @@ async fn query_nodes(
     incomplete.extend(unresponsive.map(|node| format!("node {} did not answer", node.id)));
     answers
 }
+
+/// Returns whether a limit has refused exactly this key in the last day.
+pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
+    let selection = RefusalFilter { policy: Some(policy.to_owned()), ..RefusalFilter::default() };
+    let found = collect_refusals(app, &RefusalSearch { text: key.to_owned(), only_parts: true, selection }).await;
+    found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
+}

@@ -30,7 +30,7 @@ pub async fn list(
     session.authorize(Permission::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), AuditSection::parse(&shown.section));
     let (customers, lacks_customers) = find_customers(app, &session, text, deadline).await;
-    let words = Vec::from_iter(text.split_whitespace()).join(" ").to_lowercase();
+    let words = text.to_lowercase();
 
     // Names have no index, so keep scanning until half of the time is used up.
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;

@@ -12,7 +12,7 @@ use onceward_api::{
     limits::{
         ban,
         ban_list::{self, BannedBody, BansBody},
-        reset,
+        refusal_list, reset,
     },
 };
 use onceward_core::limits::{BansQuery, ResetCommand, bounds::BANS_MAX};
@@ -29,7 +29,6 @@ use tokio::time::Instant;
 use super::{
     Console, ConsoleQuery, customers,
     pages::{self, ErrorPage, bans::CustomerBans},
-    refusals,
     session::ConsoleSession,
 };
 use crate::page::{Form, duration};
@@ -94,6 +93,6 @@ pub async fn ban(
     let before =
         customers::read_usage_meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
-    let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusals::has_refused(app, &policy, &key).await;
+    let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusal_list::has_refused(app, &policy, &key).await;
     Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }

@@ -32,7 +32,7 @@ use super::{
     session::ConsoleSession,
 };
 use crate::{
-    page::Form,
+    page::{Form, live::LivePart},
     portal::{
         deliveries::{DeliveryReader, attempts_of_message},
         form_key,
@@ -109,6 +109,7 @@ pub async fn show_event(
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
     Query(pressed): Query<Pressed>,
+    live: LivePart,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
     let (inbox, key, event) = find_event(&console, &names, deadline).await?;
@@ -118,9 +119,14 @@ pub async fn show_event(
     let delivery = reader.find_delivery(message.clone()).await?;
     let attempts = attempts_of_message(&console.api, (key, event), &shown.before, deadline).await?;
     let event: MessageView =
-        run_query(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
+        run_query(&console.api, WebhookQuery::Message { app, message, with_payload: !live.is_requested }, deadline)
+            .await?;
     let notice = pressed.message_notice(&endpoint, delivery.as_ref());
-    let content = pages::inbox::render_event_page(&inbox, (&event, delivery.as_ref()), &attempts, notice);
+    let state = pages::inbox::render_event_state((&event, delivery.as_ref()), &attempts, notice);
+    if live.is_requested {
+        return Ok(state);
+    }
+    let content = pages::inbox::render_event_page(&inbox, (&event, delivery.as_ref()), live.wrap(&state));
     Ok(session.render_subpage(pages::GATES, event.event_type.as_str(), content))
 }
 

@@ -186,15 +186,17 @@ async fn render_overview_fragment(console: &Console, session: &ConsoleSession) -
 
 async fn limits_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Limits)?;
-    Ok(session.render_page(
-        pages::TRAFFIC,
-        pages::limits::content(&pages::limits::render_live_fragment(&nodes::query_live_report(&console).await)),
-    ))
+    Ok(session.render_page(pages::TRAFFIC, pages::limits::content(&render_limits_fragment(&console).await)))
 }
 
 async fn limits_fragment(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Limits)?;
-    Ok(pages::limits::render_live_fragment(&nodes::query_live_report(&console).await))
+    Ok(render_limits_fragment(&console).await)
+}
+
+async fn render_limits_fragment(console: &Console) -> Markup {
+    let figures = pages::limits::render_live_fragment(&nodes::query_live_report(console).await);
+    nodes::with_missing_nodes(console, figures).await
 }
 
 async fn gates_page(
@@ -204,10 +206,8 @@ async fn gates_page(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Gates))?;
     let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
-    Ok(session.render_page(
-        pages::GATES,
-        pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &Form::default(), None),
-    ))
+    let content = pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &Form::default(), None);
+    Ok(session.render_page(pages::GATES, nodes::with_missing_nodes(&console, content).await))
 }
 
 async fn explain_request(
@@ -251,11 +251,8 @@ async fn render_webhooks_fragment(console: &Console) -> Markup {
         failing_endpoints::list(console),
         failing_endpoints::throttled_endpoint_rows(&console.api)
     );
-    pages::webhooks::render_live_fragment(
-        &activity,
-        &failing,
-        &pages::webhooks::render_throttled_endpoints(&slowed, more),
-    )
+    let slowed = pages::webhooks::render_throttled_endpoints(&slowed, more);
+    nodes::with_missing_nodes(console, pages::webhooks::render_live_fragment(&activity, &failing, &slowed)).await
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use maud::{Markup, html};
 use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::QualifiedInboxName};
 use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
@@ -19,7 +20,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Console, history::Activity};
-use crate::slowed_endpoints;
+use crate::{
+    page::ui::{self, Tone},
+    slowed_endpoints,
+};
 
 /// How long the nodes' responses are cached, so that the load doesn't grow with the number of viewers.
 pub const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -183,6 +187,15 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
     drop(asked);
     // Skip responses that can't be decoded, which a node of another version may send.
     responses.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
+}
+
+/// Puts a notice before content with figures from all nodes, if some don't answer.
+pub async fn with_missing_nodes(console: &Console, content: Markup) -> Markup {
+    let status = console.api.service.cluster_status(false).await;
+    let missing = Vec::from_iter(status.nodes.iter().filter(|node| !node.reachable).map(|node| node.id.0.to_string()));
+    let (nodes, verb) = if missing.len() == 1 { ("node", "doesn't") } else { ("nodes", "don't") };
+    let text = format!("The counts of traffic lack those of {nodes} {}, which {verb} answer.", missing.join(", "));
+    html! { @if !missing.is_empty() { (ui::notice(Tone::Warning, text)) } (content) }
 }
 
 pub async fn query_live_report(console: &Console) -> LiveReport {

@@ -72,7 +72,8 @@ pub async fn list(
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
     let (checks, may_create) =
         (nodes::query_policy_check_counts(&console).await, session.has_permission(Permission::Policies));
-    Ok(session.render_page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
+    let content = pages::policies::content(&found, &checks, &shown.q, may_create);
+    Ok(session.render_page(pages::POLICIES, nodes::with_missing_nodes(&console, content).await))
 }
 
 pub async fn new_policy_page(session: ConsoleSession) -> Result<Markup, ErrorPage> {
@@ -132,7 +133,7 @@ async fn store_if_confirmed(
         let button = if before.is_some() { "Save anyway" } else { "Create anyway" };
         return Err(NotSaved::asking(pages::policy_form::render_risks(&risks, button)));
     }
-    Ok(policies::replace_policy(&console.api, before, after, deadline).await?.map(|(status, _)| status))
+    Ok(policies::replace_policy(&console.api, (before, after), true, deadline).await?.map(|(status, _)| status))
 }
 
 fn redirect_after_saving(name: &str, key: &str, status: StatusCode, done: &str) -> Response {
@@ -231,7 +232,11 @@ async fn render_policy_page(
         may_reset,
         may_ban: session.may_ban(policy),
     };
-    session.render_subpage(pages::POLICIES, policy.name.as_str(), page.content())
+    session.render_subpage(
+        pages::POLICIES,
+        policy.name.as_str(),
+        nodes::with_missing_nodes(console, page.content()).await,
+    )
 }
 
 pub async fn submit_edit(

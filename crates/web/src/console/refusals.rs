@@ -108,14 +108,6 @@ pub async fn most_refused_keys(
     Ok((build_refusal_table(app, session, found, deadline).await, has_more))
 }
 
-/// Returns whether a limit has refused exactly this key in the last day.
-pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
-    let selection = RefusalFilter { policy: Some(policy.to_owned()), ..RefusalFilter::default() };
-    let found =
-        refusal_list::collect_refusals(app, &RefusalSearch { text: key.to_owned(), only_parts: true, selection }).await;
-    found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
-}
-
 async fn build_refusal_table(
     app: &App,
     session: &ConsoleSession,
@@ -152,6 +144,16 @@ pub async fn reset_key(
     let caller = session.authorize(Either(Permission::Policies, Permission::Support))?;
     let key = form.first_value("key");
     audit::add_event_detail("key", key);
-    reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
-    Ok(pages::key_actions::redirect_back(&form, key, if form.has("ban") { "lifted" } else { "filled" }))
+    let (app, lifts_ban) = (&console.api, form.has("ban"));
+    if lifts_ban {
+        let stored =
+            reset::resolve_policy(app, &reset::build_reset_command(policy.clone(), key.to_owned())?.policy, deadline)
+                .await?;
+        if query_usage(app, &stored, key, PlanChoice::LastUsed, deadline).await?.banned_for_ms.is_none() {
+            audit::add_event_detail("changed", "nothing");
+            return Ok(pages::key_actions::redirect_back(&form, key, "not-banned"));
+        }
+    }
+    reset::reset_bucket(app, &caller, policy, key.to_owned(), deadline).await?;
+    Ok(pages::key_actions::redirect_back(&form, key, if lifts_ban { "lifted" } else { "filled" }))
 }

@@ -11,6 +11,7 @@ pub mod history;
 pub mod icon;
 pub mod json;
 mod layout;
+pub mod live;
 pub mod sign_in;
 pub mod text;
 pub mod ui;

@@ -59,6 +59,6 @@ pub fn is_page_below(root: &str, address: &str) -> bool {
 
 /// Returns the address of the page that a request opens, or `None` if it comes from a form or a live part of a page.
 pub fn requested_page(request: &Parts) -> Option<&str> {
-    let is_page = request.method == Method::GET && !request.headers.contains_key("hx-request");
+    let is_page = request.method == Method::GET && !super::live::is_for_part(request);
     Some(request.uri.path_and_query().filter(|_| is_page)?.as_str())
 }

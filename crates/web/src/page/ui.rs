@@ -78,7 +78,7 @@ pub fn error_notice(problem: &Problem) -> Markup {
         Code::Unavailable if problem.detail.starts_with("not applied") => {
             "the service can't do this right now, and nothing was changed. Try again in a moment"
         }
-        Code::OutcomeUnknown => "there was no answer in time, so this may or may not be done. It is safe to try again",
+        Code::OutcomeUnknown => "there was no answer in time, so this may or may not be done",
         _ => &problem.detail,
     };
     html! { div role="alert" { (notice(Tone::Bad, to_sentence(text))) } }

@@ -57,7 +57,7 @@ use session::PortalSession;
 pub use session::set_cookie_and_redirect;
 use tokio::time::Instant;
 
-use crate::{page, page::Form};
+use crate::page::{self, Form, live::LivePart};
 
 pub fn page_routes() -> PageRouter<App> {
     PageRouter::default()
@@ -357,16 +357,21 @@ async fn message_page(
     Query(shown): Query<PortalQuery>,
     Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
+    live: LivePart,
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let query =
-        WebhookQuery::Message { app: session.app_ref(), message: parse_message_ref(&message)?, with_payload: true };
+    let (message, with_payload) = (parse_message_ref(&message)?, !live.is_requested);
+    let query = WebhookQuery::Message { app: session.app_ref(), message, with_payload };
     let message: MessageView = run_query(&app, query, deadline).await?;
     let reader = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let delivery = reader.find_delivery(MessageRef::Id(message.id)).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
     let attempts = deliveries::attempts_of_message(&app, (key, message.id), &shown.before, deadline).await?;
-    let content = pages::messages::render_message_page(&found, (&message, delivery.as_ref()), &attempts, &pressed);
+    let state = pages::messages::render_message_state(&found, (&message, delivery.as_ref()), &attempts, &pressed);
+    if live.is_requested {
+        return Ok(state);
+    }
+    let content = pages::messages::render_message_page(&found, (&message, delivery.as_ref()), live.wrap(&state));
     Ok(render_page(&session, "Message", content))
 }
 

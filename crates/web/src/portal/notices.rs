@@ -110,6 +110,9 @@ impl Pressed {
             Some(JobState::Running) if sent == 0 => notice(Tone::Info, "Looking for messages to resend."),
             Some(JobState::Running) => notice(tone, format!("{so_far}, and more may follow.")),
             Some(_) => notice(Tone::Warning, format!("The recovery was cancelled after {messages}.")),
+            None if sent == 0 && reader.endpoint.spec.disabled => {
+                notice(Tone::Warning, "Nothing more was queued. What is pending is sent once the endpoint is enabled.")
+            }
             None if sent == 0 => {
                 notice(Tone::Info, "Nothing was resent: there are no such messages whose payload is still kept.")
             }

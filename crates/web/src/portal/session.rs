@@ -27,6 +27,7 @@ use super::{
 };
 use crate::page::{
     Form,
+    live::is_for_part,
     sign_in::{TokenCookie, requested_page},
 };
 
@@ -98,7 +99,7 @@ impl FromRequestParts<App> for PortalSession {
         match recognised {
             Ok((token, view)) => {
                 // The fragments that htmx loads have no navigation, so skip this lookup for them.
-                let shows_usage = !parts.headers.contains_key("hx-request") && usage::has_usage_page(app).await;
+                let shows_usage = !is_for_part(parts) && usage::has_usage_page(app).await;
                 let session = PortalSession {
                     app: view.app.clone(),
                     shows_usage,

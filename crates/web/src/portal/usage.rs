@@ -3,12 +3,12 @@
 //! Many limits are defences, such as one on failed logins, and even their names are confidential. So a customer sees
 //! only the limits that are sold to them: a policy in which they have an assignment, or one with plans, overage or
 //! credits that counts their requests. Kept periods say nothing, since every quota has them. Any other quota is shown
-//! only while they have used it up, because they then need to know when it resets.
+//! only while they have used it up or it has lately refused them, because they then need to know when it resets.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::try_join_all;
-use onceward_api::App;
+use onceward_api::{App, limits::refusal_list::has_refused};
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
@@ -73,7 +73,9 @@ async fn read_account_meter(
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
     let is_sold = !policy.spec.plans.is_empty() || policy.spec.sells_units() || meter.usage.billing.is_some();
-    let is_spent_quota = policy.spec.kind.calendar().is_some() && meter.is_used_up();
-    let is_shown = meter.usage.assignment.is_some() || (is_counted && is_sold) || is_spent_quota;
+    let is_shown = meter.usage.assignment.is_some()
+        || (is_counted && is_sold)
+        || (policy.spec.kind.calendar().is_some()
+            && (meter.is_used_up() || (meter.is_used() && has_refused(app, policy.name.as_str(), &key).await)));
     Ok(is_shown.then_some(meter))
 }

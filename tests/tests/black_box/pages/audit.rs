@@ -122,16 +122,18 @@ async fn an_edit_of_a_policy_says_what_it_has_changed_even_among_concurrent_edit
     let found = rows(&api, "admin", "", "eve").await;
     assert!(found[0].contains("Edits a policy. Policy api Changed overrides added \"eve\" (deny)"), "{found:?}");
 
-    // Each event names the rate that its write has really replaced.
+    // All writes succeed. Each event names the rate that its write has really replaced, or none.
     let rate = |amount: usize| json!({ "rate": format!("{amount}/s"), "burst": 1 });
     let mut written = vec![put("busy", rate(1)).await];
-    written.extend(join_all((2..=9).map(|amount| put("busy", rate(amount)))).await);
+    written.extend(join_all((2..=40).map(|amount| put("busy", rate(amount)))).await);
     let by_revision = written.iter().map(|it| (it["revision"].as_u64(), it["rate"].as_str().unwrap()));
     let in_order = Vec::from_iter(BTreeMap::from_iter(by_revision).into_values());
-    let all = events(&api, 12).await;
+    let all = events(&api, 43).await;
     for pair in in_order.windows(2) {
         let change = format!("from {} to {}", pair[0], pair[1]);
-        assert!(all.iter().any(|event| event["about"]["changed_rate"] == change), "{change}: {all:#?}");
+        let is_result = |text: &str| text.starts_with("amid") && text.contains(&format!("\"rate\":\"{}\"", pair[1]));
+        let tells = |about: &Value| about["changed_rate"] == change || about["changed"].as_str().is_some_and(is_result);
+        assert!(all.iter().any(|event| tells(&event["about"])), "{change}: {all:#?}");
     }
 }
 
@@ -158,6 +160,7 @@ async fn the_search_finds_all_words_of_a_row_and_a_part_of_a_customers_name() {
         }
     }
     assert_eq!(rows(&api, "auditor", "", "refused").await.len(), 1);
+    assert_eq!(rows(&api, "auditor", "", "refused tenant").await.len(), 1);
     let found = rows(&api, "admin", "", " MÜLL ").await;
     assert!(found.len() == 3 && found.iter().all(|row| row.contains("Customer Müller")), "{found:#?}");
     assert!(rows(&api, "auditor", "", "Müller").await.is_empty(), "this token may not see names");

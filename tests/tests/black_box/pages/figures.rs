@@ -273,6 +273,12 @@ async fn portal_shows_a_plain_quota_while_it_is_used_up_and_never_denies_usage()
     assert!(page.contains("exports 3/month 3 of 3 used Limit reached") && page.contains("Resets in"), "{page}");
     assert!(!usage("bob").await.contains("exports"));
     assert!(!ann.contains("No usage"), "{ann}");
+
+    for status in [200, 429] {
+        let two = json!({ "checks": [{ "policy": "exports", "key": "bob", "cost": 2 }] });
+        api.try_json("POST", "/v1/limits/check", &two).await.unwrap().expect_status(status);
+    }
+    until("a quota that refuses is shown", WAIT_MAX, async || usage("bob").await.contains("2 of 3 used")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

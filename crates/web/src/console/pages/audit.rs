@@ -120,7 +120,7 @@ impl EventRow {
             let call = format!("{} {} {}", event.method, event.path, self.outcome.1);
             let all = actor.chain([event.client.clone(), self.summary.to_owned()]).chain(details).chain([call]);
             let all = Vec::from_iter(all).join(" ").to_lowercase();
-            Vec::from_iter(all.split_whitespace()).join(" ").contains(words)
+            words.split_whitespace().all(|word| all.contains(word))
         };
         has_words(str::to_owned) || (words.contains('\\') && has_words(escape_invisible))
     }

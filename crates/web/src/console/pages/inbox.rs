@@ -136,8 +136,7 @@ fn event_id(event: &MessageView) -> &str {
 pub fn render_event_page(
     inbox: &QualifiedInboxName,
     (event, delivery): (&MessageView, Option<&DeliveryRow>),
-    attempts: &ListPage<AttemptView>,
-    notice: Markup,
+    state: Markup,
 ) -> Markup {
     let actions = html! {
         @if delivery.is_some_and(DeliveryRow::is_skippable) {
@@ -148,6 +147,18 @@ pub fn render_event_page(
     html! {
         (ui::back_link(&path(inbox), inbox.as_str()))
         (ui::heading(event.event_type.as_str(), "", actions))
+        (state)
+        (messages::payload_card(event))
+    }
+}
+
+/// Renders the part of an event's page that can change.
+pub fn render_event_state(
+    (event, delivery): (&MessageView, Option<&DeliveryRow>),
+    attempts: &ListPage<AttemptView>,
+    notice: Markup,
+) -> Markup {
+    html! {
         (notice)
         dl.card.details {
             (messages::status_detail(delivery))
@@ -159,6 +170,6 @@ pub fn render_event_page(
             }
             @if let Some(key) = &event.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
         }
-        (messages::payload_and_attempts(event, attempts))
+        (messages::attempts_card(attempts))
     }
 }

@@ -32,7 +32,8 @@ pub fn render_reset_dialog(id: &str, opener: &str, (policy, key): (&str, &str), 
     dialog.render_with_body(html! {
         (ui::lossless_hidden_field("key", key))
         (ui::hidden_field("back", back))
-        p {
+        // A second reset would forgive what the key has used since the first.
+        p data-acts-again {
             code { (key) } " gets its whole limit again, and keeps its plan. A ban is lifted. "
             "Its reservations and slots end, even if their calls still run."
         }

@@ -30,6 +30,7 @@ use onceward_settings::Permission;
 use crate::page::{
     self, NavLink, PageLayout,
     icon::{self, Icon},
+    live::auto_refreshing,
     ui::{self, Tone},
 };
 
@@ -138,20 +139,18 @@ fn render_action_confirmation(what: &str) -> Markup {
              a prefix, and a gate can hash it. Refusals shows keys as they are counted.",
         );
     }
+    if what == "not-banned" {
+        return html! { div role="status" { (ui::notice(Tone::Info, "The ban had already ended, so nothing was changed.")) } };
+    }
     ui::success_notice(match what {
         "filled" => "The usage is reset.",
-        "lifted" => "The key isn't banned now, and has its whole limit again.",
+        "lifted" => "The ban is lifted, and the key has its whole limit again.",
         "banned" => "The key is banned.",
         "assigned" => "The assignment is saved.",
         "settled" => "The key is completed. Its retries get the response that you entered.",
         "freed" => "The key is released. The next request with it runs again.",
         _ => return html! {},
     })
-}
-
-/// Wraps a fragment that htmx reloads from `path` every two seconds.
-fn auto_refreshing(path: &str, part: &Markup) -> Markup {
-    html! { div hx-get=(path) hx-trigger="every 2s" { (part) } }
 }
 
 /// Renders the button that pauses the updates of a [`auto_refreshing`] fragment.

@@ -144,7 +144,7 @@ impl PolicyPage<'_> {
         let body = html! {
             @if found.data.is_empty() { p.quiet { "No customer has a plan assigned in this policy." } } @else {
                 table.compact {
-                    thead { tr { th { "Customer" } th { "Plan" } } }
+                    thead { tr { th { "Customer" } th { "Assigned plan" } } }
                     tbody {
                         @for assignment in &found.data {
                             tr {
@@ -152,7 +152,7 @@ impl PolicyPage<'_> {
                                 td {
                                     @if let Some(plan) = self.policy.spec.known_plan(assignment.plan.as_deref()) {
                                         (ui::badge(Tone::Info, plan))
-                                    } @else { "Default" }
+                                    } @else { "None" }
                                 }
                             }
                         }

@@ -91,8 +91,7 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
 pub fn render_message_page(
     endpoint: &EndpointView,
     (message, delivery): (&MessageView, Option<&DeliveryRow>),
-    attempts: &ListPage<AttemptView>,
-    pressed: &Pressed,
+    state: Markup,
 ) -> Markup {
     let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
     let actions = html! {
@@ -104,6 +103,19 @@ pub fn render_message_page(
     html! {
         (ui::back_link(&endpoint_path(endpoint.id, ""), "Endpoint"))
         (ui::heading(message.event_type.as_str(), "", actions))
+        (state)
+        (payload_card(message))
+    }
+}
+
+/// Renders the part of a message's page that can change.
+pub fn render_message_state(
+    endpoint: &EndpointView,
+    (message, delivery): (&MessageView, Option<&DeliveryRow>),
+    attempts: &ListPage<AttemptView>,
+    pressed: &Pressed,
+) -> Markup {
+    html! {
         (pressed.message_notice(endpoint, delivery))
         dl.card.details {
             (status_detail(delivery))
@@ -112,7 +124,7 @@ pub fn render_message_page(
             div { dt { "Created" } dd { (exact_time(message.created_wall_ms)) } }
             div { dt { "Endpoint" } dd { (display_url(endpoint)) } }
         }
-        (payload_and_attempts(message, attempts))
+        (attempts_card(attempts))
     }
 }
 
@@ -122,12 +134,13 @@ pub fn status_detail(delivery: Option<&DeliveryRow>) -> Markup {
     html! { div { dt { "Status" } dd { (status) } } }
 }
 
-pub fn payload_and_attempts(message: &MessageView, attempts: &ListPage<AttemptView>) -> Markup {
+pub fn payload_card(message: &MessageView) -> Markup {
+    let gone = || html! { p.quiet { "The payload is no longer kept." } };
+    ui::card("Payload", "", message.payload.as_ref().map_or_else(gone, |payload| render_pretty_json(payload)))
+}
+
+pub fn attempts_card(attempts: &ListPage<AttemptView>) -> Markup {
     html! {
-        (ui::card("Payload", "", match &message.payload {
-            Some(payload) => render_pretty_json(payload),
-            None => html! { p.quiet { "The payload is no longer kept." } },
-        }))
         (ui::card("Attempts", "", html! {
             @if attempts.items.is_empty() && attempts.done { (ui::empty_state(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
             @for attempt in &attempts.items {

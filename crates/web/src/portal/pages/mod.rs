@@ -51,6 +51,7 @@ pub fn render_page(session: &PortalSession, title: &str, content: Markup) -> Mar
     let brand = &session.frontend.portal;
     let links: &[NavLink] =
         if session.shows_usage { &[ENDPOINTS, EVENT_TYPES, USAGE] } else { &[ENDPOINTS, EVENT_TYPES] };
+    let base = frame::layout(brand, &session.app.spec.name, title);
     let exit_text = brand.name.as_ref().map_or("Back".to_owned(), |name| format!("Back to {name}"));
     // The page around a frame has its own ways out.
     let layout = PageLayout {
@@ -58,7 +59,8 @@ pub fn render_page(session: &PortalSession, title: &str, content: Markup) -> Mar
         current: if links.iter().any(|link| link.name == title) { title } else { ENDPOINTS.name },
         sign_out: (!session.is_framed).then(|| session.scoped_url("/portal/sign-out")),
         exit: brand.back_url.as_deref().filter(|_| !session.is_framed).map(|address| (address, exit_text)),
-        ..frame::layout(brand, &session.app.spec.name, title)
+        head: html! { (base.head) meta name="app" content=(session.app.id); },
+        ..base
     };
     layout.render_with_content(&content)
 }
