@@ -43,7 +43,7 @@ const attemptRuns = () => until("an attempt runs", () => held.length > 0);
 /** Submits the form of a button in two concurrent requests, whose answers the page never gets. */
 async function loseAnswers(name) {
   const statuses = await button(name).evaluate(async (submitter) => {
-    const body = new URLSearchParams(new FormData(submitter.form, submitter));
+    const body = new URLSearchParams([...new FormData(submitter.form, submitter)].map(([field, value]) => [field, value.trim()]));
     const send = async () => (await fetch(submitter.form.getAttribute("action") ?? "", { method: "POST", body })).status;
     return await Promise.all([send(), send()]);
   });
