@@ -90,6 +90,7 @@ fuzz_target!(|input: &[u8]| {
             SecretContext { vault: &Vault::default(), stored: None, masks: SecretMasker(None), format: Format::NEWEST };
         if let Ok(gate) =
             body::parse(&UPSTREAMS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes())
+                .map(|it| it.gate.spec)
         {
             assert!(gate.check().is_empty());
             assert_eq!(codec::decode::<GateSpec>(&codec::encode(&gate)).as_ref(), Ok(&gate));

@@ -12,8 +12,11 @@ document.addEventListener("htmx:beforeSwap", ({ detail }) => {
     detail.shouldSwap = false;
     return;
   }
+  const opened = [...part.querySelectorAll("details[open]")].map(({ id }) => id);
+  part.addEventListener("htmx:afterSwap", () => opened.forEach((id) => document.getElementById(id)?.setAttribute("open", "")), { once: true });
   const focused = document.activeElement;
-  if (!part.contains(focused)) return;
+  // htmx gives the focus to the element with the same id.
+  if (!part.contains(focused) || (focused.id && next.content.getElementById(focused.id))) return;
   // The focus goes to the same link. If there is none, the part stays as it is until the focus leaves it.
   const sameLinks = (root) => [...root.querySelectorAll("a")].filter((link) => link.getAttribute("href") === focused.getAttribute("href"));
   const place = sameLinks(part).indexOf(focused);

@@ -22,9 +22,9 @@ function signInByLink() {
 // All frames on a site share the cookie, so another tab may have replaced it. A frame's name outlasts its pages, and so
 // tells which application its link was for.
 const app = document.querySelector("meta[name=app]")?.content;
-if (isFramed && app && !location.hash.startsWith("#appsk_")) {
-  if (!window.name.startsWith("app_")) window.name = app;
-  if (window.name !== app) {
+if (isFramed && !location.hash.startsWith("#appsk_")) {
+  if (!window.name.startsWith("app_")) window.name = new URLSearchParams(location.search).get("app") ?? app ?? "";
+  if (app && window.name !== app) {
     const why = "This browser has opened the portal of another account since. Reload the page to go on with this one.";
     document.body.replaceChildren(createNotice("warning", why));
   }

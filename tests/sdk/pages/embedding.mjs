@@ -65,7 +65,7 @@ try {
   await button(frame, "Save").click();
   await frame.getByText("Signing secret", { exact: true }).waitFor();
   const [{ id }] = await endpoints();
-  await api("POST", "/api/v1/app/ann/msg", { eventType: "order.paid", payload: {} });
+  const message = await api("POST", "/api/v1/app/ann/msg", { eventType: "order.paid", payload: {} });
   await frame.getByRole("cell", { name: "order.paid" }).waitFor();
   await frame.getByText("Acme <b>&", { exact: true }).waitFor();
   assert.equal(await button(frame, "Sign out").count(), 0);
@@ -88,8 +88,18 @@ try {
   await frame.getByText("the portal of another account").waitFor();
   assert.equal(await frame.getByRole("link").count(), 0);
   await other.close();
+  const signedIn = await context.request.post(`${urls[0]}/portal/session`, { form: { token }, maxRedirects: 0 });
+  assert.equal(signedIn.headers().location, `/portal?app=${(await api("GET", "/api/v1/app/ann")).id}`);
   await embed(dashboard, `${urls[0]}/portal#${token}`);
-  await frame.getByRole("link", { name: "http://127.0.0.1:9/ann" }).waitFor();
+  await frame.getByRole("link", { name: "http://127.0.0.1:9/ann" }).click();
+
+  // An attempt that is being read stays open while the next one appears.
+  await frame.getByRole("link", { name: /^msg_/ }).click();
+  await frame.locator("summary").last().click();
+  const attempts = await frame.locator("summary").count();
+  await api("POST", `/api/v1/app/ann/msg/${message.id}/endpoint/${id}/resend`);
+  await frame.locator("summary").nth(attempts).waitFor();
+  await frame.locator("details[open] > summary:focus").waitFor();
 
   // The dashboard's own requests have the frame's cookie.
   const forged = page.waitForResponse((response) => response.url().endsWith("/delete"));

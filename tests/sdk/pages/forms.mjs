@@ -65,12 +65,12 @@ async function bans() {
   const stale = await consolePage("/bans");
   await button(page, "Lift ban").first().click();
   await pressTwice(page, dialog(page), "Lift ban");
-  await says(page, "status", /ban is lifted|already ended/);
+  await says(page, "status", /ban is lifted|isn't banned now/);
   assert.ok(!(await isBanned()));
   await api("POST", "/v1/limits/check", { checks: [{ policy: "login", key: "ann", cost: 3 }] });
   await button(stale, "Lift ban").first().click();
   await button(dialog(stale), "Lift ban").click();
-  await says(stale, "status", "already ended");
+  await says(stale, "status", "isn't banned now");
   assert.equal((await api("GET", "/v1/limits/login/ann")).used, 3);
   await stale.reload();
   assert.equal(await stale.getByRole("status").count(), 0);

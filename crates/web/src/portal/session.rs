@@ -143,8 +143,13 @@ pub async fn handle_sign_in(
     let next = form.first_value("next");
     match customer::authenticate(&app.frontend, text, client.0, deadline).await {
         Ok((token, view)) => {
+            // Another frame may replace the cookie before this one has followed the redirect.
+            let next = match next.contains('?') || !cookie(&app).is_partitioned {
+                true => next.to_owned(),
+                false => format!("{}?app={}", if next.is_empty() { "/portal" } else { next }, view.app.id),
+            };
             audit::set_caller(&Caller::from_portal_token(token, view), true).await;
-            cookie(&app).store_and_redirect(&app, text, next).map_err(|problem| ErrorPage(problem).into_response())
+            cookie(&app).store_and_redirect(&app, text, &next).map_err(|problem| ErrorPage(problem).into_response())
         }
         Err(problem) if problem.code == Code::Unauthorized => {
             Err(sign_in_page_response(Some("This link is not valid."), next))

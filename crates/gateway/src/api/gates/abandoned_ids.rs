@@ -30,15 +30,17 @@ pub async fn of_write(
     let hazard = |(route, spec): (&RouteSpec, &ReceiveSpec), inbox: &str| {
         let (path, old, is_kept) = (&route.path, stored_route(inbox), gate.spec.route_of_inbox(inbox).is_some());
         let of_secret = old.filter(|(_, old)| shares_secret(gateway, old, spec)).map(|(old, _)| &old.path);
-        let choice = |to_continue: String| {
-            let own = &spec.inbox;
-            format!("To continue that subscription, {to_continue}. For another one, set receive.inbox to \"{own}\"")
-        };
+        let own = &spec.inbox;
         let remedy = match (is_undecided(route, spec), is_kept) {
-            (true, true) => choice(format!("change the path of the route {} instead", of_secret?)),
-            (true, false) if old.is_none_or(|(_, old)| old.signed_by == spec.signed_by) => {
-                choice(format!("set receive.inbox to \"{inbox}\", which only one route can have"))
-            }
+            (true, true) => format!(
+                "To receive at both paths, set receive.inbox to \"{own}\": an event that is sent to both then arrives \
+                 twice. To keep the ids, change the path of the route {} instead, which stops receiving there at once",
+                of_secret?
+            ),
+            (true, false) if old.is_none_or(|(_, old)| old.signed_by == spec.signed_by) => format!(
+                "To keep those ids, set receive.inbox to \"{inbox}\". A route has one inbox and an inbox one route, so \
+                 a merge or a split loses some. To begin without them, set it to \"{own}\""
+            ),
             (false, false) if path.covers(of_secret?) => {
                 "Only a route with that inbox does, so a merge must be forced".to_owned()
             }

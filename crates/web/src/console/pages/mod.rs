@@ -139,12 +139,10 @@ fn render_action_confirmation(what: &str) -> Markup {
              a prefix, and a gate can hash it. Refusals shows keys as they are counted.",
         );
     }
-    if what == "not-banned" {
-        return html! { div role="status" { (ui::notice(Tone::Info, "The ban had already ended, so nothing was changed.")) } };
-    }
     ui::success_notice(match what {
         "filled" => "The usage is reset.",
         "lifted" => "The ban is lifted, and the key has its whole limit again.",
+        "not-banned" => "The key isn't banned now.",
         "banned" => "The key is banned.",
         "assigned" => "The assignment is saved.",
         "settled" => "The key is completed. Its retries get the response that you entered.",

@@ -144,7 +144,7 @@ pub fn content(
                     }
                     p.hint #ordering-hint { "With FIFO, a message that fails holds up those behind it until you skip it." }
                 }
-                (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.first_value("throttleRate"), wrong("throttleRate")))
+                (field("throttleRate", "Messages per second", "Optional. A message that your server answers with 429 is sent again soon.", form.first_value("throttleRate"), wrong("throttleRate")))
             }
             (endpoint_options::fields(form, &form_errors))
             // Save comes first, because the Enter key submits with the first button.

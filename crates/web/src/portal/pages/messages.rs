@@ -144,8 +144,8 @@ pub fn attempts_card(attempts: &ListPage<AttemptView>) -> Markup {
         (ui::card("Attempts", "", html! {
             @if attempts.items.is_empty() && attempts.done { (ui::empty_state(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
             @for attempt in &attempts.items {
-                details.fold {
-                    summary {
+                details.fold id=(attempt.id) {
+                    summary id={ (attempt.id) "-summary" } {
                         @if has_failed(attempt) { (badge(Tone::Bad, "Failed")) } @else { (badge(Tone::Good, "Delivered")) }
                         " " (ui::status_code_badge(attempt.response.status_code))
                         " " span.quiet { (relative_time(attempt.response.started_wall_ms)) }
