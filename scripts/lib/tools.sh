@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Finds the tools that scripts/setup has installed, and installs those that scripts/run and scripts/test can't do without.
 
-RUST_MIN=1.90
+RUST_MIN=1.100
 GO_VERSION=1.26.3
 # Downloads, which all checkouts share.
 CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/onceward"
