@@ -32,7 +32,7 @@ async fn in_python(scheme: &str) {
 async fn in_javascript(scheme: &str) {
     let project = javascript_project(ROOT.as_ref()).await;
     let packages = Path::new(&installed(JAVASCRIPT)).join("node_modules");
-    let (bun, deno) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x64-baseline", "x64") };
+    let (bun, deno) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x64", "x64") };
     let bun = scenarios(scheme, packages.join(format!("@oven/bun-linux-{bun}/bin/bun")));
     let mut deno = scenarios(scheme, packages.join(format!("@deno/linux-{deno}-glibc/deno")));
     deno.args(["run", "--allow-net"]).env("DENO_DIR", project.path().join(".deno"));
