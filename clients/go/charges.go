@@ -101,9 +101,9 @@ func (c *Client) mayBeQuota(charged chargedItem) bool {
 	return charged.isQuota || (!charged.isConfirmed && charged.Policy != "" && !c.policies.get(charged.Policy).isRate)
 }
 
-// renew keeps the confirmed slots and estimates until the settlement. It goes on after a refusal, because each item is
-// renewed by itself.
-func (c *charges) renew() {
+// renewFor keeps the confirmed slots and estimates until the settlement, or for this long. It goes on after a refusal,
+// because each item is renewed by itself.
+func (c *charges) renewFor(limit time.Duration) {
 	var buckets []item
 	for _, charged := range c.items {
 		if charged.isLeased && charged.isConfirmed {
@@ -115,7 +115,7 @@ func (c *charges) renew() {
 	}
 	began := time.Now()
 	c.stopRenewing = keepRenewing(c.ctx, c.lease, func(ctx context.Context) bool {
-		if time.Since(began) > leaseRenewMax {
+		if time.Since(began) > limit {
 			return false
 		}
 		err := c.client.expect(ctx, limitsCall(transport.Lease, "extend", buckets, c.id, c.lease), c.client.deadline, nil)

@@ -110,19 +110,33 @@ func (c *Client) PutPolicy(ctx context.Context, name string, policy any) error {
 // Call reaches the rest of the API, which each node describes at /openapi.json. It sends body as JSON and decodes the
 // response into result; either may be nil. A status from 300 to 499 is an [*Error].
 //
-// The call is retried, so it can take effect twice unless its body has an id.
+// The call is retried, so it can take effect twice unless its body has an id. With wait_ms in its query or its body, it
+// may take that much longer than the deadline.
 func (c *Client) Call(ctx context.Context, method, path string, body, result any) error {
-	if _, err := http.NewRequest(method, path, nil); err != nil || !strings.HasPrefix(path, "/") {
+	request, err := http.NewRequest(method, path, nil)
+	if err != nil || !strings.HasPrefix(path, "/") {
 		return fmt.Errorf("onceward: %q and %q are no method and path like GET /v1/cluster", method, path)
 	}
 	call := &transport.Call{Method: method, Path: path}
 	if body != nil {
-		var err error
 		if call.Body, err = marshal(body); err != nil {
 			return fmt.Errorf("onceward: %w", err)
 		}
 	}
+	if call.Wait = waitOf(request.URL.Query(), call.Body); call.Wait > 0 {
+		call.Kind = transport.LongPoll
+	}
 	return c.expect(ctx, call, c.deadline, result)
+}
+
+// waitOf returns how long a call asks its node to wait. The node refuses a wait_ms that is wrong or too long.
+func waitOf(query url.Values, body []byte) time.Duration {
+	var fields struct {
+		WaitMs uint16 `json:"wait_ms"`
+	}
+	_ = json.Unmarshal(body, &fields)
+	_ = json.Unmarshal([]byte(query.Get("wait_ms")), &fields.WaitMs)
+	return time.Duration(fields.WaitMs) * time.Millisecond
 }
 
 // expect makes a call that must succeed, and decodes its response into result unless that is nil.

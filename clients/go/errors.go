@@ -16,10 +16,33 @@ import (
 // call's context has ended, the error also matches that context's error.
 var ErrUnavailable = transport.ErrUnavailable
 
-// An Error is a refusal that no retry changes. docs/errors.md lists the codes.
+// These are the codes that an [Error] can have. docs/api.md says which call gives which.
+const (
+	CodeAlreadyCompleted    = "already_completed"
+	CodeAnswerNotKept       = "answer_not_kept"
+	CodeConflict            = "conflict"
+	CodeCostExceedsBurst    = "cost_exceeds_burst"
+	CodeEventTypeExists     = "event_type_exists"
+	CodeFenced              = "fenced"
+	CodeFingerprintMismatch = "fingerprint_mismatch"
+	CodeForbidden           = "forbidden"
+	CodeInProgress          = "in_progress"
+	CodeIndeterminate       = "indeterminate"
+	CodeInvalidRequest      = "invalid_request"
+	CodeLimitReached        = "limit_reached"
+	CodeMethodNotAllowed    = "method_not_allowed"
+	CodeMissingPayload      = "missing_payload"
+	CodeNotFound            = "not_found"
+	CodePreconditionFailed  = "precondition_failed"
+	CodeRateLimited         = "rate_limited"
+	CodeTooLarge            = "too_large"
+	CodeUnauthorized        = "unauthorized"
+)
+
+// An Error is a refusal that no retry changes.
 type Error struct {
 	Status int
-	// Code is like "fingerprint_mismatch" or "indeterminate". It is empty if a proxy has refused the call.
+	// Code is one of the constants like [CodeIndeterminate]. It is empty if a proxy has refused the call.
 	Code   string
 	Detail string
 	// fields names the parts of the request that are wrong.
@@ -69,7 +92,7 @@ func checkText(field, value string) error {
 	if utf8.ValidString(value) {
 		return nil
 	}
-	return &Error{http.StatusBadRequest, "invalid_request", fmt.Sprintf("%s must be UTF-8, not %.100q", field, value), []string{field}}
+	return &Error{http.StatusBadRequest, CodeInvalidRequest, fmt.Sprintf("%s must be UTF-8, not %.100q", field, value), []string{field}}
 }
 
 // require panics at a mistake in the options of a middleware.

@@ -2,7 +2,9 @@ package onceward_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -33,6 +35,40 @@ func ExampleClient_CheckAll() {
 	)
 	fmt.Println(decision.Limit, decision.Remaining, decision.Header.Get("RateLimit-Remaining"), err)
 	// Output: 5 2 2 <nil>
+}
+
+func ExampleClient_Reserve() {
+	ctx, client, user := context.Background(), newClient(), newName()
+	if err := client.PutPolicy(ctx, "go-tokens", map[string]any{"algorithm": "calendar", "rate": "10000/month"}); err != nil {
+		panic(err)
+	}
+	estimate := onceward.Limit{Policy: "go-tokens", Key: user, Cost: 4000}
+	err := client.Reserve(ctx, []onceward.Limit{estimate}, func(reservation *onceward.Reservation) error {
+		return reservation.SetCost(1234)
+	})
+	usage, _ := client.Usage(ctx, onceward.Limit{Policy: "go-tokens", Key: user})
+	fmt.Println(usage.Used, err)
+	// Output: 1234 <nil>
+}
+
+func ExampleHandleWebhook() {
+	client := newClient()
+	fulfil := func(_ context.Context, event struct{ Order int }) error { return nil }
+	app := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
+		if err == nil {
+			_, err = onceward.HandleWebhook(r.Context(), client, "billing", onceward.Webhook{Secrets: []string{secret}, Header: r.Header, Body: body}, fulfil)
+		}
+		if errors.Is(err, onceward.ErrUnverified) {
+			w.WriteHeader(http.StatusUnauthorized)
+		} else if err != nil {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	})
+	response := httptest.NewRecorder()
+	app.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/webhooks", strings.NewReader(`{"order": 17}`)))
+	fmt.Println(response.Code)
+	// Output: 401
 }
 
 func ExampleOnce() {

@@ -25,6 +25,8 @@ type Limit struct {
 	Cost int64
 	// Plan replaces the plan that is assigned to the key.
 	Plan string
+	// Final makes the cost no estimate: a reservation takes it like a check, and doesn't settle it.
+	Final bool
 }
 
 // A Result is the state of one limit after a check.
@@ -84,15 +86,9 @@ func (c *Client) Check(ctx context.Context, policy, key string) (Decision, error
 // memory, and may count twice if a response is lost. With a requestID, all limits count once, also if you repeat the call,
 // and it waits for the cluster's log.
 func (c *Client) CheckAll(ctx context.Context, requestID string, limits ...Limit) (Decision, error) {
-	items, wrong := make([]item, len(limits)), checkText("request_id", requestID)
-	for index, limit := range limits {
-		items[index] = itemOf(limit.Policy, limit.Key, cmp.Or(limit.Cost, 1), limit.Plan)
-		wrong = cmp.Or(wrong, checkText("key", limit.Key))
-	}
-	if len(limits) == 0 {
-		return Decision{}, errors.New("onceward: a check needs at least one limit")
-	} else if wrong != nil {
-		return Decision{}, wrong
+	items, err := itemsOf(limits)
+	if err = cmp.Or(err, checkText("request_id", requestID)); err != nil {
+		return Decision{}, err
 	}
 	call := limitsCall(transport.Check, "check", items, requestID, 0)
 	send := func() (*transport.Response, error) { return c.transport.Do(ctx, call, c.deadline) }
@@ -120,6 +116,17 @@ type item struct {
 	Reserve *bool  `json:"reserve,omitempty"`
 }
 
+func itemsOf(limits []Limit) (items []item, err error) {
+	if len(limits) == 0 {
+		return nil, errors.New("onceward: a check needs at least one limit")
+	}
+	for _, limit := range limits {
+		items = append(items, itemOf(limit.Policy, limit.Key, cmp.Or(limit.Cost, 1), limit.Plan))
+		err = cmp.Or(err, checkText("key", limit.Key))
+	}
+	return items, err
+}
+
 func itemOf(policy, key string, cost int64, plan string) item {
 	if isRate(policy) {
 		return item{Rate: policy, Key: key, Cost: &cost, Plan: plan}
@@ -132,7 +139,7 @@ func (i item) name() string {
 	return cmp.Or(i.Policy, i.Rate)
 }
 
-// bucket returns the item without the terms of a check.
+// bucket returns the item without its cost and plan.
 func (i item) bucket() item {
 	return item{Policy: i.Policy, Rate: i.Rate, Key: i.Key}
 }

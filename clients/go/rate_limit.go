@@ -103,7 +103,7 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 	}
 	maps.Copy(w.Header(), limitHeaders(w.Header(), decision))
 	if a.charges != nil {
-		a.charges.renew()
+		a.charges.renewFor(leaseRenewMax)
 		a.outer, _ = r.Context().Value(admissionKey{}).(*admission)
 		a.request = a.request.WithContext(context.WithValue(a.request.Context(), admissionKey{}, a))
 		defer a.settle(0)

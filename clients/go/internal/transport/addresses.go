@@ -58,15 +58,15 @@ func (a *addresses) resolve(ctx context.Context, takesTurns bool) ([]netip.Addr,
 		go a.lookUp(a.running)
 	}
 	running := a.running
-	var impatience <-chan time.Time
+	var timeout <-chan time.Time
 	if len(a.known) > 0 {
-		impatience = time.After(lookupWaitMax - time.Since(running.begun))
+		timeout = time.After(lookupWaitMax - time.Since(running.begun))
 	}
 	a.mu.Unlock()
 
 	select {
 	case <-running.done:
-	case <-impatience:
+	case <-timeout:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

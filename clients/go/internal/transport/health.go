@@ -42,7 +42,7 @@ type health struct {
 	neededAt time.Time
 }
 
-func (h *health) noteResponse() {
+func (h *health) markAlive() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.responses.Add(1)

@@ -27,8 +27,8 @@ type node struct {
 	queues [kindCount]*queue
 }
 
-// terms is what all requests of one batch have in common.
-type terms struct {
+// requestOptions are what all requests of one batch have in common.
+type requestOptions struct {
 	token   string
 	timeout time.Duration
 }
@@ -67,7 +67,7 @@ func parseURL(text string) (*url.URL, error) {
 	return parsed, nil
 }
 
-func (n *node) request(ctx context.Context, call *Call, terms terms) (*http.Request, error) {
+func (n *node) request(ctx context.Context, call *Call, options requestOptions) (*http.Request, error) {
 	request, err := http.NewRequestWithContext(ctx, call.Method, n.url+call.Path, bytes.NewReader(call.Body))
 	if err != nil {
 		return nil, err
@@ -76,37 +76,37 @@ func (n *node) request(ctx context.Context, call *Call, terms terms) (*http.Requ
 		"User-Agent":      {"onceward-client"},
 		"Accept-Encoding": {"identity"},
 		// The node should give up first, because its 503 or 504 tells more than no response.
-		"Onceward-Timeout-Ms": {strconv.FormatInt(max(terms.timeout.Milliseconds()*4/5, 1), 10)},
+		"Onceward-Timeout-Ms": {strconv.FormatInt(max(options.timeout.Milliseconds()*4/5, 1), 10)},
 	}
 	if call.ContentType != "" {
 		request.Header.Set("Content-Type", call.ContentType)
 	} else if call.Body != nil {
 		request.Header.Set("Content-Type", "application/json")
 	}
-	if terms.token != "" {
-		request.Header.Set("Authorization", "Bearer "+terms.token)
+	if options.token != "" {
+		request.Header.Set("Authorization", "Bearer "+options.token)
 	}
 	return request, nil
 }
 
 // exchange makes one HTTP request, and lets read take the response. It uses only the values of ctx. isSilent says
 // whether it has timed out while nothing arrived from this URL.
-func (n *node) exchange(ctx context.Context, call *Call, terms terms, read func(*http.Response) error) (failed *failure, isSilent bool) {
-	timeout, sent, responses := terms.timeout+call.Wait, time.Now(), n.health.responses.Load()
+func (n *node) exchange(ctx context.Context, call *Call, options requestOptions, read func(*http.Response) error) (failed *failure, isSilent bool) {
+	timeout, sent, responses := options.timeout+call.Wait, time.Now(), n.health.responses.Load()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	go func() {
 		defer cancel()
 		untilProbe := min(probeAfter, timeout/2)
-		if listen(ctx, untilProbe) {
+		if waitWhileRunning(ctx, untilProbe) {
 			if n.health.responses.Load() == responses {
 				n.startProbes()
 			}
-			listen(ctx, timeout-untilProbe)
+			waitWhileRunning(ctx, timeout-untilProbe)
 		}
 	}()
 
-	if failed = n.roundTrip(ctx, call, terms, read); failed == nil {
+	if failed = n.roundTrip(ctx, call, options, read); failed == nil {
 		return nil, false
 	}
 	var silence time.Duration
@@ -123,8 +123,8 @@ func (n *node) exchange(ctx context.Context, call *Call, terms terms, read func(
 	return &failure{failed.cause, n.name + ": " + failed.reason, failed.retryAfter, failed.mayHaveApplied}, isSilent
 }
 
-func (n *node) roundTrip(ctx context.Context, call *Call, terms terms, read func(*http.Response) error) *failure {
-	request, err := n.request(ctx, call, terms)
+func (n *node) roundTrip(ctx context.Context, call *Call, options requestOptions, read func(*http.Response) error) *failure {
+	request, err := n.request(ctx, call, options)
 	if err != nil {
 		return failureOfError(err)
 	}
@@ -142,7 +142,7 @@ func (n *node) roundTrip(ctx context.Context, call *Call, terms terms, read func
 		_, _ = io.Copy(io.Discard, response.Body)
 		return failureOfStatus(&Response{Status: response.StatusCode, Header: response.Header})
 	}
-	n.health.noteResponse()
+	n.health.markAlive()
 	if err := read(response); err != nil {
 		return failureOfError(err)
 	}

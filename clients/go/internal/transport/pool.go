@@ -37,9 +37,18 @@ func newPool(host string, custom *http.Client, tlsConfig *tls.Config) *pool {
 		client := &http.Client{Transport: custom.Transport, Jar: custom.Jar, CheckRedirect: checkRedirect}
 		return &pool{forProbes: client, current: client}
 	}
-	p := &pool{addresses: &addresses{host: host}, tlsConfig: tlsConfig}
+	p := &pool{addresses: &addresses{host: host}, tlsConfig: withoutALPN(tlsConfig)}
 	p.forProbes, p.current = p.newClient(true), p.newClient(false)
 	return p
+}
+
+// withoutALPN returns a copy that offers no protocol, so the server speaks HTTP/1.1. Another HTTP client adds h2 to a
+// configuration that it shares, and the connections here can't speak that.
+func withoutALPN(config *tls.Config) *tls.Config {
+	if config = config.Clone(); config != nil {
+		config.NextProtos = nil
+	}
+	return config
 }
 
 func (p *pool) newClient(isForProbes bool) *http.Client {

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// listenSteps is the number of steps of a timeout. A stall of the process uses up only one of them.
-const listenSteps = 5
+// timeoutSteps is the number of steps of a timeout. A stall of the process uses up only one of them.
+const timeoutSteps = 5
 
-// listen waits for this much time in which the process could have received a response. It returns false if the context
+// waitWhileRunning waits for this much time in which the process could have received a response. It returns false if the context
 // ends first.
-func listen(ctx context.Context, duration time.Duration) bool {
-	for range listenSteps {
-		if !Sleep(ctx, duration/listenSteps) {
+func waitWhileRunning(ctx context.Context, duration time.Duration) bool {
+	for range timeoutSteps {
+		if !Sleep(ctx, duration/timeoutSteps) {
 			return false
 		}
 	}
@@ -60,12 +60,12 @@ func (n *node) probe(ctx context.Context, timeout time.Duration) *failure {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		listen(ctx, timeout)
+		waitWhileRunning(ctx, timeout)
 		cancel()
 	}()
 	var remote net.Addr
 	trace := &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) { remote = got.Conn.RemoteAddr() }}
-	request, err := n.request(httptrace.WithClientTrace(ctx, trace), &Call{Method: http.MethodGet, Path: "/livez"}, terms{timeout: timeout})
+	request, err := n.request(httptrace.WithClientTrace(ctx, trace), &Call{Method: http.MethodGet, Path: "/livez"}, requestOptions{timeout: timeout})
 	if err != nil {
 		return failureOfError(err)
 	}
@@ -81,6 +81,6 @@ func (n *node) probe(ctx context.Context, timeout time.Duration) *failure {
 		return failureOfStatus(&Response{Status: response.StatusCode, Header: response.Header})
 	}
 	n.pool.prefer(remote)
-	n.health.noteResponse()
+	n.health.markAlive()
 	return nil
 }

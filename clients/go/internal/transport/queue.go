@@ -27,8 +27,8 @@ type queue struct {
 	mu       sync.Mutex
 	waiting  []*entry
 	inFlight int
-	// newest is the latest flight, until its response begins.
-	newest *flight
+	// newest is the latest batch, until its response begins.
+	newest *batch
 	timer  *time.Timer
 	// Until reducedUntil, a batch has at most reducedMax requests.
 	reducedMax   int
@@ -39,7 +39,7 @@ type queue struct {
 type entry struct {
 	ctx       context.Context
 	call      Call
-	terms     terms
+	options   requestOptions
 	goesAlone bool
 	// isSent is guarded by the queue's lock.
 	isSent bool
@@ -60,8 +60,8 @@ func (q *queue) isForming() bool {
 }
 
 // send waits for the outcome of one try. A try that has left the queue goes on if the context ends.
-func (q *queue) send(ctx context.Context, call *Call, terms terms, goesAlone bool) (*Response, *failure) {
-	e := &entry{ctx: ctx, call: *call, terms: terms, goesAlone: goesAlone, done: make(chan struct{})}
+func (q *queue) send(ctx context.Context, call *Call, options requestOptions, goesAlone bool) (*Response, *failure) {
+	e := &entry{ctx: ctx, call: *call, options: options, goesAlone: goesAlone, done: make(chan struct{})}
 	q.mu.Lock()
 	if q.route.waitingMax > 0 && len(q.waiting) >= q.route.waitingMax {
 		q.mu.Unlock()
@@ -109,7 +109,7 @@ func (q *queue) sendWhatIsDue() {
 			if q.timer != nil && q.timer.Stop() {
 				q.timer = nil
 			}
-			q.newest = &flight{queue: q, entries: entries, sent: time.Now()}
+			q.newest = &batch{queue: q, entries: entries, sent: time.Now()}
 			q.inFlight++
 			go q.newest.run()
 		}
@@ -135,7 +135,7 @@ func (q *queue) take(requestsMax int) (taken []*entry) {
 		switch {
 		case e.ctx.Err() != nil:
 			e.settle(nil, &failure{cause: abandoned, reason: e.ctx.Err().Error()})
-		case len(taken) == 0 || (e.terms == taken[0].terms && !e.goesAlone && !taken[0].goesAlone && bytes+size <= batchBytesMax):
+		case len(taken) == 0 || (e.options == taken[0].options && !e.goesAlone && !taken[0].goesAlone && bytes+size <= batchBytesMax):
 			e.isSent, taken, bytes = true, append(taken, e), bytes+size
 		default:
 			passed = append(passed, e)

@@ -14,6 +14,8 @@ const (
 	Complete
 	// WaitingBegin waits on its node for another attempt, and travels alone.
 	WaitingBegin
+	// LongPoll is a user's own call that waits on its node, and travels alone.
+	LongPoll
 	// Lease renews or ends a lease, and travels alone.
 	Lease
 	kindCount
@@ -44,6 +46,7 @@ var routes = [kindCount]route{
 	Begin:        {inFlightMax, 0, "/v1/idempotency-batch", `{"requests":[`, `{"begin":`, "}"},
 	Complete:     {inFlightMax, 0, "/v1/idempotency-batch", `{"requests":[`, `{"complete":`, "}"},
 	WaitingBegin: {inFlightMax: inFlightMax},
+	LongPoll:     {inFlightMax: inFlightMax},
 	Lease:        {inFlightMax: inFlightMax},
 }
 

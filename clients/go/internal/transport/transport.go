@@ -178,11 +178,11 @@ func (t *Transport) firstNode(call *Call) int {
 
 // try sends the call once. It returns either a response or a failure.
 func (t *Transport) try(ctx context.Context, call *Call, index int, timeout time.Duration) (*Response, *failure) {
-	queue, terms := t.nodes[index].queues[call.Kind], terms{t.token, timeout}
-	response, failed := queue.send(ctx, call, terms, false)
+	queue, options := t.nodes[index].queues[call.Kind], requestOptions{t.token, timeout}
+	response, failed := queue.send(ctx, call, options, false)
 	if failed == nil && call.Kind == Begin && response.Status == http.StatusRequestEntityTooLarge {
 		// A line of a batch has no room for a large replay.
-		response, failed = queue.send(ctx, call, terms, true)
+		response, failed = queue.send(ctx, call, options, true)
 	}
 	if failed == nil || failed.mayHaveApplied {
 		call.Tries++

@@ -9,25 +9,25 @@ import (
 	"time"
 )
 
-// A flight is one HTTP request with one or more calls. Each caller gets its response as soon as its line has arrived.
-type flight struct {
+// A batch is one HTTP request with one or more calls. Each caller gets its response as soon as its line has arrived.
+type batch struct {
 	queue *queue
 	// entries has nil for each that is settled.
 	entries []*entry
 	sent    time.Time
 }
 
-func (f *flight) run() {
-	q, first, isBatch := f.queue, f.entries[0], len(f.entries) > 1
+func (b *batch) run() {
+	q, first, isBatch := b.queue, b.entries[0], len(b.entries) > 1
 	call := &first.call
 	if isBatch {
-		call = q.route.batchOf(f.entries)
+		call = q.route.batchOf(b.entries)
 	}
 	var whole *Response
-	failed, isSilent := q.node.exchange(first.ctx, call, first.terms, func(response *http.Response) error {
+	failed, isSilent := q.node.exchange(first.ctx, call, first.options, func(response *http.Response) error {
 		if isBatch && response.StatusCode == http.StatusOK && strings.HasPrefix(response.Header.Get("Content-Type"), "application/x-ndjson") {
-			q.update(f.release)
-			return f.handOut(response.Body)
+			q.update(b.release)
+			return b.distribute(response.Body)
 		}
 		body, err := io.ReadAll(response.Body)
 		if err == nil {
@@ -38,19 +38,19 @@ func (f *flight) run() {
 
 	isRefused := isBatch && whole != nil && call.isFinal(whole.Status)
 	q.update(func() {
-		f.release()
+		b.release()
 		q.inFlight--
 		switch {
 		case isRefused && whole.Status == http.StatusRequestEntityTooLarge:
-			q.putBack(f.entries, len(f.entries)/2)
+			q.putBack(b.entries, len(b.entries)/2)
 		case isRefused:
-			// An older node doesn't know the route, and a proxy may not allow it.
-			q.putBack(f.entries, 1)
+			// A proxy may not allow the route.
+			q.putBack(b.entries, 1)
 		case isSilent:
 			q.failWaiting(failed.reason)
 		}
 	})
-	for _, e := range f.entries {
+	for _, e := range b.entries {
 		if e != nil && !isRefused {
 			e.settle(whole, failed)
 		}
@@ -58,15 +58,15 @@ func (f *flight) run() {
 }
 
 // release lets the next batch leave. The caller holds the queue's lock.
-func (f *flight) release() {
-	if f.queue.newest == f {
-		f.queue.newest = nil
+func (b *batch) release() {
+	if b.queue.newest == b {
+		b.queue.newest = nil
 	}
 }
 
-// handOut gives each line to its entry. It fails if the response ends before each has one.
-func (f *flight) handOut(body io.Reader) error {
-	lines, open := bufio.NewReader(body), len(f.entries)
+// distribute gives each line to its entry. It fails if the response ends before each has one.
+func (b *batch) distribute(body io.Reader) error {
+	lines, open := bufio.NewReader(body), len(b.entries)
 	for {
 		text, err := lines.ReadBytes('\n')
 		if err != nil && open == 0 {
@@ -79,15 +79,15 @@ func (f *flight) handOut(body io.Reader) error {
 			Status  int
 			Headers map[string]string
 		}
-		if json.Unmarshal(text, &line) != nil || line.Status == 0 || line.Index >= uint(len(f.entries)) || f.entries[line.Index] == nil {
+		if json.Unmarshal(text, &line) != nil || line.Status == 0 || line.Index >= uint(len(b.entries)) || b.entries[line.Index] == nil {
 			continue
 		}
 		header := make(http.Header, len(line.Headers))
 		for name, value := range line.Headers {
 			header.Set(name, value)
 		}
-		f.entries[line.Index].settle(&Response{line.Status, header, text, true}, nil)
-		f.entries[line.Index] = nil
+		b.entries[line.Index].settle(&Response{line.Status, header, text, true}, nil)
+		b.entries[line.Index] = nil
 		open--
 	}
 }
