@@ -29,9 +29,9 @@ rocksdb_crate() { awk -F '"' '$2 == "librocksdb-sys" && /^name/ { getline; print
 compiled_rocksdb() {
   local build library
   for build in "${@:2}"; do
-    for library in "$CARGO_TARGET_DIR/$build"/build/librocksdb-sys-*/out/librocksdb.a; do
-      # Cargo writes the file `output` when the build script has succeeded.
-      if grep -qsF "librocksdb-sys-$(rocksdb_crate "$1")" "${library%/out/*}/output"; then
+    for library in "$CARGO_TARGET_DIR/$build"/build/librocksdb-sys/*/out/librocksdb.a; do
+      # Cargo writes this file when the build script has succeeded.
+      if grep -qsF "librocksdb-sys-$(rocksdb_crate "$1")" "${library%/out/*}/run/stdout"; then
         dirname "$library"
         return
       fi

@@ -36,9 +36,14 @@ pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("ONCEWARD_BIN") {
         return path.into();
     }
+    built_program("onceward").unwrap_or_else(|advice| panic!("{advice}"))
+}
+
+/// Finds a program of the same build as the running one. Cargo keeps tests in directories below those programs.
+pub fn built_program(name: &str) -> Result<PathBuf, String> {
     let own = std::env::current_exe().expect("the running program has a path");
-    own.ancestors().skip(1).take(2).map(|dir| dir.join("onceward")).find(|path| path.is_file()).unwrap_or_else(|| {
-        panic!("there is no `onceward` near {}: build it first, or set ONCEWARD_BIN to its path", own.display())
+    own.ancestors().skip(1).map(|dir| dir.join(name)).find(|path| path.is_file()).ok_or_else(|| {
+        format!("there is no `{name}` near {}: build it first, or set ONCEWARD_BIN to its path", own.display())
     })
 }
 

@@ -129,7 +129,7 @@ impl SlotTable {
         let connections = owners.flat_map(|(client, all)| all.iter().map(move |one| (*client, one)));
         let (client, (&number, activity)) =
             connections.take(SEARCHED_MAX).min_by_key(|(_, (_, activity))| activity.state.load(SeqCst))?;
-        activity.state.fetch_update(SeqCst, SeqCst, |state| (state < BUSY).then_some(EVICTED)).ok()?;
+        activity.state.try_update(SeqCst, SeqCst, |state| (state < BUSY).then_some(EVICTED)).ok()?;
         activity.task.wake();
         self.release_slot(client, number);
         Some(())

@@ -139,11 +139,7 @@ pub fn program() -> anyhow::Result<PathBuf> {
     if std::env::var_os("ONCEWARD_BIN").is_some() {
         return Ok(node::binary());
     }
-    let own = std::env::current_exe()?;
-    let beside = own.ancestors().skip(1).take(2).map(|dir| dir.join("onceward-faults")).find(|path| path.is_file());
-    beside.with_context(|| {
-        format!("there is no `onceward-faults` near {}: build it first, or set ONCEWARD_BIN to its path", own.display())
-    })
+    node::built_program("onceward-faults").map_err(anyhow::Error::msg)
 }
 
 /// Starts the process of a node, and records that.

@@ -351,7 +351,8 @@ async fn serve(
         }
         settings::check_shard_count(&settings, &client).await?;
         if let Some(configuration) = configuration {
-            configuration::apply(&client, configuration, RunFlags::default()).await?;
+            // If the user declines a deletion, the cluster runs with what it has.
+            let _status = configuration::apply(&client, configuration, RunFlags::default()).await?;
         }
         Ok::<(), CliError>(())
     };

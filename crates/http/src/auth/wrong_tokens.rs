@@ -55,12 +55,12 @@ impl AuthFailureLimiter {
         let (each_us, most_us) =
             (micros(AUTH_FAILURE_REFILL_INTERVAL), micros(AUTH_FAILURE_REFILL_INTERVAL * AUTH_FAILURES_BURST));
         let slot = &self.refilled_at_us[self.hasher.hash_one(client_network(client)) as usize % SLOTS];
-        let counted = slot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |refilled_at_us| {
+        let counted = slot.try_update(Ordering::Relaxed, Ordering::Relaxed, |refilled_at_us| {
             let next_us = refilled_at_us.max(now_us) + each_us;
             (next_us <= now_us + most_us).then_some(next_us)
         });
         let Err(refilled_at_us) = counted else { return Ok(()) };
-        let should_warn = self.next_warning_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_warning_us| {
+        let should_warn = self.next_warning_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |next_warning_us| {
             (next_warning_us <= now_us).then_some(now_us + micros(WARNING_INTERVAL))
         });
         let wait = Duration::from_micros(refilled_at_us + each_us - now_us - most_us);

@@ -82,7 +82,7 @@ pub struct CountingEntropy {
 
 impl Entropy for CountingEntropy {
     fn nonce(&self) -> u128 {
-        let panics = self.panics.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        let panics = self.panics.try_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         assert!(panics.is_err(), "asked to by a test");
         self.count.fetch_add(1, Relaxed) as u128 * 0x9e37_79b9_7f4a_7c15
     }
