@@ -4,6 +4,7 @@ use std::{
     fs,
     io::Write,
     net::{Ipv4Addr, TcpListener},
+    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -13,6 +14,8 @@ use crate::error::CliError;
 
 /// The default HTTP port of the first node. The other nodes use the following ports.
 pub const PORT: u16 = 4001;
+/// The ports that the first node may have.
+pub const FIRST_PORTS: RangeInclusive<i64> = 1024..=65_000;
 /// The offsets from a node's HTTP port to its ports for peers, gates and Envoy.
 const PEER_PORT_OFFSET: u16 = 100;
 pub(crate) const GATE_PORT_OFFSET: u16 = 200;
@@ -28,7 +31,7 @@ pub struct LocalArgs {
     nodes: u16,
     /// The HTTP port of the first node. The others have the next ones, peers use ports that are 100 higher, gates 200,
     /// and the Envoy rate limit service 300.
-    #[arg(long, default_value_t = PORT, value_parser = first_port_parser())]
+    #[arg(long, default_value_t = PORT, value_parser = clap::value_parser!(u16).range(FIRST_PORTS))]
     port: u16,
 }
 
@@ -36,11 +39,6 @@ impl LocalArgs {
     pub fn write(&self) -> Result<(), CliError> {
         write(&self.dir, self.nodes, self.port).map(|_| ())
     }
-}
-
-/// Returns the parser for the first node's port, which checks its range.
-pub fn first_port_parser() -> clap::builder::RangedI64ValueParser<u16> {
-    clap::value_parser!(u16).range(1024..=65_000)
 }
 
 /// Parses the number of nodes, which must be 1, 3 or 5.

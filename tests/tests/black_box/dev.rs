@@ -212,6 +212,21 @@ fn dev_passes_settings_to_its_nodes_or_explains_why_it_cannot() {
 }
 
 #[test]
+fn dev_clusters_that_start_at_once_with_port_0_each_get_their_own_ports() {
+    let user = User::new();
+    let start = || user.dev(&["--nodes", "1", "--port", "0"]);
+    let clusters = thread::scope(|scope| [(); 3].map(|()| scope.spawn(start)).map(|thread| thread.join().unwrap()));
+    let urls = clusters.each_ref().map(|dev| dev.welcome.lines().next().unwrap().rsplit(' ').next().unwrap());
+    for url in urls {
+        assert_eq!(user.run_with_output(&["policy", "get", "api", "--url", url]).0, 3);
+        assert_eq!(user.run_with_output(&["policy", "set", "api", "5/min", "--url", url]).0, 0);
+    }
+    clusters.into_iter().for_each(DevProcess::stop);
+    let (status, text) = user.run_with_output(&["dev", "--port", "80"]);
+    assert!(status == 2 && text.contains("0, or 1024 to 65000"), "{text}");
+}
+
+#[test]
 fn dev_warns_of_each_ignored_environment_variable_without_printing_its_value() {
     let user = User::new();
     // The command exits after its warnings, because its data directory is a file.

@@ -2,6 +2,7 @@
 
 mod exposed;
 mod keyboard;
+mod ports;
 mod settings;
 
 use std::{
@@ -9,7 +10,7 @@ use std::{
     env, fs,
     fs::File,
     io,
-    net::{Ipv4Addr, UdpSocket},
+    net::UdpSocket,
     path::PathBuf,
     process::{ExitCode, ExitStatus, Stdio},
     time::Duration,
@@ -25,7 +26,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::{exposed::ExposedAccess, settings::SettingOverride};
+use self::{
+    exposed::ExposedAccess,
+    ports::{any_first_ports, first_ports_in_block, reserve_first_free, reserve_ports},
+    settings::SettingOverride,
+};
 use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
@@ -44,8 +49,8 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// The delay before a killed node is restarted, so that the user can watch how the others react.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// The distance between the base ports that are tried for a new cluster.
-const PORT_STEP: u16 = 10;
+/// The value of `--port` that leaves the choice to the command.
+const ANY_PORT: u16 = 0;
 /// How many of the last log lines are shown when a node exits.
 const LOG_LINES: usize = 10;
 
@@ -60,7 +65,8 @@ pub struct DevArgs {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// The HTTP port of the first node. The others have the next ones. Default: 4001, or higher if that is in use.
-    #[arg(long, value_parser = local::first_port_parser())]
+    /// 0 chooses any free ports, as for a test. The first line of the output ends with the nodes' URLs.
+    #[arg(long, value_parser = parse_port)]
     port: Option<u16>,
     /// Applies this file or folder, as `onceward apply` does, once the nodes are ready. Can be repeated.
     #[arg(long, value_name = "PATH")]
@@ -76,6 +82,11 @@ pub struct DevArgs {
     /// Leaves a killed node down until you press Enter, so that you can see what a lost majority does.
     #[arg(long)]
     no_restart: bool,
+}
+
+fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.parse().ok().filter(|port| *port == ANY_PORT || local::FIRST_PORTS.contains(&i64::from(*port)));
+    port.ok_or_else(|| format!("a port is 0, or {} to {}", local::FIRST_PORTS.start(), local::FIRST_PORTS.end()))
 }
 
 /// The cluster's directory and ports.
@@ -154,8 +165,8 @@ impl ClusterLocation {
         };
         let shown = dir.display();
         let nodes = ports.len();
-        let other =
-            args.nodes.is_some_and(|asked| usize::from(asked) != nodes) || args.port.is_some_and(|port| port != first);
+        let other = args.nodes.is_some_and(|asked| usize::from(asked) != nodes)
+            || args.port.is_some_and(|port| ![first, ANY_PORT].contains(&port));
         if other {
             let failure = CliError::new(format!("the cluster in {shown} has {nodes} nodes, from port {first}"));
             return Err(failure.with_advice("Leave out --nodes and --port, or choose another --data."));
@@ -176,16 +187,12 @@ impl ClusterLocation {
     ) -> Result<ClusterLocation, CliError> {
         let nodes = nodes.unwrap_or(3);
         let (first, reservation) = match port {
+            None => reserve_first_free(nodes, first_ports_in_block(local::PORT).collect())?,
+            Some(ANY_PORT) => reserve_first_free(nodes, any_first_ports())?,
             Some(port) => match reserve_ports(nodes, port) {
                 Ok(reservation) => (port, reservation),
                 Err(taken) => return Err(CliError::new(format!("another program uses port {taken}"))),
             },
-            None => (local::PORT..local::PORT + 100)
-                .step_by(PORT_STEP.into())
-                .find_map(|port| Some((port, reserve_ports(nodes, port).ok()?)))
-                .ok_or_else(|| {
-                    CliError::new("all ports from 4001 are in use").with_advice("Choose others with --port.")
-                })?,
         };
         local::write(&dir, nodes, first)?;
         let ports = local::http_ports(nodes, first).collect();
@@ -195,13 +202,6 @@ impl ClusterLocation {
     fn urls(&self) -> Vec<String> {
         self.ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
     }
-}
-
-/// Reserves a cluster's ports, or returns one that another program uses. Two commands that start at the same moment
-/// would both find the TCP ports free, but only one of them can bind the UDP port, which no node uses.
-fn reserve_ports(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
-    let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map_err(|_| first)?;
-    local::port_in_use(nodes, first).map_or(Ok(reservation), Err)
 }
 
 /// The child processes that run the nodes.
