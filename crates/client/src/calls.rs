@@ -40,7 +40,7 @@ pub(crate) struct ApiCall<'a> {
     path: &'a str,
     body: Option<String>,
     content_type: &'static str,
-    /// How long the node should wait for another attempt to finish. Each try's timeout is extended by that much.
+    /// How long the node should wait for a message or an outcome. Each try's timeout is extended by that much.
     pub wait: Duration,
     /// Is true while a try is in flight, and stays so if one may have taken effect without a final response. It outlives
     /// the call, for cleaning up after a caller that is cancelled.
@@ -98,6 +98,7 @@ impl<'a> ApiCall<'a> {
         match self.path {
             BEGIN if self.wait.is_zero() => TrafficClass::Begin,
             BEGIN => TrafficClass::WaitingBegin,
+            _ if !self.wait.is_zero() => TrafficClass::LongPoll,
             "/v1/limits/extend" | "/v1/limits/settle" | "/v1/limits/refund" => TrafficClass::Lease,
             "/v1/idempotency/extend" | COMPLETE | "/v1/idempotency/abandon" => TrafficClass::Lease,
             _ => TrafficClass::Other,
@@ -158,7 +159,7 @@ impl Onceward {
         call: &ApiCall<'_>,
         timeout: Duration,
     ) -> Result<Result<Answer, TransportFailure>, Overloaded> {
-        let (nodes, terms) = (self.transport.node_count(), self.call_options(timeout));
+        let (nodes, call_options) = (self.transport.node_count(), self.call_options(timeout));
         let route = match *last_node {
             None => NodeChoice::Preferably(self.leaders().preferred_node(call.routing_key, nodes)),
             Some(last) => NodeChoice::Exactly((last + 1) % nodes),
@@ -170,7 +171,7 @@ impl Onceward {
                     kind,
                     body: body.clone(),
                     route,
-                    call_options: terms,
+                    call_options,
                     skips_silent: call.skips_silent,
                 };
                 match self.transport.enqueue(request).await {

@@ -44,7 +44,7 @@ pub enum OnLeaseExpiry {
     Hold,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Begun {
     /// The key is acquired. Do the work, then complete the key with this fencing token.
     Started {

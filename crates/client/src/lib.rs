@@ -1,5 +1,7 @@
 //! A client for an Onceward cluster: rate limits, idempotency keys and webhooks. See the README for examples.
 
+#![warn(missing_debug_implementations)]
+
 mod attempts;
 mod billing;
 mod calls;
@@ -65,6 +67,8 @@ pub struct Onceward {
     known_policies: KnownPolicies,
     #[cfg(feature = "axum")]
     rate_claims: Arc<middleware::RateClaims>,
+    #[cfg(feature = "axum")]
+    on_fail_open: Option<middleware::FailOpenHook>,
     tasks: tasks::TaskTracker,
 }
 
@@ -116,6 +120,8 @@ impl Onceward {
             known_policies,
             #[cfg(feature = "axum")]
             rate_claims: Arc::default(),
+            #[cfg(feature = "axum")]
+            on_fail_open: None,
             tasks: Default::default(),
         })
     }
@@ -133,6 +139,13 @@ impl Onceward {
     /// Calls the nodes with this client, for example to use a proxy or a private CA. By default, no proxy is used.
     pub fn with_http(self, http: reqwest::Client) -> Onceward {
         Onceward { transport: self.transport.with_http(&http), ..self }
+    }
+
+    /// Sets a function for your metrics. A limit's layer calls it with its policies for each request that it lets pass
+    /// unchecked because no node responds. If the function panics, the request still passes.
+    #[cfg(feature = "axum")]
+    pub fn with_on_fail_open(self, hook: impl Fn(&[&str]) + Send + Sync + 'static) -> Onceward {
+        Onceward { on_fail_open: Some(Arc::new(hook)), ..self }
     }
 
     /// Closes the connections to the nodes once their calls have finished. A later call opens a new one.
@@ -175,10 +188,19 @@ impl Onceward {
     }
 
     /// Makes an arbitrary API call. It may be retried, so a request that changes something needs an id in its body that
-    /// makes it idempotent.
+    /// makes it idempotent. With `wait_ms` in its query or its body, it may take that much longer than the deadline.
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Error> {
-        self.call(&ApiCall::new("", method, path, body)).await
+        let mut call = ApiCall::new("", method, path, body);
+        call.wait = requested_wait(path, body).unwrap_or_default();
+        self.call(&call).await
     }
+}
+
+/// Returns how long a request asks its node to wait. The node refuses a `wait_ms` that is wrong or too long.
+fn requested_wait(path: &str, body: Option<&Value>) -> Option<Duration> {
+    let in_query = || path.split(['?', '&']).skip(1).find_map(|pair| pair.strip_prefix("wait_ms=")?.parse().ok());
+    let wait_ms: u16 = in_query().or_else(|| body?["wait_ms"].as_u64()?.try_into().ok())?;
+    Some(Duration::from_millis(wait_ms.into()))
 }
 
 /// The body of an error response from the API.

@@ -24,7 +24,7 @@ pub struct Limit<'a> {
 
 /// The result of a check. With several limits, the numbers describe the one that denies for the longest time, or else
 /// the one with the smallest share left. They describe a shadow policy only if there is no other limit.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Decision {
     pub allowed: bool,
     /// Tokens that are left.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    fmt,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -76,6 +77,15 @@ impl Onceward {
         let cost = Cost::default();
         limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.register_policy(limit.policy));
         Ok(Reservation { charges, decision, cost, deadline: self.deadline })
+    }
+}
+
+impl fmt::Debug for Reservation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reservation")
+            .field("decision", &self.decision)
+            .field("cost", &self.cost)
+            .finish_non_exhaustive()
     }
 }
 

@@ -29,11 +29,13 @@ pub struct BinaryAnswer {
 /// `Retry-After`. If the request has its own key or timeout, those are used, and the timeout applies to each try. A
 /// streaming body is read into memory first.
 ///
-/// The response body is decoded as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
+/// A final response whose body is no text gives [`Error::Refused`] with its status and the code `not_text`, although the
+/// API has taken the request. [`send_once_binary`] returns any body.
 pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {
     let (text, bytes) = send_with_retries(http, request, deadline).await?;
     if text.body.contains(char::REPLACEMENT_CHARACTER) && text.body.as_bytes() != bytes {
-        tracing::warn!("the body of an answer is no text, so send_once has changed it: use send_once_binary");
+        let detail = "the API has responded, but not with text: use send_once_binary".to_owned();
+        return Err(Error::Refused { status: text.status, code: "not_text".to_owned(), detail });
     }
     Ok(text)
 }

@@ -1,6 +1,9 @@
 //! Verifies a Standard Webhook, and runs a handler once for its id.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use hmac::{Hmac, KeyInit, Mac};
@@ -42,6 +45,13 @@ pub enum WebhookError<E> {
     Handler(E),
     #[error(transparent)]
     Onceward(#[from] Error),
+}
+
+/// Shows no secret and no signature.
+impl fmt::Debug for Webhook<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Webhook").field("body_bytes", &self.body.len()).finish_non_exhaustive()
+    }
 }
 
 impl<'w> Webhook<'w> {

@@ -2,6 +2,7 @@
 //! from overload, in which they must not.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Mutex,
     time::{Duration, Instant},
 };
@@ -63,8 +64,8 @@ impl LimitChecker {
         fail_open: Option<bool>,
     ) -> Result<(Option<Decision>, Option<Charges>), Problem> {
         let (routing_key, mut body) = check_body(limits, None, lease);
-        let (cache_key, asked) = (lease.is_none().then(|| body.to_string()), Instant::now());
-        let cached = cache_key.as_ref().and_then(|key| lock(&self.refusals).cached_denial(key, asked));
+        let (cache_key, sent) = (lease.is_none().then(|| body.to_string()), Instant::now());
+        let cached = cache_key.as_ref().and_then(|key| lock(&self.refusals).cached_denial(key, sent));
         if let Some(denial) = cached.and_then(|answer| answer.parse_decision()) {
             return Ok((Some(denial), None));
         }
@@ -74,7 +75,7 @@ impl LimitChecker {
         let answer = if let CheckOutcome::Answered(answer) = &checked { Some(answer) } else { None };
         let decision = charges.record(limits, &call, answer);
         if let Some((key, answer)) = cache_key.zip(answer) {
-            lock(&self.refusals).record(key, answer, asked, Instant::now());
+            lock(&self.refusals).record(key, answer, sent, Instant::now());
         }
         match (checked, &decision) {
             (CheckOutcome::Answered(answer), None) => {
@@ -85,7 +86,7 @@ impl LimitChecker {
             }
             (CheckOutcome::Answered(_), Some(Decision { allowed: false, .. })) => return Ok((decision, None)),
             (CheckOutcome::Answered(_), _) => charges.keep_renewing(RENEW_MAX),
-            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => {}
+            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => self.call_hook(limits),
             _ => return Err(Problem::unavailable("the limit can't be checked now")),
         }
         Ok((decision, (!charges.is_empty()).then_some(charges)))
@@ -104,6 +105,14 @@ impl LimitChecker {
             warn!(nodes, "no node of Onceward answers, so this limit's requests {effect}");
         }
         fails_open
+    }
+
+    fn call_hook(&self, limits: &[Limit<'_>]) {
+        let Some(hook) = &self.onceward.on_fail_open else { return };
+        let policies: Vec<&str> = limits.iter().map(|limit| limit.policy).collect();
+        if catch_unwind(AssertUnwindSafe(|| hook(&policies))).is_err() {
+            error!("the function of with_on_fail_open has panicked");
+        }
     }
 
     /// Resets a key under these policies. A failure is only logged, and the key keeps its count.

@@ -2,6 +2,8 @@
 
 use std::{
     collections::BTreeSet,
+    fmt,
+    iter::successors,
     panic::{AssertUnwindSafe, resume_unwind},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -91,6 +93,16 @@ struct AttemptState {
 #[error("the event is not published: it is invalid, as the log explains, or the handler has already responded")]
 pub struct AttemptEnded;
 
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempt")
+            .field("account", &self.account())
+            .field("key", &self.key())
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}
+
 impl Attempt {
     /// The fencing token. It is greater than those of all earlier attempts on this key.
     pub fn token(&self) -> i64 {
@@ -129,6 +141,12 @@ impl Attempt {
 
     fn state(&self) -> MutexGuard<'_, AttemptState> {
         lock(&self.state)
+    }
+}
+
+impl fmt::Debug for Idempotency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Idempotency").field("scope", &self.scope).finish_non_exhaustive()
     }
 }
 
@@ -340,6 +358,10 @@ impl Idempotency {
             Err(error) if error.is::<LengthLimitError>() => {
                 let detail = format!("with an Idempotency-Key, the body may have {} bytes", self.max_body_bytes);
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
+            }
+            // An outer layer has a lower limit.
+            Err(error) if successors(error.source(), |&error| error.source()).any(|it| it.is::<LengthLimitError>()) => {
+                Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", "the body of the request is too large"))
             }
             Err(_) => Err(Problem::invalid("the body of the request is incomplete")),
         }

@@ -22,6 +22,8 @@ use std::{
 
 pub use address::address_key;
 use axum::{
+    BoxError,
+    body::{Body, Bytes, HttpBody},
     extract::Request,
     http::request::Parts,
     response::{IntoResponse, Response},
@@ -34,17 +36,19 @@ use tower::{Layer, Service, ServiceExt, util::BoxCloneService};
 
 /// A user-supplied function that computes a value from a request's head.
 type RequestFn<T> = Arc<dyn Fn(&Parts) -> T + Send + Sync>;
+/// The function of [`crate::Onceward::with_on_fail_open`].
+pub(crate) type FailOpenHook = Arc<dyn Fn(&[&str]) + Send + Sync>;
 /// The inner service that a layer wraps.
 type InnerService = BoxCloneService<Request, Response, Infallible>;
 
 /// The service that the [`RateLimit`] and [`Idempotency`] layers wrap around an inner service.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Guarded<S> {
     guard: LayerKind,
     inner: S,
 }
 
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 enum LayerKind {
     RateLimit(Arc<RateLimit>),
     Idempotency(Arc<Idempotency>),
@@ -67,8 +71,9 @@ impl<S> Layer<S> for Idempotency {
     }
 }
 
-impl<S> Service<Request> for Guarded<S>
+impl<S, B> Service<Request<B>> for Guarded<S>
 where
+    B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     S: Service<Request, Response: IntoResponse + 'static, Error = Infallible, Future: Send + 'static>
         + Clone
         + Send
@@ -83,7 +88,8 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request) -> Self::Future {
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let request = request.map(Body::new);
         let (guard, next) =
             (self.guard.clone(), InnerService::new(self.inner.clone().map_response(IntoResponse::into_response)));
         Box::pin(async move {

@@ -1,6 +1,7 @@
 //! The layer that checks limits before a request reaches its handler.
 
 use std::{
+    fmt,
     net::SocketAddr,
     panic::Location,
     sync::{Arc, Once},
@@ -61,6 +62,15 @@ pub struct RateLimit {
     /// routes.
     warning: Arc<Once>,
     reset_warning: Arc<Once>,
+}
+
+impl fmt::Debug for RateLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RateLimit")
+            .field("policies", &self.policies)
+            .field("scope", &self.scope)
+            .finish_non_exhaustive()
+    }
 }
 
 impl RateLimit {

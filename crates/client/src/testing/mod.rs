@@ -7,6 +7,7 @@ mod validation;
 
 use std::{
     collections::{HashMap, HashSet},
+    fmt,
     mem::take,
     net::Ipv4Addr,
     sync::{Arc, Mutex},
@@ -46,6 +47,12 @@ struct FakeState {
 
 /// The status and JSON body of a response.
 type FakeResponse = (u16, Value);
+
+impl fmt::Debug for FakeCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FakeCluster").field("url", &self.url).finish_non_exhaustive()
+    }
+}
 
 impl FakeCluster {
     pub async fn start() -> std::io::Result<FakeCluster> {

@@ -58,6 +58,13 @@ impl TransportFailure {
     }
 }
 
+const LACKS_TLS: &str = "a URL with https needs the feature `https` of onceward-client";
+
+/// Returns whether reqwest was built without TLS. Only its error tells, because another crate can turn that on.
+fn lacks_tls(error: &reqwest::Error) -> bool {
+    successors(error.source(), |&error| error.source()).any(|error| error.to_string().ends_with("scheme is not http"))
+}
+
 impl From<reqwest::Error> for TransportFailure {
     fn from(error: reqwest::Error) -> TransportFailure {
         let first: &(dyn Error + 'static) = &error;
@@ -67,6 +74,7 @@ impl From<reqwest::Error> for TransportFailure {
         // Count an error against the node only if it is known to come from the remote side.
         let cause = match io.map(io::Error::kind) {
             _ if error.is_connect() && error.is_timeout() => FailureCause::TimedOut,
+            _ if lacks_tls(&error) => return TransportFailure::new(FailureCause::Own, LACKS_TLS, false),
             // The peer responds, but not in HTTP. A node with TLS does that if the URL has `http://`.
             _ if chain().filter_map(|error| error.downcast_ref()).any(hyper::Error::is_parse) => {
                 return TransportFailure::new(
@@ -155,6 +163,13 @@ impl TryFrom<reqwest::Error> for RetryableError {
     type Error = crate::Error;
 
     fn try_from(error: reqwest::Error) -> Result<RetryableError, crate::Error> {
+        if lacks_tls(&error) {
+            return Err(crate::Error::Refused {
+                status: 0,
+                code: "invalid_url".to_owned(),
+                detail: LACKS_TLS.to_owned(),
+            });
+        }
         if error.is_builder() {
             return Err(error.into());
         }

@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub name: String,
     pub health: Mutex<UrlHealth>,
     pub connections: ConnectionPool,
-    class_permits: [Semaphore; 4],
+    class_permits: [Semaphore; 5],
 }
 
 /// The class of an unbatched call. Each class has its own concurrency limit, so that a flood of new work doesn't delay
@@ -44,6 +44,8 @@ pub(crate) enum TrafficClass {
     Begin,
     /// A `begin` that long-polls on its node for another attempt to finish.
     WaitingBegin,
+    /// Any other call that waits on its node.
+    LongPoll,
     /// A call that renews or ends a lease.
     Lease,
     Other,

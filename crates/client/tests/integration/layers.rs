@@ -26,8 +26,8 @@ use onceward_client::{
 };
 use serde_json::json;
 use tokio::sync::Barrier;
-use tower::ServiceExt;
-use tower_http::cors::CorsLayer;
+use tower::{ServiceBuilder, ServiceExt};
+use tower_http::{cors::CorsLayer, limit::RequestBodyLimitLayer};
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
@@ -45,6 +45,21 @@ async fn pay(app: &Router, path: &str, key: &str, origin: &str) -> Response {
 
 fn idempotency_layer(cluster: &FakeCluster) -> Idempotency {
     Idempotency::new(&client(&[&cluster.url]), |_| Some("ann".to_owned()))
+}
+
+#[tokio::test]
+async fn layers_work_behind_a_limit_on_the_body() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let layers = ServiceBuilder::new()
+        .layer(RequestBodyLimitLayer::new(4))
+        .layer(RateLimit::new(&client(&[&cluster.url]), "9/hour").key(|_| Some("ann".to_owned())))
+        .layer(idempotency_layer(&cluster));
+    let app = Router::new().route("/", post(async |body: String| body)).layer(layers);
+    for (body, expected) in [("12345", 413), ("1234", 200), ("4321", 422)] {
+        let body = Body::from_stream(stream::iter([Ok::<_, Infallible>(body)]));
+        let request = Request::post("/").header("idempotency-key", "k").body(body).unwrap();
+        assert_eq!(app.clone().oneshot(request).await.unwrap().status(), expected);
+    }
 }
 
 fn cors() -> CorsLayer {

@@ -5,7 +5,7 @@ use std::{
     fs::File,
     process::Command,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     thread,
@@ -124,6 +124,21 @@ async fn layer_fails_open_if_every_node_is_dead_frozen_or_down_behind_a_proxy() 
         assert_eq!(join_all((0..200).map(|_| status(&open, "empty"))).await, [200; 200], "{urls:?}");
         assert_eq!(status(&closed, "ann").await, 503, "{urls:?}");
     }
+}
+
+#[tokio::test]
+async fn hook_is_called_for_each_request_that_fails_open_and_for_no_other() {
+    let (node, calls) = (MockNode::start(MockMode::Healthy), Arc::new(Mutex::new(Vec::new())));
+    let hook = calls.clone();
+    let onceward = client(&[&node.url]).with_on_fail_open(move |policies| {
+        hook.lock().unwrap().push(policies.join(" "));
+        panic!("a broken hook");
+    });
+    let (open, closed) = (app(limit(&onceward).and("1/s")), app(limit(&onceward).fail_open(false)));
+    assert_eq!(status(&closed, "ann").await, 200);
+    node.set(MockMode::Gone);
+    assert_eq!([status(&open, "ann").await, status(&closed, "ann").await, status(&open, "bob").await], [200, 503, 200]);
+    assert_eq!(*calls.lock().unwrap(), ["api 1/s"; 2]);
 }
 
 #[tokio::test]

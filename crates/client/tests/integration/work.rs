@@ -20,7 +20,8 @@ use axum::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use onceward_client::{
-    OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once_binary, testing::FakeCluster,
+    OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once, send_once_binary,
+    testing::FakeCluster,
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -88,12 +89,35 @@ async fn a_retry_takes_over_from_work_that_hangs() {
 }
 
 #[tokio::test]
-async fn send_once_binary_returns_the_exact_response_bytes() {
+async fn send_once_binary_returns_the_exact_response_bytes_and_send_once_refuses_them() {
     let (listener, http) =
         (TcpListener::bind("127.0.0.1:0").await.unwrap(), reqwest::Client::builder().no_proxy().build().unwrap());
     let request = http.post(format!("http://{}", listener.local_addr().unwrap())).build().unwrap();
     tokio::spawn(axum::serve(listener, Router::new().fallback(async || Vec::from_iter(0..=u8::MAX))).into_future());
+    let error = send_once(&http, request.try_clone().unwrap(), WAIT_MAX).await.unwrap_err();
+    assert!(error.to_string().starts_with("200 not_text"), "{error}");
     assert_eq!(send_once_binary(&http, request, WAIT_MAX).await.unwrap().body, Vec::from_iter(0..=u8::MAX));
+}
+
+#[cfg(not(feature = "https"))]
+#[tokio::test]
+async fn url_with_https_names_the_missing_feature() {
+    let (url, http) = ("https://127.0.0.1:1", reqwest::Client::builder().no_proxy().build().unwrap());
+    let of_node = client(&[url]).with_deadline(Duration::from_secs(1)).check("api", "ann").await.unwrap_err();
+    let of_api = send_once(&http, http.post(url).build().unwrap(), WAIT_MAX).await.unwrap_err();
+    for error in [of_node, of_api] {
+        assert!(error.to_string().contains("the feature `https`"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn request_waits_for_a_long_poll() {
+    let wait = async || tokio::time::sleep(Duration::from_secs(3)).await;
+    let node = serve(Router::new().route("/poll", post(wait)).fallback(async || ())).await;
+    let onceward = client(&[&node]).with_deadline(Duration::from_secs(1));
+    for (path, body) in [("/poll?limit=1&wait_ms=30000", json!({})), ("/poll", json!({ "wait_ms": 30_000 }))] {
+        assert_eq!(onceward.request(reqwest::Method::POST, path, Some(&body)).await.unwrap().status, 200);
+    }
 }
 
 #[test]
