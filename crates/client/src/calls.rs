@@ -167,13 +167,8 @@ impl Onceward {
         call.tries.fetch_add(1, Relaxed);
         let tried = match (call.batch_kind(), &call.body) {
             (Some(kind), Some(body)) => {
-                let request = BatchableRequest {
-                    kind,
-                    body: body.clone(),
-                    route,
-                    call_options,
-                    skips_silent: call.skips_silent,
-                };
+                let request =
+                    BatchableRequest { kind, body: body.clone(), route, call_options, skips_silent: call.skips_silent };
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == BatchKind::Begin => {

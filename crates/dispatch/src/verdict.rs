@@ -13,8 +13,8 @@ use crate::{
 const NOT_FOUND: u16 = 404;
 const GONE: u16 = 410;
 
-/// Adjusts a response by the rules of Discord: prefers its own header to `Retry-After`, and disables the endpoint after a 404, which forbids
-/// calling that webhook again.
+/// Adjusts a response by the rules of Discord: prefers its own header to `Retry-After`, and disables the endpoint after
+/// a 404, which forbids calling that webhook again.
 pub(crate) fn apply_chat_service_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
     if preset == Some(Preset::Discord) {
         response.retry_after = response.reset_after.or(response.retry_after).map(|asked| asked.min(DISCORD_WAIT_MAX));
