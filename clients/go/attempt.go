@@ -11,38 +11,57 @@ import (
 	"time"
 )
 
-// An Attempt holds the idempotency key of a request while its handler runs. It is safe for concurrent use.
+// An Attempt holds an idempotency key while a handler or the work of [Once] runs. It is safe for concurrent use.
 type Attempt struct {
+	// layer is nil for the work of Once.
 	layer        *keyLayer
 	held         *heldKey
-	loan         *loan
+	binding      *binding
 	stopRenewing func()
+	stopWatching func()
 	// header and path are those of the request, which an inner layer recognises by them.
 	header http.Header
 	path   string
 
 	mu sync.Mutex
-	orders
+	directives
 	hasEnded bool
 }
 
-// orders are what the handler has told its attempt.
-type orders struct {
+// directives are what the handler has told its attempt.
+type directives struct {
 	events             []pendingEvent
 	isReleased, isKept bool
 	// isRefusedInside is true if an inner layer with other options has refused the request, so that no handler ran.
 	isRefusedInside bool
-	// isUnclear is true if the status is the middleware's own, because the handler has written none.
-	isUnclear bool
-	failure   error
+	// isStatusUnseen is true if the status is the middleware's own, because it has seen none of the handler.
+	isStatusUnseen bool
+	failure        error
 }
 
 type attemptKey struct{}
 
-// AttemptOf returns the attempt of a request, or nil if it has no idempotency key.
+// AttemptOf returns the attempt of a request, or nil if it has no idempotency key. In the work of [Once], it returns the
+// attempt of that work.
 func AttemptOf(ctx context.Context) *Attempt {
 	attempt, _ := ctx.Value(attemptKey{}).(*Attempt)
 	return attempt
+}
+
+// requestAttemptOf returns nil in the work of Once, whose sub-requests stand alone.
+func requestAttemptOf(ctx context.Context) *Attempt {
+	if attempt := AttemptOf(ctx); attempt != nil && attempt.layer != nil {
+		return attempt
+	}
+	return nil
+}
+
+// enter returns the context of the attempt's work, which its caller can't cancel. Call cancel when the work has returned.
+func (a *Attempt) enter(caller context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := detach(caller)
+	a.stopWatching = a.held.watchPool(caller, cancel)
+	ctx, a.binding = bind(context.WithValue(ctx, attemptKey{}, a), a.held.tx)
+	return ctx, cancel
 }
 
 // Account returns the account of the key.
@@ -60,54 +79,57 @@ func (a *Attempt) Token() int64 {
 	return a.held.token
 }
 
-// Publish stores a webhook together with the response, unless its status is 5xx or frees the key. It goes to the
-// application whose uid is the account, which is created if need be.
+// Publish stores a webhook together with the response, unless its status is 5xx or frees the key. In [Once], it is stored
+// with the result, unless the work fails. It goes to the application whose uid is the account, which is created if need be.
 //
 // If a node would refuse the event, Publish leaves it out and returns an error. The payload must give an object in JSON.
 // A request may publish 16 events, with 1 MiB of payloads in all.
 func (a *Attempt) Publish(eventType string, payload any) error {
 	encoded, err := marshal(payload)
-	if event := (pendingEvent{eventType, encoded}); err == nil && !a.order(func(o *orders) {
-		if err = event.checkAfter(o.events); err == nil {
-			o.events = append(o.events, event)
+	if event := (pendingEvent{eventType, encoded}); err == nil && !a.direct(func(d *directives) {
+		if err = event.checkAfter(d.events); err == nil {
+			d.events = append(d.events, event)
 		}
 	}) {
-		err = errors.New("the response of its attempt is already stored; publish events before you respond")
+		err = errors.New("its attempt has ended; publish events before you respond or return")
 	}
 	if err == nil {
 		return nil
 	}
 	// The compiler lets a handler ignore the error.
-	a.layer.client.log().ErrorContext(a.held.ctx, "onceward: an event is not published", "account", a.Account(), "key", a.Key(), "error", err)
+	a.held.client.log().ErrorContext(a.held.ctx, "onceward: an event is not published", "account", a.Account(), "key", a.Key(), "error", err)
 	return fmt.Errorf("onceward: the event %.300q is not published: %w", eventType, err)
 }
 
-// Release frees the key whatever the status is, so that a retry runs the handler again. A receipt is rolled back.
+// Release frees the key whatever the status is, so that a retry runs the handler again. A receipt is rolled back. [Once]
+// then returns [ErrReleased], unless the work has an error of its own.
 func (a *Attempt) Release() {
-	a.order(func(o *orders) { o.isReleased = true })
+	a.direct(func(d *directives) { d.isReleased = true })
 }
 
 // Keep stores a response of 4xx and commits its receipt, as after a wrong PIN that must be counted. It overrides the
 // option Frees.
 func (a *Attempt) Keep() {
-	a.order(func(o *orders) { o.isKept = true })
+	a.direct(func(d *directives) { d.isKept = true })
 }
 
 // Fail logs err, and replaces the response by 500 "handler_failed". A receipt is rolled back. If it has met a
 // serialization failure, a deadlock or a lock timeout, the client instead gets 409 "in_progress", which it retries.
+//
+// In [Once], it is as if the work had returned err.
 func (a *Attempt) Fail(err error) {
-	a.order(func(o *orders) { o.failure = errors.Join(errors.New("the handler has failed"), err) })
+	a.direct(func(d *directives) { d.failure = errors.Join(errors.New("the handler has failed"), err) })
 	if a.held.tx == nil || !isConflict(err) {
-		a.layer.client.log().ErrorContext(a.held.ctx, "onceward: a handler has failed", "account", a.Account(), "key", a.Key(), "error", err)
+		a.held.client.log().ErrorContext(a.held.ctx, "onceward: a handler has failed", "account", a.Account(), "key", a.Key(), "error", err)
 	}
 }
 
-// order returns false if it is too late.
-func (a *Attempt) order(change func(*orders)) bool {
+// direct changes the directives, and returns false if it is too late.
+func (a *Attempt) direct(change func(*directives)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.hasEnded {
-		change(&a.orders)
+		change(&a.directives)
 	}
 	return !a.hasEnded
 }
@@ -119,50 +141,56 @@ func (a *Attempt) hasOpenReceipt() bool {
 	return a.held.tx != nil && !a.hasEnded
 }
 
-// finish ends the attempt. If it returns nil, the client gets the handler's response, and no retry can get another
-// one. Otherwise the client gets the problem.
-func (a *Attempt) finish(response storedResponse) *problem {
+// end takes no further directives, and returns those that were given.
+func (a *Attempt) end() (given directives, hadEnded bool) {
+	a.stopWatching()
 	a.mu.Lock()
-	orders, isOver := a.orders, a.hasEnded
-	a.hasEnded = true
-	a.mu.Unlock()
+	defer a.mu.Unlock()
+	hadEnded, a.hasEnded = a.hasEnded, true
+	return a.directives, hadEnded
+}
+
+// finish ends the attempt of a request. If it returns nil, the client gets the handler's response, and no retry can get
+// another one. Otherwise the client gets the problem.
+func (a *Attempt) finish(response storedResponse) *problem {
+	directives, isOver := a.end()
 	if isOver {
 		return nil
 	}
 	defer a.stopRenewing()
 
 	var instead *problem
-	if orders.failure != nil {
-		instead, response = a.problemAfter(orders.failure), toStored(handlerFailed.reply())
+	if directives.failure != nil {
+		instead, response = a.problemAfter(directives.failure), toStored(handlerFailed.reply())
 	}
-	frees := a.frees(orders, response.Status)
-	if len(orders.events) > 0 && (frees || (response.Status >= 500 && !orders.isUnclear)) {
+	frees := a.frees(directives, response.Status)
+	if len(directives.events) > 0 && (frees || (response.Status >= 500 && !directives.isStatusUnseen)) {
 		a.held.warn("onceward: the events of a failed request are not published", "status", response.Status)
-		orders.events = nil
+		directives.events = nil
 	}
 	if frees {
 		a.held.abandon()
-	} else if _, err := a.held.finish(outcome{response, a.encode(orders.events)}); err != nil {
+	} else if _, err := a.held.finish(outcome{response, a.encode(directives.events)}); err != nil {
 		return a.problemOfCompletion(err)
 	}
 	return instead
 }
 
 // frees returns whether a retry must run the handler again.
-func (a *Attempt) frees(orders orders, status int) bool {
-	if orders.isRefusedInside && status >= 500 {
+func (a *Attempt) frees(directives directives, status int) bool {
+	if directives.isRefusedInside && status >= 500 {
 		return true
 	}
-	isListed := slices.Contains(a.layer.Frees, status) && !orders.isKept
+	isListed := slices.Contains(a.layer.Frees, status) && !directives.isKept
 	// These redirects tell the client to send the same request, with the same key, to another URL.
-	if orders.isReleased || isListed || status == http.StatusTemporaryRedirect || status == http.StatusPermanentRedirect {
+	if directives.isReleased || isListed || status == http.StatusTemporaryRedirect || status == http.StatusPermanentRedirect {
 		return true
 	}
 	// Most handlers that respond with 4xx have refused the request before their first query.
-	if a.loan.isUnused() && status/100 != 4 && a.layer.logged.txUnused.isDue(logEvery) {
+	if a.binding.isUnused() && status/100 != 4 && a.layer.logged.txUnused.isDue(logEvery) {
 		a.held.warn(txUnused)
 	}
-	return a.held.tx != nil && (status >= 500 || (status >= 400 && !orders.isKept))
+	return a.held.tx != nil && (status >= 500 || (status >= 400 && !directives.isKept))
 }
 
 func (a *Attempt) encode(events []pendingEvent) (encoded []json.RawMessage) {
@@ -196,7 +224,7 @@ func (a *Attempt) problemAfter(err error) *problem {
 func (a *Attempt) problemOfCompletion(err error) *problem {
 	if a.held.tx != nil {
 		if !isConflict(err) {
-			a.layer.client.log().ErrorContext(a.held.ctx, "onceward: a receipt was not committed", "account", a.Account(), "key", a.Key(), "error", err)
+			a.held.client.log().ErrorContext(a.held.ctx, "onceward: a receipt was not committed", "account", a.Account(), "key", a.Key(), "error", err)
 		}
 		return a.problemAfter(err)
 	}

@@ -40,13 +40,17 @@ type Config struct {
 	// HTTPClient replaces the client's own connections, for a proxy or for tracing. It excludes TLSConfig, and must
 	// have no Timeout.
 	HTTPClient *http.Client
+	// OnFailOpen is for your metrics. A limiter calls it with the policies and rates of its check, for each request that it
+	// lets pass unchecked because no node has responded. The request waits for it. A panic is only logged.
+	OnFailOpen func(policies []string)
 }
 
 // A Client is safe for concurrent use. Create one for the whole program.
 type Client struct {
-	transport *transport.Transport
-	deadline  time.Duration
-	logger    *slog.Logger
+	transport  *transport.Transport
+	deadline   time.Duration
+	logger     *slog.Logger
+	onFailOpen func(policies []string)
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
 	mayTrace   bool
 	background tasks
@@ -58,6 +62,8 @@ type Client struct {
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
 	loggedUnwritten recently
+	// loggedExhausted says whether an exhausted pool has recently been logged.
+	loggedExhausted recently
 
 	sweeperMu sync.Mutex
 	// sweeper is nil before the first receipt, and after a shutdown.
@@ -84,11 +90,12 @@ func New(config Config) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		transport: nodes,
-		deadline:  cmp.Or(config.Deadline, 5*time.Second),
-		logger:    config.Logger,
-		mayTrace:  config.HTTPClient != nil,
-		policies:  knownPolicies{nodes.Cluster()},
+		transport:  nodes,
+		deadline:   cmp.Or(config.Deadline, 5*time.Second),
+		logger:     config.Logger,
+		onFailOpen: config.OnFailOpen,
+		mayTrace:   config.HTTPClient != nil,
+		policies:   knownPolicies{nodes.Cluster()},
 
 		unconfirmedQueued:  make(chan struct{}, unconfirmedQueuedMax),
 		unconfirmedRunning: make(chan struct{}, unconfirmedRunningMax),

@@ -32,8 +32,8 @@ type endingWriter struct {
 	hasBody, hasFlushed bool
 }
 
-// serveAndSettle runs a handler, and calls settle even if it panics.
-func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
+// serveAndSettle runs a handler, and calls settle even if it panics. The status is 0 if it is unknown.
+func (l *limiter) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
 	hasFailed := false
 	ending := &endingWriter{ResponseWriter: w, request: r}
 	ending.beforeEnd = func() {
@@ -49,8 +49,8 @@ func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next htt
 		if !hasReturned {
 			// The server, or middleware further outside, makes a 500 of a panic.
 			ending.noteStatus(http.StatusInternalServerError)
-		} else if ending.status == 0 && !c.mayHaveFailed(w, r) {
-			ending.noteStatus(http.StatusOK)
+		} else if ending.status == 0 && (l.Counts != nil || l.Resets != nil) && r.Context().Err() == nil {
+			l.client.logUnseenStatus(r, "it counts for its limit, and resets nothing")
 		}
 		// A stream that ends at its deadline was cut off by the server.
 		hasFailed = !hasReturned || (ending.hasFlushed && isLate(r.Context()))
@@ -62,7 +62,16 @@ func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next htt
 
 // hasLeft returns whether the client has hung up. A deadline is the server's own.
 func hasLeft(r *http.Request) bool {
-	return errors.Is(r.Context().Err(), context.Canceled)
+	return isCancelled(r.Context())
+}
+
+func isCancelled(ctx context.Context) bool {
+	return errors.Is(ctx.Err(), context.Canceled)
+}
+
+// isLate returns whether the deadline of a request has passed.
+func isLate(ctx context.Context) bool {
+	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
 // isInterim returns whether the final status is still to come.

@@ -2,13 +2,13 @@ package onceward
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"onceward/internal/transport"
@@ -36,7 +36,9 @@ type heldKey struct {
 	ctx   context.Context
 	token int64
 	// tx is the open transaction of the receipt, if the claim has a database.
-	tx *sql.Tx
+	tx Transaction
+	// abortCause says why tx was rolled back while its work still ran.
+	abortCause atomic.Pointer[error]
 	// extending is locked while an extension of the lease is on its way, so that none overtakes another.
 	extending sync.Mutex
 }
@@ -54,7 +56,7 @@ func (h *heldKey) renew(limit time.Duration) (stop func()) {
 	return keepRenewing(h.ctx, h.lease, func(ctx context.Context) bool {
 		if limit > 0 && time.Since(began) > limit {
 			h.warn("onceward: the work of an idempotency key has run too long, so its lease will end", "limit", limit)
-			h.rollBack()
+			h.abort(fmt.Errorf("the work has run for more than %v", limit))
 			return false
 		} else if limit == 0 && !hasWarned && time.Since(began) > renewMax {
 			h.warn("onceward: the work of an idempotency key has run for ten minutes; RenewFor can bound that")

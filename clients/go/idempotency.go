@@ -16,11 +16,13 @@ import (
 // sub-request with the same context shares its attempt if it meets an equal layer and has no other key.
 //
 // The context of a request with a key is not cancelled when its client hangs up. It keeps its values and its deadline.
+//
+// Each handler must write a status or a body. Otherwise its receipt is rolled back, and without one its retries get 409.
 func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http.Handler {
 	k := &keyLayer{client: c}
-	k.IdempotencyOptions, k.terms = options.checked()
-	if k.Database != nil {
-		c.keepSwept(k.Database)
+	k.IdempotencyOptions, k.shared = options.checked()
+	if k.shared.database != nil {
+		c.keepSwept(k.shared.database)
 	}
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { k.serve(w, r, next) })
@@ -30,14 +32,14 @@ func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http
 // A keyLayer is one use of the middleware. A request may pass two: one for the whole app, and one for its route.
 type keyLayer struct {
 	IdempotencyOptions
-	terms  keyTerms
+	shared keyOptions
 	client *Client
 
-	logged struct{ notBegun, txUnused, layersDiffer, flushDeferred, bodyInDoubt recently }
+	logged struct{ notBegun, txUnused, layersDiffer, flushDeferred, bodyUncertain recently }
 }
 
 func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handler) {
-	if outer := AttemptOf(r.Context()); outer != nil {
+	if outer := requestAttemptOf(r.Context()); outer != nil {
 		k.serveInside(outer, w, r, next)
 		return
 	} else if !k.selects(r) {
@@ -45,29 +47,29 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 		return
 	}
 	// The handler gets another body and another Accept-Encoding than earlier middleware has seen.
+	original := r
 	r = r.WithContext(r.Context())
+	defer func() { removeUploads(r, original) }()
 	attempt, instead := k.begin(r)
 	if attempt == nil {
 		waive(r.Context())
 		instead.send(w)
 		return
 	}
-	ctx, cancel := detach(r.Context())
+	ctx, cancel := attempt.enter(r.Context())
 	defer cancel()
-	ctx, attempt.loan = lend(context.WithValue(ctx, attemptKey{}, attempt), attempt.held.tx)
 	r = r.WithContext(ctx)
 	// A retry may come from a client that reads no compressed responses.
 	r.Header = r.Header.Clone()
 	r.Header.Set("Accept-Encoding", "identity")
 	attempt.header, attempt.path = r.Header, r.URL.Path
-	defer removeUploads(r)
 	serveAndStore(w, r, next, attempt)
 }
 
 // removeUploads deletes the temporary files of a request's copy. net/http removes only those of the original request.
-func removeUploads(r *http.Request) {
-	if r.MultipartForm != nil {
-		_ = r.MultipartForm.RemoveAll()
+func removeUploads(copied, original *http.Request) {
+	if copied.MultipartForm != nil && copied.MultipartForm != original.MultipartForm {
+		_ = copied.MultipartForm.RemoveAll()
 	}
 }
 
@@ -92,7 +94,11 @@ func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Re
 		return
 	}
 	differences := k.differencesFrom(outer.layer.IdempotencyOptions)
-	if k.Account(r) != outer.Account() {
+	if account, err := k.accountOf(r); err != nil {
+		keepFromHandler(outer, r)
+		k.notBegun(r.Context(), err).reply().send(w)
+		return
+	} else if account != outer.Account() {
 		differences = append(differences, "Account")
 	}
 	key := r.Header.Get(outer.layer.KeyHeader)
@@ -103,9 +109,11 @@ func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Re
 		k.refuseInside(outer, differences, w, r)
 	default:
 		// The sub-request stands alone. If it is a clone, it has the RequestURI of the outer request.
-		r = r.WithContext(context.WithValue(r.Context(), attemptKey{}, nil))
-		r.RequestURI = r.URL.RequestURI()
-		k.serve(w, r, next)
+		ctx, _ := bind(context.WithValue(r.Context(), attemptKey{}, nil), nil)
+		alone := r.WithContext(ctx)
+		alone.RequestURI = r.URL.RequestURI()
+		defer removeUploads(alone, r)
+		k.serve(w, alone, next)
 	}
 }
 
@@ -115,13 +123,18 @@ func (k *keyLayer) refuseInside(outer *Attempt, differences []string, w http.Res
 		k.client.log().ErrorContext(r.Context(), "onceward: a route has two layers of Idempotency that differ. Give the outer layer "+
 			"a When that leaves the route out", "differences", differences, "method", r.Method, "path", r.URL.Path)
 	}
+	keepFromHandler(outer, r)
+	problemOf(http.StatusInternalServerError, "handler_failed", "not applied: the route has two idempotency layers that differ").reply().send(w)
+}
+
+// keepFromHandler notes that an inner layer refuses r. If that is the outer attempt's own request, its key is freed.
+func keepFromHandler(outer *Attempt, r *http.Request) {
 	// A router may have cut a prefix off the path, but passes the same map of headers on. A new request or a clone comes
 	// from a handler, which may have done work.
 	if reflect.ValueOf(r.Header).Pointer() == reflect.ValueOf(outer.header).Pointer() && strings.HasSuffix(outer.path, r.URL.Path) {
-		outer.order(func(o *orders) { o.isRefusedInside = true })
+		outer.direct(func(d *directives) { d.isRefusedInside = true })
 		waive(r.Context())
 	}
-	problemOf(http.StatusInternalServerError, "handler_failed", "not applied: the route has two idempotency layers that differ").reply().send(w)
 }
 
 // begin returns either an attempt, or the reply that the request gets instead of its handler's.
@@ -153,8 +166,10 @@ func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
 	} else if strings.HasPrefix(r.Header.Get("Accept"), "text/event-stream") {
 		return refuse(invalid("%s can't be used with event streams", k.KeyHeader))
 	}
-	account := k.Account(r)
-	if account == "" {
+	account, err := k.accountOf(r)
+	if err != nil {
+		return refuse(k.notBegun(r.Context(), err))
+	} else if account == "" {
 		return refuse(problemOf(http.StatusUnauthorized, "unauthorized", "the request doesn't say who calls"))
 	}
 
@@ -168,17 +183,17 @@ func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
 	}
 
 	var own []byte
-	if state == bodyInDoubt {
+	if state == bodyUncertain {
 		// No other request has this fingerprint, so none gets this one's response.
 		own = []byte(newID())
-		if k.logged.bodyInDoubt.isDue(logEvery) {
+		if k.logged.bodyUncertain.isDue(logEvery) {
 			k.client.log().WarnContext(r.Context(), "onceward: earlier middleware may have read the body of a request, so its retries get 422: "+
 				bodyAdvice, "method", r.Method, "path", r.URL.Path)
 		}
 	} else if k.Fingerprint != nil {
 		own = k.Fingerprint(parsedCopy(r, body), body)
 	}
-	return claim{k.terms, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, nil
+	return claim{k.shared, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, nil
 }
 
 func (k *keyLayer) notBegun(ctx context.Context, err error) problem {
@@ -194,7 +209,9 @@ func (k *keyLayer) notBegun(ctx context.Context, err error) problem {
 		const detail = "%s is already used: it belongs to a request with another method, path or body"
 		return problemOf(http.StatusUnprocessableEntity, refusal.Code, detail, k.KeyHeader)
 	}
-	if ctx.Err() == nil && k.logged.notBegun.isDue(logEvery) {
+	if isCancelled(ctx) {
+		return callerLeft
+	} else if ctx.Err() == nil && k.logged.notBegun.isDue(logEvery) {
 		k.client.log().ErrorContext(ctx, "onceward: an idempotency key can't be checked", "error", err)
 	}
 	return unavailable("the " + k.KeyHeader + " can't be checked now")

@@ -3,6 +3,7 @@ package onceward
 import (
 	"cmp"
 	"database/sql"
+	"fmt"
 	"net/http"
 	"regexp"
 	"slices"
@@ -10,11 +11,13 @@ import (
 	"unsafe"
 )
 
-// IdempotencyOptions are the options of [Client.Idempotency]. Only Account is required.
+// IdempotencyOptions are the options of [Client.Idempotency]. Only Account or LookupAccount is required.
 type IdempotencyOptions struct {
 	// Account says whose request it is, from verified credentials: whoever names an account and its key gets the
 	// response. With "", the request gets 401.
 	Account func(*http.Request) string
+	// LookupAccount replaces Account if finding the account can fail. Its error is logged, and the request gets 503.
+	LookupAccount func(*http.Request) (string, error)
 	// When selects the requests that may have a key. The default is all.
 	When func(*http.Request) bool
 	// Required gives a request without a key 400.
@@ -40,9 +43,10 @@ type IdempotencyOptions struct {
 	// MaxBodyBytes is the size above which a request with a key gets 413. The default is 1 MiB.
 	MaxBodyBytes int64
 
-	// Database is a PostgreSQL database with [ReceiptsMigration]. The handler then writes with [Tx], and its writes are
-	// committed with a receipt if its status is below 400. It implies Required. The client sweeps it in the background.
-	Database *sql.DB
+	// Database is a PostgreSQL database with [ReceiptsMigration]. The handler then writes with [Tx] or its
+	// driver's Tx, and its writes are committed with a receipt if it responds with a status below 400. It implies Required.
+	// The client sweeps it in the background.
+	Database Database
 	// Isolation is the level of that transaction. The default is the database's.
 	Isolation sql.IsolationLevel
 }
@@ -51,21 +55,34 @@ type IdempotencyOptions struct {
 var headerName = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
 
 // checked returns the options with their defaults.
-func (o IdempotencyOptions) checked() (IdempotencyOptions, keyTerms) {
-	terms, err := keyTerms{o.Lease, o.TTL, o.OnLeaseExpiry, o.Database, o.Isolation}.withDefaults()
+func (o IdempotencyOptions) checked() (IdempotencyOptions, keyOptions) {
+	shared, err := newKeyOptions(o.Lease, o.TTL, o.OnLeaseExpiry, o.Database, o.Isolation)
 	require(err == nil, "%v", err)
-	o.Lease, o.TTL, o.OnLeaseExpiry = terms.lease, terms.ttl, terms.onLeaseExpiry
+	o.Lease, o.TTL, o.OnLeaseExpiry = shared.lease, shared.ttl, shared.onLeaseExpiry
 	o.KeyHeader, o.Wait, o.MaxBodyBytes = cmp.Or(o.KeyHeader, "Idempotency-Key"), cmp.Or(o.Wait, 5*time.Second), cmp.Or(o.MaxBodyBytes, 1<<20)
-	o.Required = o.Required || o.Database != nil
+	o.Database, o.Required = shared.database, o.Required || shared.database != nil
 	if o.Frees == nil {
 		o.Frees = []int{http.StatusUnauthorized, http.StatusTooManyRequests}
 	}
-	require(o.Account != nil, "Account must be a function that says whose request it is")
+	require(o.Account != nil || o.LookupAccount != nil, "Account must be a function that says whose request it is, unless you set LookupAccount")
+	require(o.Account == nil || o.LookupAccount == nil, "Account and LookupAccount exclude each other")
 	require(headerName.MatchString(o.KeyHeader), `KeyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key", not %q`, o.KeyHeader)
 	require(o.Wait < 0 || o.Wait >= time.Millisecond, "Wait must be at least a millisecond, like 5 * time.Second, or negative")
 	require(areStatuses(o.Frees), "Frees must have statuses, like 401 and 429")
 	require(o.MaxBodyBytes > 0, "MaxBodyBytes must not be negative")
-	return o, terms
+	return o, shared
+}
+
+func (o IdempotencyOptions) accountOf(r *http.Request) (string, error) {
+	if o.Account != nil {
+		return o.Account(r), nil
+	}
+	account, err := o.LookupAccount(r)
+	if err != nil {
+		// %v keeps an error of the app's own calls to a node from passing for a refusal of this key.
+		return "", fmt.Errorf("LookupAccount has failed: %v", err)
+	}
+	return account, nil
 }
 
 // differencesFrom names the options that would give an outer layer another attempt. Both have their defaults.

@@ -280,7 +280,10 @@ func TestKeepOverridesFrees(t *testing.T) {
 
 func TestAReplayHasTheSameHeaderBytes(t *testing.T) {
 	for _, values := range [][]string{{"caf\xe9"}, {"café €"}, {"caf\xe9", "café"}} {
-		url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) { w.Header()["X-Name"] = values })
+		url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header()["X-Name"] = values
+			w.WriteHeader(http.StatusOK)
+		})
 		first, retry := open(post(url, "")).Header, open(post(url, "")).Header
 		same(t, []any{values, values, "true"}, first["X-Name"], retry["X-Name"], retry.Get("Idempotent-Replayed"))
 	}

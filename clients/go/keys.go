@@ -29,45 +29,48 @@ const (
 	waitStep = time.Second
 	// pollMin is the shortest time between two of them, for a node that doesn't wait.
 	pollMin = 20 * time.Millisecond
-	// A caller that finds no room among the waiters asks every pollCrowded.
+	// A caller that finds no room among the waiters polls every pollCrowded.
 	pollCrowded = 500 * time.Millisecond
 )
 
 // waiters has an element for each call of this process that waits on its node, with a connection.
 var waiters = make(chan struct{}, 64)
 
-// keyTerms are the options that the middleware and Once share.
-type keyTerms struct {
+// keyOptions are the options that the middleware and Once share.
+type keyOptions struct {
 	lease, ttl    time.Duration
 	onLeaseExpiry OnLeaseExpiry
-	database      *sql.DB
+	database      Driver
 	isolation     sql.IsolationLevel
 }
 
-// withDefaults also checks the terms.
-func (t keyTerms) withDefaults() (keyTerms, error) {
-	t.lease, t.ttl = cmp.Or(t.lease, 30*time.Second), cmp.Or(t.ttl, day)
+// newKeyOptions checks the options, and adds their defaults.
+func newKeyOptions(lease, ttl time.Duration, onLeaseExpiry OnLeaseExpiry, database Database, isolation sql.IsolationLevel) (keyOptions, error) {
+	driver, err := driverOf(database)
+	o := keyOptions{cmp.Or(lease, 30*time.Second), cmp.Or(ttl, day), onLeaseExpiry, driver, isolation}
 	switch {
-	case t.lease < leaseMin || t.lease > time.Hour:
-		return t, errors.New("the Lease must be from 100 * time.Millisecond to time.Hour")
-	case t.ttl < time.Second || t.ttl > 365*day:
-		return t, errors.New("the TTL must be from time.Second to 365 days")
-	case t.onLeaseExpiry != "" && t.onLeaseExpiry != Hold && t.onLeaseExpiry != Takeover:
-		return t, errors.New("OnLeaseExpiry must be Hold or Takeover")
-	case t.database != nil && t.onLeaseExpiry == Hold:
-		return t, errors.New("with a Database, the receipt decides whether work runs again: leave out OnLeaseExpiry")
-	case t.database == nil && t.isolation != sql.LevelDefault:
-		return t, errors.New("an Isolation level needs a Database")
-	case t.database != nil:
-		t.onLeaseExpiry = Takeover
+	case err != nil:
+		return o, err
+	case o.lease < leaseMin || o.lease > time.Hour:
+		return o, errors.New("the Lease must be from 100 * time.Millisecond to time.Hour")
+	case o.ttl < time.Second || o.ttl > 365*day:
+		return o, errors.New("the TTL must be from time.Second to 365 days")
+	case o.onLeaseExpiry != "" && o.onLeaseExpiry != Hold && o.onLeaseExpiry != Takeover:
+		return o, errors.New("OnLeaseExpiry must be Hold or Takeover")
+	case o.database != nil && o.onLeaseExpiry == Hold:
+		return o, errors.New("with a Database, the receipt decides whether work runs again: leave out OnLeaseExpiry")
+	case o.database == nil && o.isolation != sql.LevelDefault:
+		return o, errors.New("an Isolation level needs a Database")
+	case o.database != nil:
+		o.onLeaseExpiry = Takeover
 	}
-	t.onLeaseExpiry = cmp.Or(t.onLeaseExpiry, Hold)
-	return t, nil
+	o.onLeaseExpiry = cmp.Or(o.onLeaseExpiry, Hold)
+	return o, nil
 }
 
 // A claim is a request for a key.
 type claim struct {
-	keyTerms
+	keyOptions
 	// scope separates the receipts of APIs that share a table.
 	scope, account, key, fingerprint string
 	// wait is how long it waits for another attempt to end.
@@ -91,7 +94,7 @@ func (c *Client) acquire(ctx context.Context, claim claim) (*heldKey, *storedRes
 	return held, nil, nil
 }
 
-// beginOrWait asks for the key until no other attempt holds it, or the claim's wait is over. If it fails after a try that
+// beginOrWait requests the key until no other attempt holds it, or the claim's wait is over. If it fails after a try that
 // may have got the key, it frees the key.
 func (c *Client) beginOrWait(ctx context.Context, claim claim) (held *heldKey, replay *storedResponse, err error) {
 	attemptID, began, mayHold := newID(), time.Now(), false

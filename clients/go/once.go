@@ -18,6 +18,8 @@ var (
 	// ErrCompletionPending means that the work is done, but the cluster doesn't know that yet. The call returns the
 	// result, and the client keeps trying for a minute.
 	ErrCompletionPending = errors.New("onceward: the work is done, but its key is not completed yet")
+	// ErrReleased means that the work has called [Attempt.Release], so its key is free and its receipt is rolled back.
+	ErrReleased = errors.New("onceward: the work has released its key")
 )
 
 // OnceOptions are the options of [OnceWith]. The zero value has the defaults.
@@ -32,9 +34,9 @@ type OnceOptions struct {
 	TTL time.Duration
 	// OnLeaseExpiry is [Hold] by default. With [Takeover], work that has failed can run again at once.
 	OnLeaseExpiry OnLeaseExpiry
-	// Database is a PostgreSQL database with [ReceiptsMigration]. The work then writes with [Tx], and its writes are
-	// committed with a receipt if it returns no error. The client sweeps it in the background.
-	Database *sql.DB
+	// Database is a PostgreSQL database with [ReceiptsMigration]. The work then writes with [Tx] or its
+	// driver's Tx, and its writes are committed with a receipt if it returns no error. The client sweeps it in the background.
+	Database Database
 	// Isolation is the level of that transaction. The default is the database's.
 	Isolation sql.IsolationLevel
 }
@@ -52,7 +54,8 @@ type Outcome[T any] struct {
 // If the work fails or panics, or if the process dies, nobody knows what was done. After the lease, callers then get an
 // [*Error] with the code "indeterminate", until a person decides. [NotDone] frees the key instead.
 //
-// So the work's context is not cancelled with ctx. It keeps the values and the deadline.
+// So the work's context is not cancelled with ctx. It keeps the values and the deadline, but never the transaction of
+// outer work. [AttemptOf] gives the work its own attempt, to publish events with the result.
 func Once[T any](ctx context.Context, client *Client, account, key string, work func(context.Context) (T, error)) (T, error) {
 	outcome, err := OnceWith(ctx, client, account, key, OnceOptions{}, work)
 	return outcome.Value, err
@@ -60,13 +63,13 @@ func Once[T any](ctx context.Context, client *Client, account, key string, work 
 
 // OnceWith is [Once] with options.
 func OnceWith[T any](ctx context.Context, client *Client, account, key string, options OnceOptions, work func(context.Context) (T, error)) (Outcome[T], error) {
-	terms, err := keyTerms{options.Lease, options.TTL, options.OnLeaseExpiry, options.Database, options.Isolation}.withDefaults()
+	shared, err := newKeyOptions(options.Lease, options.TTL, options.OnLeaseExpiry, options.Database, options.Isolation)
 	if err != nil {
 		return Outcome[T]{}, fmt.Errorf("onceward: %w", err)
 	} else if options.RenewFor < 0 {
 		return Outcome[T]{}, errors.New("onceward: RenewFor must not be negative")
 	}
-	held, replay, err := client.acquire(ctx, claim{terms, "", account, key, cmp.Or(options.Fingerprint, "-"), client.deadline + terms.lease})
+	held, replay, err := client.acquire(ctx, claim{shared, "", account, key, cmp.Or(options.Fingerprint, "-"), client.deadline + shared.lease})
 	if refusalIn(err).Code == "in_progress" {
 		return Outcome[T]{}, fmt.Errorf("%w: another attempt still holds the key", ErrUnavailable)
 	} else if err != nil {
@@ -76,11 +79,11 @@ func OnceWith[T any](ctx context.Context, client *Client, account, key string, o
 		return Outcome[T]{value, true}, err
 	}
 
-	stopRenewing := held.renew(options.RenewFor)
-	defer stopRenewing()
-	value, err := runWork(ctx, held, stopRenewing, work)
+	attempt := &Attempt{held: held, stopRenewing: held.renew(options.RenewFor)}
+	defer attempt.stopRenewing()
+	value, events, err := runWork(ctx, attempt, work)
 	if err == nil {
-		value, err = storeResult(held, value)
+		value, err = storeResult(held, value, attempt.encode(events))
 	}
 	return Outcome[T]{Value: value}, err
 }
@@ -101,20 +104,26 @@ func (e notDone) Unwrap() error {
 
 // runWork frees the key after a failure that has left nothing behind. After any other, it ends a lease that may be taken
 // over.
-func runWork[T any](ctx context.Context, held *heldKey, stopRenewing func(), work func(context.Context) (T, error)) (value T, err error) {
-	ctx, cancel := detach(ctx)
+func runWork[T any](ctx context.Context, attempt *Attempt, work func(context.Context) (T, error)) (value T, events []pendingEvent, err error) {
+	ctx, cancel := attempt.enter(ctx)
 	defer cancel()
-	ctx, loan := lend(ctx, held.tx)
-	hasReturned := false
+	held, hasReturned := attempt.held, false
 	defer func() {
-		if loan.isUnused() {
+		given, _ := attempt.end()
+		if attempt.binding.isUnused() {
 			held.warn(txUnused)
 		}
+		if err == nil && given.failure != nil {
+			err = given.failure
+		} else if err == nil && given.isReleased {
+			err = ErrReleased
+		}
 		if hasReturned && err == nil {
+			events = given.events
 			return
 		}
-		stopRenewing()
-		if held.tx != nil || errors.As(err, &notDone{}) {
+		attempt.stopRenewing()
+		if held.tx != nil || given.isReleased || errors.As(err, &notDone{}) {
 			held.abandon()
 		} else if held.onLeaseExpiry == Takeover {
 			// If this fails, the retry waits for the whole lease.
@@ -123,11 +132,11 @@ func runWork[T any](ctx context.Context, held *heldKey, stopRenewing func(), wor
 	}()
 	value, err = work(ctx)
 	hasReturned = true
-	return value, err
+	return value, nil, err
 }
 
 // storeResult completes the key whatever the value is, and returns it as a replay reads it.
-func storeResult[T any](held *heldKey, value T) (T, error) {
+func storeResult[T any](held *heldKey, value T, events []json.RawMessage) (T, error) {
 	body, wrong := marshal(value)
 	stored := toStored(reply{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, body})
 	var readBack T
@@ -140,7 +149,7 @@ func storeResult[T any](held *heldKey, value T) (T, error) {
 	if wrong != nil {
 		stored = notKept(http.StatusOK)
 	}
-	isKept, err := held.finish(outcome{response: stored})
+	isKept, err := held.finish(outcome{stored, events})
 	switch {
 	case errors.Is(err, ErrUnavailable):
 		return value, fmt.Errorf("%w: %w", ErrCompletionPending, err)

@@ -222,3 +222,34 @@ func TestCallsGoToTheLeaderThatANodeNames(t *testing.T) {
 		t.Errorf("the leader got %d of 100 checks", asked[2].Load())
 	}
 }
+
+func TestOncePublishesItsEventsOnlyWithItsResult(t *testing.T) {
+	client, _ := loggingClient()
+	account := newName()
+	publishing := func(eventType string, then func(*onceward.Attempt) error) func(context.Context) (string, error) {
+		return func(ctx context.Context) (string, error) {
+			must(0, onceward.AttemptOf(ctx).Publish(eventType, struct{}{}))
+			return eventType, then(onceward.AttemptOf(ctx))
+		}
+	}
+	broken := errors.New("broken")
+	_, notDone := onceward.Once(ctx, client, account, "k", publishing("not-done", func(*onceward.Attempt) error { return onceward.NotDone(broken) }))
+	_, released := onceward.Once(ctx, client, account, "k", publishing("released", func(a *onceward.Attempt) error { a.Release(); return nil }))
+	_, failed := onceward.Once(ctx, client, account, "other", publishing("failed", func(a *onceward.Attempt) error { a.Fail(broken); return nil }))
+	same(t, []any{true, true, true}, errors.Is(notDone, broken), errors.Is(released, onceward.ErrReleased), errors.Is(failed, broken))
+	for range 2 {
+		paid := must(onceward.Once(ctx, client, account, "k", publishing("paid", func(*onceward.Attempt) error { return nil })))
+		same(t, []any{"paid", "[{paid}]"}, paid, eventsOf(account))
+	}
+}
+
+func TestTheEventsOfOnceOutlastAFailureOfItsRequest(t *testing.T) {
+	account := newName()
+	url, outer := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+		must(onceward.Once(r.Context(), newClient(), account, "k", func(ctx context.Context) (bool, error) {
+			return true, onceward.AttemptOf(ctx).Publish("paid", struct{}{})
+		}))
+		w.WriteHeader(http.StatusBadGateway)
+	})
+	same(t, []any{"502 ", "[{paid}]", "[]"}, told(post(url, "")), eventsOf(account), eventsOf(outer))
+}

@@ -82,6 +82,7 @@ func (l *limiter) hasLease() bool {
 func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handler) {
 	l.client.rates.noteRequest()
 	a := &admission{limiter: l, request: r}
+	defer func() { removeUploads(a.request, r) }()
 	if len(l.reserves) > 0 {
 		ctx, costs := contextWithCosts(r.Context(), l.reserves)
 		a.request, a.costs = r.WithContext(ctx), costs
@@ -95,7 +96,7 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 	if !decision.Allowed && !(errors.Is(err, transport.ErrOutage) && a.failsOpen(items, err)) {
 		a.charges.giveBack()
 		waive(r.Context())
-		if attempt := AttemptOf(r.Context()); attempt != nil {
+		if attempt := requestAttemptOf(r.Context()); attempt != nil {
 			attempt.Release()
 		}
 		l.refuse(w, r, decision, err)
@@ -107,12 +108,9 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		a.outer, _ = r.Context().Value(admissionKey{}).(*admission)
 		a.request = a.request.WithContext(context.WithValue(a.request.Context(), admissionKey{}, a))
 		defer a.settle(0)
-		if r.MultipartForm == nil {
-			defer removeUploads(a.request)
-		}
 	}
 	if (a.charges != nil && l.hasLease()) || (l.Resets != nil && err == nil) {
-		l.client.serveAndSettle(w, a.request, next, a.end)
+		l.serveAndSettle(w, a.request, next, a.end)
 	} else {
 		next.ServeHTTP(w, a.request)
 	}
@@ -131,7 +129,24 @@ func (a *admission) failsOpen(items []item, outage error) bool {
 		}
 		a.client.log().WarnContext(a.request.Context(), "onceward: no node responds, so this limit's requests "+effect, "error", outage)
 	}
+	if failsOpen && a.client.onFailOpen != nil {
+		a.reportFailOpen(items)
+	}
 	return failsOpen
+}
+
+// reportFailOpen calls the hook, whose panic must not fail the request.
+func (a *admission) reportFailOpen(items []item) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			a.client.log().ErrorContext(a.request.Context(), "onceward: OnFailOpen has panicked", "error", cause)
+		}
+	}()
+	policies := make([]string, len(items))
+	for index, item := range items {
+		policies[index] = item.name()
+	}
+	a.client.onFailOpen(policies)
 }
 
 // items also chooses the key.
@@ -202,9 +217,9 @@ func (a *admission) check(items []item) (decision Decision, err error) {
 	if a.hasLease() {
 		lease = a.Lease
 	}
-	ctx, call, asked := a.request.Context(), limitsCall(transport.Check, "check", items, "", lease), time.Now()
+	ctx, call, sentAt := a.request.Context(), limitsCall(transport.Check, "check", items, "", lease), time.Now()
 	withoutID := call.Body
-	if refusal, isKnown := a.refusals.recall(withoutID, asked); isKnown {
+	if refusal, isKnown := a.refusals.recall(withoutID, sentAt); isKnown {
 		return refusal, nil
 	}
 	status := 0
@@ -218,7 +233,7 @@ func (a *admission) check(items []item) (decision Decision, err error) {
 	if status >= 500 {
 		return Decision{}, errDeniedWithoutShard
 	} else if err == nil && lease == 0 {
-		a.refusals.note(withoutID, decision, asked, time.Now())
+		a.refusals.note(withoutID, decision, sentAt, time.Now())
 	}
 	return decision, err
 }
@@ -242,6 +257,8 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 			l.client.log().ErrorContext(ctx, "onceward: a limit can't be checked", "error", err)
 		}
 		unavailable("this API has a limit that can't be checked; its owner finds the reason in the log").reply().send(w)
+	case hasLeft(r):
+		callerLeft.reply().send(w)
 	default:
 		if !errors.Is(err, transport.ErrOutage) && ctx.Err() == nil && l.logged.overload.isDue(logEvery) {
 			l.client.log().WarnContext(ctx, "onceward: no node decides about a limit, and that is no outage, so requests get 503", "error", err)

@@ -28,7 +28,7 @@ type RateLimitOptions struct {
 	// Refusal writes the body of a 429, and may add headers. The status, Retry-After and the RateLimit headers stay.
 	Refusal func(http.ResponseWriter, *http.Request, Decision)
 	// While all nodes are down, FailOpen lets requests pass, and FailClosed gives them 503. By default, they get 503 if the
-	// last result that this process has heard for one of the policies had on_unavailable "deny". Overload never lets them pass.
+	// last result that this process has received for one of the policies had on_unavailable "deny". Overload never lets them pass.
 	FailOpen, FailClosed bool
 	// Timeout is the wait for each node, and for a settlement. The default is 1 s.
 	Timeout time.Duration

@@ -14,41 +14,41 @@ import (
 	"time"
 )
 
-const txUnused = "onceward: work with a receipt has not called onceward.Tx. That is harmless if it wrote nothing, but a retry can repeat other writes"
+const txUnused = "onceward: work with a receipt has not called onceward.Tx or its driver's Tx. That is harmless if it wrote nothing, but a retry can repeat other writes"
 
 // errCommitUnknown means that the connection was lost during a COMMIT.
 var errCommitUnknown = errors.New("the transaction may or may not be committed")
 
-// Tx returns the transaction of the receipt, for a handler or work whose options have a Database. Otherwise it returns
-// nil. Leave Commit and Rollback to the receipt, and close all rows before you respond.
-func Tx(ctx context.Context) *sql.Tx {
-	loan, _ := ctx.Value(loanKey{}).(*loan)
-	if loan == nil {
+// TransactionOf returns the transaction of the receipt, or nil without one. It is for the Tx function of a [Driver].
+func TransactionOf(ctx context.Context) Transaction {
+	bound, _ := ctx.Value(bindingKey{}).(*binding)
+	if bound == nil {
 		return nil
 	}
-	loan.isUsed.Store(true)
-	return loan.tx
+	bound.isUsed.Store(true)
+	return bound.tx
 }
 
-type loanKey struct{}
+type bindingKey struct{}
 
-// A loan is a transaction that work can take from its context.
-type loan struct {
-	tx     *sql.Tx
+// A binding is a transaction that work can take from its context.
+type binding struct {
+	tx     Transaction
 	isUsed atomic.Bool
 }
 
-// lend changes nothing without a transaction.
-func lend(ctx context.Context, tx *sql.Tx) (context.Context, *loan) {
-	if tx == nil {
-		return ctx, nil
+// bind gives work its transaction. Without one, it hides that of outer work, whose rollback would lose writes that this
+// key has recorded as done.
+func bind(ctx context.Context, tx Transaction) (context.Context, *binding) {
+	var bound *binding
+	if tx != nil {
+		bound = &binding{tx: tx}
 	}
-	loan := &loan{tx: tx}
-	return context.WithValue(ctx, loanKey{}, loan), loan
+	return context.WithValue(ctx, bindingKey{}, bound), bound
 }
 
-func (l *loan) isUnused() bool {
-	return l != nil && !l.isUsed.Load()
+func (b *binding) isUnused() bool {
+	return b != nil && !b.isUsed.Load()
 }
 
 // openReceipt asks the database whether the work is done. If it returns neither a response nor an error, the work is to
@@ -66,7 +66,7 @@ func (h *heldKey) openReceipt(ctx context.Context, began time.Time) (*storedResp
 		return nil, nil
 	}
 	var found storedResponse
-	var unsent sql.NullString
+	var unsent string
 	if err == nil {
 		found, unsent, err = h.readRow()
 	}
@@ -78,68 +78,63 @@ func (h *heldKey) openReceipt(ctx context.Context, began time.Time) (*storedResp
 		return nil, err
 	}
 	h.rollBack()
-	h.tellCluster(found, unsent)
+	h.completeReceipt(found, unsent)
 	return &found, nil
 }
 
 var errInProgress = &Error{Status: http.StatusConflict, Code: "in_progress", Detail: "another attempt holds the receipt"}
 
 func (h *heldKey) takeRow(ctx context.Context) (isTaken bool, err error) {
-	// The caller's context ends the wait for a connection. Afterwards it would roll the transaction back.
-	opening, cancel := context.WithCancel(h.ctx)
-	stop := context.AfterFunc(ctx, cancel)
-	defer func() {
-		if !stop() {
-			isTaken, err = false, ctx.Err()
-		}
-	}()
-	if h.tx, err = h.database.BeginTx(opening, &sql.TxOptions{Isolation: h.isolation}); err != nil {
+	if h.tx, err = h.database.BeginTransaction(ctx, h.isolation); err != nil {
 		return false, err
 	}
 	// This response stays only if the work gets a commit past the guard.
-	count, err := rowsAffected(h.tx.ExecContext(opening, takeReceipt, h.row(notKept(http.StatusInternalServerError), sql.NullString{})...))
+	count, err := h.tx.Exec(ctx, takeReceipt, h.row(notKept(http.StatusInternalServerError), "")...)
 	if err == nil && count > 0 {
-		_, err = h.tx.ExecContext(opening, openGuard)
+		_, err = h.tx.Exec(ctx, openGuard+"; "+saveSettings)
 	}
 	return err == nil && count > 0, err
 }
 
-func (h *heldKey) readRow() (response storedResponse, unsent sql.NullString, err error) {
-	var fingerprint, encoded string
-	switch err := h.tx.QueryRow(readReceipt, h.rowNames()...).Scan(&fingerprint, &encoded, &unsent); {
-	case errors.Is(err, sql.ErrNoRows):
-		return response, unsent, errInProgress
+func (h *heldKey) readRow() (response storedResponse, unsent string, err error) {
+	rows, err := h.tx.Query(h.ctx, readReceipt, h.rowNames()...)
+	switch {
 	case err != nil:
 		return response, unsent, err
-	case fingerprint != h.fingerprint:
+	case len(rows) == 0:
+		return response, unsent, errInProgress
+	case rows[0][0] != h.fingerprint:
 		return response, unsent, &Error{Status: http.StatusUnprocessableEntity, Code: "fingerprint_mismatch", Detail: "the key was used for another request"}
 	}
-	err = json.Unmarshal([]byte(encoded), &response)
-	return response, unsent, err
+	err = json.Unmarshal([]byte(rows[0][1]), &response)
+	return response, rows[0][2], err
 }
 
 // commitReceipt ends the attempt, also if it fails.
 func (h *heldKey) commitReceipt(result outcome) (isKept bool, err error) {
 	unsent := encodeEvents(result.events)
-	if _, err = h.tx.Exec(closeGuard); err == nil {
-		_, err = h.tx.Exec(storeReceipt, h.row(result.response, unsent)...)
+	if _, err = h.tx.Exec(h.ctx, closeGuard+"; "+restoreSettings); err == nil {
+		_, err = h.tx.Exec(h.ctx, storeReceipt+" "+returnToWorkSettings, h.row(result.response, unsent)...)
 	}
 	if err == nil {
-		err = h.tx.Commit()
+		err = h.tx.Commit(h.ctx)
 		if state := sqlState(err); err != nil && (state == "" || strings.HasPrefix(state, "08") || strings.HasPrefix(state, "57")) {
 			err = fmt.Errorf("%w: %w", errCommitUnknown, err)
 		}
 	}
 	if err != nil {
 		h.abandon()
+		if cause := h.abortCause.Load(); cause != nil && !errors.Is(err, errCommitUnknown) {
+			err = *cause
+		}
 		return false, fmt.Errorf("onceward: the commit of a receipt has failed: %w%s", err, adviceFor(err))
 	}
-	return h.tellCluster(result.response, unsent), nil
+	return h.completeReceipt(result.response, unsent), nil
 }
 
-// tellCluster completes the key of a committed receipt, and returns false if the cluster has refused the response. After
+// completeReceipt completes the key of a committed receipt, and returns false if the cluster has refused the response. After
 // a failure, a retry finds the response in the receipt, and a sweep finds the events.
-func (h *heldKey) tellCluster(response storedResponse, unsent sql.NullString) (isKept bool) {
+func (h *heldKey) completeReceipt(response storedResponse, unsent string) (isKept bool) {
 	// If the events can't be read, the sweep says so.
 	events, _ := decodeEvents(unsent)
 	completed, err := h.complete(outcome{response, events})
@@ -154,7 +149,7 @@ func (h *heldKey) tellCluster(response storedResponse, unsent sql.NullString) (i
 	if len(completed.refusedEvents) < len(events) {
 		ctx, cancel := context.WithTimeout(h.ctx, h.client.deadline)
 		defer cancel()
-		_, _ = execApart(ctx, h.database, markSentUnlessLocked, append(h.rowNames(), unsent, encodeEvents(completed.refusedEvents))...)
+		_, _ = execAlone(ctx, h.database, markSentUnlessLocked, append(h.rowNames(), unsent, orNull(encodeEvents(completed.refusedEvents)))...)
 	}
 	return completed.isResponseKept
 }
@@ -162,8 +157,14 @@ func (h *heldKey) tellCluster(response storedResponse, unsent sql.NullString) (i
 func (h *heldKey) rollBack() {
 	if h.tx != nil {
 		// If this fails, the transaction has ended or its connection is closed.
-		_ = h.tx.Rollback()
+		_ = h.tx.Rollback(h.ctx)
 	}
+}
+
+// abort rolls the receipt back while its work still runs. The commit then fails with this cause.
+func (h *heldKey) abort(cause error) {
+	h.abortCause.Store(&cause)
+	h.rollBack()
 }
 
 var escapeInKey = regexp.MustCompile(`\\(.)`)
@@ -177,21 +178,33 @@ func (h *heldKey) rowNames() []any {
 	return []any{h.scope, h.account, key}
 }
 
-func (h *heldKey) row(response storedResponse, unsent sql.NullString) []any {
+func (h *heldKey) row(response storedResponse, unsent string) []any {
 	encoded, _ := marshal(response)
-	return append(h.rowNames(), h.fingerprint, int64(math.Ceil(h.ttl.Seconds())), string(encoded), unsent)
+	return append(h.rowNames(), h.fingerprint, int64(math.Ceil(h.ttl.Seconds())), string(encoded), orNull(unsent))
 }
 
-func encodeEvents(events []json.RawMessage) sql.NullString {
+// encodeEvents returns an empty string without events.
+func encodeEvents(events []json.RawMessage) string {
+	if len(events) == 0 {
+		return ""
+	}
 	encoded, _ := marshal(events)
-	return sql.NullString{String: string(encoded), Valid: len(events) > 0}
+	return string(encoded)
 }
 
-func decodeEvents(unsent sql.NullString) (events []json.RawMessage, err error) {
-	if unsent.Valid {
-		err = json.Unmarshal([]byte(unsent.String), &events)
+func decodeEvents(unsent string) (events []json.RawMessage, err error) {
+	if unsent != "" {
+		err = json.Unmarshal([]byte(unsent), &events)
 	}
 	return events, err
+}
+
+// orNull makes NULL of an empty string.
+func orNull(text string) any {
+	if text == "" {
+		return nil
+	}
+	return text
 }
 
 // sqlState is empty if the database has not responded. The errors of pgx and lib/pq have this method.
@@ -217,8 +230,6 @@ func adviceFor(err error) string {
 		return " (a statement of the work has failed: run one that may fail after a SAVEPOINT)"
 	case state == "34000":
 		return " (the work has ended the transaction, and what it wrote afterwards is committed without a receipt)"
-	case state == "42P01":
-		return " (the work has changed the search_path)"
 	}
 	return ""
 }

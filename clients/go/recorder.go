@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 )
 
 // With a receipt, a whole response waits in memory for the commit. One of more than uncommittedBytesMax fails.
@@ -39,10 +40,13 @@ type recorder struct {
 	// isUnkept is true if body doesn't have the whole response.
 	isUnkept                            bool
 	isStreaming, isReplaced, isHijacked bool
+	// isStatusOfEngine is true if the status of a receipt is a router's default, and may hide a panic.
+	isStatusOfEngine bool
 	// mustAbort is true if a stream has begun that must not pass for a whole response.
 	mustAbort bool
-	// hasPanicked lets later writes pass, because Echo keeps this writer for its error page.
-	hasPanicked bool
+	// isBypassed lets writes pass after a handler has ended without a response. A router may keep this writer for its
+	// error page.
+	isBypassed bool
 }
 
 // serveAndStore runs a handler, and ends its attempt even if it panics.
@@ -55,37 +59,37 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 			attempt.finish(toStored(handlerFailed.reply()))
 			// Whoever recovers from the panic writes its own response.
 			replaceHeader(w.Header(), rec.earlier)
-			rec.hasPanicked = true
+			rec.isBypassed = true
 		}
 	}()
 	next.ServeHTTP(rec, r)
 	hasReturned = true
 
-	if rec.status == 0 && !rec.isHijacked && attempt.layer.client.mayHaveFailed(w, r) {
-		attempt.order(func(o *orders) { o.isUnclear = true })
-		rec.WriteHeader(http.StatusInternalServerError)
+	if (rec.status == 0 && !rec.isHijacked) || rec.isStatusOfEngine {
+		rec.endWithoutStatus()
+		return
 	}
-	rec.WriteHeader(http.StatusOK)
 	if !rec.isStreaming {
 		rec.finish()
 		rec.release()
 	}
 	rec.stream.end()
 	if rec.mustAbort && !rec.isHijacked {
-		panic(http.ErrAbortHandler)
+		abortResponse(w)
 	}
 }
 
 func (r *recorder) WriteHeader(status int) {
-	if isInterim(status) || r.hasPanicked {
+	if isInterim(status) || r.isBypassed {
 		r.ResponseWriter.WriteHeader(status)
 	} else if r.status == 0 {
 		r.status, r.head = status, r.Header().Clone()
+		r.isStatusOfEngine = status == http.StatusOK && r.attempt.hasOpenReceipt() && isCalledByGinsEngine()
 	}
 }
 
 func (r *recorder) Write(data []byte) (int, error) {
-	if r.hasPanicked {
+	if r.isBypassed {
 		return r.ResponseWriter.Write(data)
 	}
 	r.WriteHeader(http.StatusOK)
@@ -111,6 +115,9 @@ func (r *recorder) Write(data []byte) (int, error) {
 
 // FlushError is the method that [http.ResponseController] prefers.
 func (r *recorder) FlushError() error {
+	if r.isBypassed {
+		return http.NewResponseController(r.ResponseWriter).Flush()
+	}
 	r.WriteHeader(http.StatusOK)
 	if r.attempt.hasOpenReceipt() {
 		if r.attempt.layer.logged.flushDeferred.isDue(logEvery) {
@@ -178,10 +185,15 @@ func (r *recorder) finish() {
 		r.attempt.Fail(context.DeadlineExceeded)
 	}
 	if instead := r.attempt.finish(r.stored()); instead != nil {
-		r.isReplaced = true
-		replaceHeader(r.Header(), r.earlier)
-		instead.reply().send(r.ResponseWriter)
+		r.replace(instead)
 	}
+}
+
+// replace sends a problem instead of the handler's response.
+func (r *recorder) replace(instead *problem) {
+	r.isReplaced = true
+	replaceHeader(r.Header(), r.earlier)
+	instead.reply().send(r.ResponseWriter)
 }
 
 // endStream ends the attempt after the client has seen a part of the response.
@@ -205,7 +217,19 @@ func (r *recorder) release() {
 		// If the client has left, its retry gets the response.
 		_, _ = r.stream.Write(r.body)
 	}
-	maps.Copy(r.Header(), current)
+	// The rest stays as outer middleware has left it, which may have removed Content-Length to compress the body.
+	for name, values := range current {
+		if isTrailer(name, r.head) {
+			r.Header()[name] = values
+		}
+	}
+}
+
+// isTrailer returns whether a field is sent after the body of a response with this head.
+func isTrailer(name string, head http.Header) bool {
+	declared := strings.Split(strings.Join(head.Values("Trailer"), ","), ",")
+	return strings.HasPrefix(name, http.TrailerPrefix) ||
+		slices.ContainsFunc(declared, func(field string) bool { return strings.EqualFold(strings.TrimSpace(field), name) })
 }
 
 func (r *recorder) stored() storedResponse {

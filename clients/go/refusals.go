@@ -39,8 +39,8 @@ func (r *refusals) recall(check []byte, now time.Time) (Decision, bool) {
 	return Decision{}, false
 }
 
-// note records a decision. The wait that it names has begun no earlier than asked.
-func (r *refusals) note(check []byte, decision Decision, asked, now time.Time) {
+// note records a decision. The wait that it names has begun no earlier than sentAt.
+func (r *refusals) note(check []byte, decision Decision, sentAt, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if decision.Allowed || slices.ContainsFunc(decision.Results, isDegraded) {
@@ -56,7 +56,7 @@ func (r *refusals) note(check []byte, decision Decision, asked, now time.Time) {
 		r.streaks[string(check)] = known
 	}
 	if known.count++; known.count >= streakMin {
-		known.until, known.decision = now.Add(min(refuseFor, decision.RetryAfter-now.Sub(asked))), decision
+		known.until, known.decision = now.Add(min(refuseFor, decision.RetryAfter-now.Sub(sentAt))), decision
 	}
 }
 

@@ -44,6 +44,9 @@ func (p problem) retryAfter(wait time.Duration) problem {
 
 func (p problem) reply() reply {
 	p.Type, p.Title = "about:blank", http.StatusText(p.Status)
+	if p.Status == statusClientClosedRequest {
+		p.Title = "Client Closed Request"
+	}
 	header := http.Header{"Content-Type": {"application/problem+json"}}
 	if p.RetryAfterMs != nil {
 		header.Set("Retry-After", strconv.FormatInt(max((*p.RetryAfterMs+999)/1000, 1), 10))
@@ -68,6 +71,11 @@ func inProgress(keyHeader string) problem {
 	const detail = "a request is outstanding for this %s: send yours again to get its answer"
 	return problemOf(http.StatusConflict, "in_progress", detail, keyHeader).retryAfter(time.Second)
 }
+
+// statusClientClosedRequest is nginx's status for a hang-up. It keeps those out of an app's count of server errors.
+const statusClientClosedRequest = 499
+
+var callerLeft = problemOf(statusClientClosedRequest, "unavailable", "not applied: the request was cancelled")
 
 var handlerFailed = problemOf(http.StatusInternalServerError, "handler_failed", "the handler failed while it was running")
 

@@ -17,8 +17,8 @@ type bodyState int
 
 const (
 	bodyWhole bodyState = iota
-	// bodyInDoubt: a valid request can look the same as one whose body is gone.
-	bodyInDoubt
+	// bodyUncertain: a valid request can look the same as one whose body is gone.
+	bodyUncertain
 	bodyGone
 )
 
@@ -55,11 +55,11 @@ func guessState(r *http.Request, body []byte) bodyState {
 	mayBeDecoded := r.Header.Get("Content-Encoding") != "" || r.Header.Get("Content-Length") == ""
 	switch {
 	case r.ContentLength < 0 && (isBlank || r.MultipartForm != nil):
-		return bodyInDoubt
+		return bodyUncertain
 	case isShort && isBlank && !mayBeDecoded:
 		return bodyGone
 	case isShort && (isBlank || !mayBeDecoded):
-		return bodyInDoubt
+		return bodyUncertain
 	}
 	return bodyWhole
 }

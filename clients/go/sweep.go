@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 )
@@ -20,7 +22,17 @@ type Swept struct {
 // Sweep publishes the events that crashed attempts have left in their receipts, and deletes expired receipts. The
 // client does that every minute for each Database of its receipts. Call it yourself only if your process doesn't run
 // between requests. Sweeps may run concurrently, also in other languages.
-func (c *Client) Sweep(ctx context.Context, database *sql.DB) (swept Swept, err error) {
+func (c *Client) Sweep(ctx context.Context, database Database) (Swept, error) {
+	driver, err := driverOf(database)
+	if err != nil {
+		return Swept{}, fmt.Errorf("onceward: %w", err)
+	} else if driver == nil {
+		return Swept{}, errors.New("onceward: Sweep needs a database")
+	}
+	return c.sweep(ctx, driver)
+}
+
+func (c *Client) sweep(ctx context.Context, database Driver) (swept Swept, err error) {
 	for last := (unsentRow{}); ; {
 		rows, err := unsentAfter(ctx, database, last)
 		if err != nil {
@@ -35,35 +47,27 @@ func (c *Client) Sweep(ctx context.Context, database *sql.DB) (swept Swept, err 
 		}
 	}
 	for count := int64(1); count > 0 && err == nil; swept.Deleted += int(count) {
-		count, err = execApart(ctx, database, deleteExpired)
+		count, err = execAlone(ctx, database, deleteExpired)
 	}
 	return swept, err
 }
 
 type unsentRow struct {
-	scope, account, key string
-	unsent              sql.NullString
+	scope, account, key, unsent string
 }
 
-func unsentAfter(ctx context.Context, database *sql.DB, last unsentRow) (found []unsentRow, err error) {
-	err = apart(ctx, database, func(tx *sql.Tx) error {
-		rows, err := tx.QueryContext(ctx, listUnsent, last.scope, last.account, last.key)
-		if err != nil {
-			return err
+func unsentAfter(ctx context.Context, database Driver, last unsentRow) (found []unsentRow, err error) {
+	err = inOwnTransaction(ctx, database, func(tx Transaction) error {
+		rows, err := tx.Query(ctx, listUnsent, last.scope, last.account, last.key)
+		for _, row := range rows {
+			found = append(found, unsentRow{row[0], row[1], row[2], row[3]})
 		}
-		defer rows.Close()
-		for rows.Next() {
-			if err := rows.Scan(&last.scope, &last.account, &last.key, &last.unsent); err != nil {
-				return err
-			}
-			found = append(found, last)
-		}
-		return rows.Err()
+		return err
 	})
 	return found, err
 }
 
-func (c *Client) sweepRow(ctx context.Context, database *sql.DB, row unsentRow, swept *Swept) error {
+func (c *Client) sweepRow(ctx context.Context, database Driver, row unsentRow, swept *Swept) error {
 	refuse := func(err error) {
 		c.log().ErrorContext(ctx, "onceward: an event of a receipt is not published", "account", row.account, "key", row.key, "error", err)
 		swept.Refused++
@@ -86,35 +90,28 @@ func (c *Client) sweepRow(ctx context.Context, database *sql.DB, row unsentRow, 
 			left = append(left, event)
 		}
 	}
-	_, err = execApart(ctx, database, markSentUnlessLocked, row.scope, row.account, row.key, row.unsent, encodeEvents(left))
+	_, err = execAlone(ctx, database, markSentUnlessLocked, row.scope, row.account, row.key, row.unsent, orNull(encodeEvents(left)))
 	return err
 }
 
-// apart runs statements in a transaction of their own, which makes no serializable transaction of the app fail.
-func apart(ctx context.Context, database *sql.DB, statements func(*sql.Tx) error) error {
-	tx, err := database.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+// inOwnTransaction runs statements in a transaction that makes no serializable transaction of the app fail.
+func inOwnTransaction(ctx context.Context, database Driver, statements func(Transaction) error) error {
+	tx, err := database.BeginTransaction(ctx, sql.LevelReadCommitted)
 	if err != nil {
 		return err
 	}
 	if err := statements(tx); err != nil {
-		_ = tx.Rollback()
+		_ = tx.Rollback(ctx)
 		return err
 	}
-	return tx.Commit()
+	return tx.Commit(ctx)
 }
 
-// execApart returns the number of rows that the statement has changed.
-func execApart(ctx context.Context, database *sql.DB, statement string, values ...any) (count int64, err error) {
-	err = apart(ctx, database, func(tx *sql.Tx) error {
-		count, err = rowsAffected(tx.ExecContext(ctx, statement, values...))
+// execAlone returns the number of rows that the statement has changed.
+func execAlone(ctx context.Context, database Driver, statement string, arguments ...any) (count int64, err error) {
+	err = inOwnTransaction(ctx, database, func(tx Transaction) error {
+		count, err = tx.Exec(ctx, statement, arguments...)
 		return err
 	})
 	return count, err
-}
-
-func rowsAffected(result sql.Result, err error) (int64, error) {
-	if err != nil {
-		return 0, err
-	}
-	return result.RowsAffected()
 }

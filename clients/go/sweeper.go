@@ -2,7 +2,7 @@ package onceward
 
 import (
 	"context"
-	"database/sql"
+	"errors"
 	"sync"
 	"time"
 
@@ -21,13 +21,13 @@ type sweeper struct {
 	ctx     context.Context
 	stop    context.CancelFunc
 	running tasks
-	// databases has a key for each *sql.DB that is being swept.
+	// databases has a key for each Driver that is being swept.
 	databases sync.Map
 	permits   chan struct{}
 }
 
 // keepSwept sweeps a database at once and then every minute, unless that is being done already.
-func (c *Client) keepSwept(database *sql.DB) {
+func (c *Client) keepSwept(database Driver) {
 	c.sweeperMu.Lock()
 	defer c.sweeperMu.Unlock()
 	if c.sweeper == nil {
@@ -45,7 +45,7 @@ func (c *Client) keepSwept(database *sql.DB) {
 }
 
 // sweep returns false if the sweeper is stopped or the database is closed.
-func (s *sweeper) sweep(client *Client, database *sql.DB) bool {
+func (s *sweeper) sweep(client *Client, database Driver) bool {
 	select {
 	case s.permits <- struct{}{}:
 		defer func() { <-s.permits }()
@@ -54,9 +54,8 @@ func (s *sweeper) sweep(client *Client, database *sql.DB) bool {
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, sweepTimeout)
 	defer cancel()
-	_, err := client.Sweep(ctx, database)
-	// database/sql doesn't export this error.
-	if s.ctx.Err() != nil || (err != nil && err.Error() == "sql: database is closed") {
+	_, err := client.sweep(ctx, database)
+	if s.ctx.Err() != nil || errors.Is(err, ErrDatabaseClosed) {
 		return false
 	} else if err != nil {
 		client.log().WarnContext(ctx, "onceward: the sweep of the receipts has failed, and is retried in a minute", "error", err)

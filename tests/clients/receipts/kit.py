@@ -23,7 +23,8 @@ HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM", "Sequelize"]
 ORMS = [heading.lower() for heading in HEADINGS]
 IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
 PROGRAMS = {kind: ["node", script] for kind, script in IN_NODE.items()}
-PROGRAMS |= {"golang": [os.environ.get("GO_TILL")], "nest": ["node", "apps/nest/main.js"]}
+IN_GO = ["golang", "gin-pgx", "echo-pgx"]
+PROGRAMS |= {kind: [os.environ.get("GO_TILL")] for kind in IN_GO} | {"nest": ["node", "apps/nest/main.js"]}
 onceward = Onceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
 http = httpx.Client(timeout=100, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
 

@@ -17,6 +17,7 @@ from kit import App, at_commit, is_open, messages, name, onceward, until
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
 KINDS = ["django-async", "django-atomic", "django", "flask", "fastapi", "fastapi-async", *["express"] * 3, *["golang"] * 3]
+KINDS += ["gin-pgx", "echo-pgx", "gin-pgx"]
 # A fault comes after a number of payments, so a slow machine gets as many as a fast one.
 PAYMENTS, FAULT_EVERY = (1_000, 100) if os.environ.get("ONCEWARD_LONG") == "1" else (300, 50)
 # Most faults then meet some payments just before their commits, and some in them.
@@ -45,7 +46,7 @@ def sweep(app):
         return app.sweep()
 
 
-@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 4, strict=True), ("prisma", LEVELS[0])])
+@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 5, strict=True), ("prisma", LEVELS[0])])
 def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, started, receiver, tmp_path):
     database, accounts = postgres(kind, isolation), [name() for _ in range(7)]
     apps = [started(App(kind, database, (tmp_path / "log").open("a"))) for _ in range(2)]

@@ -7,7 +7,8 @@ import pytest
 from kit import App, Database, at_commit, messages, name, onceward, record, until
 
 IN_PYTHON = ["django", "django-atomic", "django-async", "flask", "fastapi", "fastapi-async"]
-ON_POSTGRES = [*IN_PYTHON, "express", "golang"]
+ON_POSTGRES = [*IN_PYTHON, "express", "golang", "gin-pgx"]
+NEED_KEY = ("express", "golang", "gin-pgx")
 ALL = ON_POSTGRES + [f"{kind} on SQLite" for kind in ("django", "flask", "fastapi", "fastapi-async")]
 DROP = "SELECT pg_terminate_backend(pg_backend_pid())"
 WAIT = "SELECT pg_advisory_xact_lock(1)"
@@ -81,8 +82,10 @@ def test_a_flood_of_copies_pays_once_for_each_key(app):
 def test_after_a_failure_the_retry_pays(app):
     failures = [({"then": "raise"}, 500), ({"status": 502}, 502), ({"event": "no event type!"}, 500)]
     # Only these require a key.
-    failures += [({"then": "refuse"}, 404), ({"status": 402}, 402)] if app.kind in ("express", "golang") else []
-    failures += [({"then": "break off"}, None) if app.kind in ("express", "golang") else ({"then": "redirect"}, 303)]
+    failures += [({"then": "refuse"}, 404), ({"status": 402}, 402)] if app.kind in NEED_KEY else []
+    # Gin's Recovery turns every panic into a response.
+    broken_off = 500 if app.kind == "gin-pgx" else None
+    failures += [({"then": "break off"}, broken_off) if app.kind in NEED_KEY else ({"then": "redirect"}, 303)]
     failures += [({"then": "raise", "path": "wide"} if "django" in app.kind else {"then": "commit"}, 500)]
     failures += [({"path": "two-sessions"}, 500)] if "fastapi" in app.kind else []
     if app.database.is_postgres:
@@ -103,7 +106,7 @@ def test_a_kept_refusal_is_committed(app, ref, status):
     assert_paid_once(app, ref, status=status)
 
 
-@among([kind for kind in ALL if kind not in ("express", "golang")])
+@among([kind for kind in ALL if kind not in NEED_KEY])
 def test_a_refusal_leaves_its_rows_once_unless_its_status_frees_the_key(app):
     app.retry(ref := name(), status=402)
     assert_paid_once(app, ref, status=402)
@@ -135,7 +138,7 @@ def test_after_a_kill_behind_the_commit_the_event_comes_with_a_retry_or_without(
     assert_paid_once(app, left)
 
 
-@among(["django", "fastapi-async", "express", "golang"])
+@among(["django", "fastapi-async", "express", "golang", "gin-pgx"])
 def test_a_frozen_transaction_keeps_its_retries_out(app, ref, started):
     other = started(App(app.kind, app.database))
     with app.database.connect() as holder:
@@ -150,7 +153,7 @@ def test_a_frozen_transaction_keeps_its_retries_out(app, ref, started):
     assert_paid_once(app, ref)
 
 
-@among(["django", "express", "golang"])
+@among(["django", "express", "golang", "gin-pgx"])
 def test_an_attempt_that_has_lost_its_key_before_its_receipt_does_nothing(app, ref):
     # It can't tell that from a sleep during which another attempt has paid and was swept.
     with app.database.connect() as holder, holder.transaction():
@@ -212,7 +215,7 @@ def test_a_testcase_of_django_gets_replays_although_it_never_commits(app, ref, p
     assert (app.database.manage(app.kind, "shell", "--no-imports", "-c", code), app.database.payments(ref)) == ("201 true\n", [])
 
 
-@among(["django", "flask", "express", "golang"])
+@among(["django", "flask", "express", "golang", "gin-pgx"])
 def test_without_the_table_nothing_runs(app, ref):
     app.database.rows("ALTER TABLE onceward_receipts RENAME TO away")
     answer = app.pay(ref)

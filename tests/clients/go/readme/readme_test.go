@@ -2,7 +2,6 @@
 package readme
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -19,6 +18,9 @@ const withReceipt = `package main
 import ("database/sql"; "fmt"; "net/http"; "onceward")
 func withReceipt(client *onceward.Client, db *sql.DB, mux *http.ServeMux) {
 %s}`
+
+// withLibraries matches the sections whose programs need libraries. The tests of receipts run those.
+var withLibraries = regexp.MustCompile(`(?s)\n## Gin and Echo\n.*?\n## Calls`)
 
 // freePorts returns the first of the four ports that one node takes. Ports from 20000 on belong to other tests.
 func freePorts() string {
@@ -43,12 +45,11 @@ func TestTheReadmeWorks(t *testing.T) {
 		t.Fatal(err)
 	}
 	project, script := t.TempDir(), "go mod init shop\n"
+	readme = withLibraries.ReplaceAll(readme, []byte("\n## Calls"))
 	for _, block := range regexp.MustCompile("(?s)```(go|sh) ?(\\S*)\n(.*?)```").FindAllStringSubmatch(string(readme), -1) {
 		name, code := block[2], strings.ReplaceAll(block[3], "14001", freePorts())
 		if block[1] == "sh" {
 			script += strings.ReplaceAll(code, "path/to/checkout", "'"+checkout+"'")
-			continue
-		} else if name == "echo.go" {
 			continue
 		} else if name == "" {
 			name, code = "receipt.go", fmt.Sprintf(withReceipt, code)
@@ -58,31 +59,9 @@ func TestTheReadmeWorks(t *testing.T) {
 		}
 	}
 	shell := exec.Command("sh", "-ec", script+"go mod tidy\ngo vet\ngo doc onceward Once\ngo test -v")
-	shell.Dir = project
+	// Outside the workspace, the client has only the standard library.
+	shell.Dir, shell.Env = project, append(os.Environ(), "GOWORK=off")
 	if output, err := shell.CombinedOutput(); err != nil || !strings.Contains(string(output), "--- PASS: TestARetryPaysOnce") {
-		t.Errorf("%v: %s", err, output)
-	}
-}
-
-// Debian's packages of Echo and Gin lack the modules that their go.mod names, so this builds with GOPATH.
-func TestTheFrameworksWork(t *testing.T) {
-	gopath := t.TempDir()
-	readme, _ := os.ReadFile("../../../../clients/go/README.md")
-	adapter := regexp.MustCompile("(?s)```go echo.go\n(.*?)```").FindSubmatch(readme)[1]
-	project, imports := gopath+"/src/shop", `package main; import ("net/http"; "github.com/labstack/echo/v4");`
-	if err := errors.Join(
-		exec.Command("mkdir", gopath+"/src").Run(),
-		exec.Command("cp", "-R", "../../../../clients/go", gopath+"/src/onceward").Run(),
-		exec.Command("cp", "-R", "testdata", project).Run(),
-		// With this file, imports may end in /v4.
-		os.WriteFile(project+"/go.mod", []byte("module shop"), 0o600),
-		os.WriteFile(project+"/echo.go", append([]byte(imports), adapter...), 0o600),
-	); err != nil {
-		t.Fatal(err)
-	}
-	test := exec.Command("go", "test", "-vet=off", "-gcflags=onceward/...=-lang=go1.22", "-tags=nomsgpack")
-	test.Dir, test.Env = project, append(os.Environ(), "GO111MODULE=off", "GOPATH="+gopath+":/usr/share/gocode", "PWD="+project)
-	if output, err := test.CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, output)
 	}
 }

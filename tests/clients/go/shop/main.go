@@ -1,4 +1,4 @@
-// Shop is the application of tests/clients/README.md in Go.
+// Shop is the application of tests/clients/README.md in Go. Its NAME chooses the router.
 package main
 
 import (
@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"onceward"
+	"onceward-tests/routers"
 )
 
 func main() {
@@ -25,10 +26,15 @@ func main() {
 		Reserve: map[string]func(*http.Request) int64{"tokens": func(*http.Request) int64 { return 100 }},
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /ping", func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("GET /ping", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
 	mux.HandleFunc("GET /stall", stall)
 	mux.HandleFunc("POST /{path}", pay)
-	var app http.Handler = mux
+	outer := paid
+	outer.When = func(r *http.Request) bool { return r.Header.Get("x-outer") != "" }
+	layers := []routers.Middleware{
+		client.RateLimit(outer),
+		client.Idempotency(onceward.IdempotencyOptions{Account: user, Lease: 3 * time.Second, Wait: 200 * time.Millisecond, MaxBodyBytes: 10_000}),
+	}
 	for name, options := range map[string]onceward.RateLimitOptions{
 		"hourly":   {Limits: []string{"1000/hour"}, Key: user},
 		"secondly": {Limits: []string{"100/s"}, Key: user},
@@ -42,11 +48,9 @@ func main() {
 		"paid":     paid,
 	} {
 		options.When = func(r *http.Request) bool { return r.Header.Get("x-limit") == name }
-		app = client.RateLimit(options)(app)
+		layers = append(layers, client.RateLimit(options))
 	}
-	app = client.Idempotency(onceward.IdempotencyOptions{Account: user, Lease: 3 * time.Second, Wait: 200 * time.Millisecond, MaxBodyBytes: 10_000})(app)
-	paid.When = func(r *http.Request) bool { return r.Header.Get("x-outer") != "" }
-	app = client.RateLimit(paid)(app)
+	app := routers.New(os.Getenv("NAME"), mux, layers...)
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			if recover() != nil {

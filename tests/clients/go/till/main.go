@@ -1,12 +1,12 @@
 // Till is the application of tests/clients/receipts/apps/till.py in Go. Its argument is the number of its listening
-// socket. With "migrate" instead, it only makes the table.
+// socket. With "migrate" instead, it only makes the table. A KIND like "gin-pgx" chooses a router, and pgx instead of
+// database/sql.
 package main
 
 import (
 	"bytes"
 	"cmp"
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"log"
@@ -18,28 +18,32 @@ import (
 	"syscall"
 	"time"
 
-	_ "github.com/lib/pq"
-
 	"onceward"
+	"onceward-tests/routers"
+	oncewardpgx "onceward/pgx"
 )
 
+var client = must(onceward.New(onceward.Config{Nodes: strings.Fields(os.Getenv("ONCEWARD_NODES"))}))
+
 func main() {
-	database := must(sql.Open("postgres", os.Getenv("DATABASE_URL")+"?sslmode=disable"))
-	database.SetMaxOpenConns(10)
-	database.SetMaxIdleConns(10)
+	router, driver, _ := strings.Cut(os.Getenv("KIND"), "-")
+	database, pool := open(driver, must(strconv.Atoi(cmp.Or(os.Getenv("CONNECTIONS"), "10"))))
 	if os.Args[1] == "migrate" {
-		must(database.Exec(onceward.ReceiptsMigration))
+		must(0, pool.exec(context.Background(), onceward.ReceiptsMigration))
 		return
 	}
-	client := must(onceward.New(onceward.Config{Nodes: strings.Fields(os.Getenv("ONCEWARD_NODES"))}))
 	user := func(r *http.Request) string { return r.Header.Get("x-user") }
 	keyed := func(ttl time.Duration) http.Handler {
 		options := onceward.IdempotencyOptions{Account: user, Lease: 2 * time.Second, Wait: 500 * time.Millisecond, TTL: ttl, Database: database}
-		return client.Idempotency(options)(http.HandlerFunc(pay))
+		return routers.New(router, http.HandlerFunc(pay), client.Idempotency(options))
 	}
 	mux := http.NewServeMux()
 	mux.Handle("POST /pay", keyed(0))
 	mux.Handle("POST /brief", keyed(time.Second))
+	receipts := client.Idempotency(onceward.IdempotencyOptions{Account: user, Database: database})
+	for _, mistake := range []string{routers.GinWithOwnWriter, routers.WholeGin, routers.EchoWithOwnAdapter} {
+		mux.Handle("POST /"+mistake, routers.New(mistake, http.HandlerFunc(pay), receipts))
+	}
 	mux.HandleFunc("POST /late", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
 		defer cancel()
@@ -48,10 +52,27 @@ func main() {
 	mux.HandleFunc("POST /task", func(w http.ResponseWriter, r *http.Request) {
 		options := onceward.OnceOptions{Database: database}
 		outcome, err := onceward.OnceWith(r.Context(), client, user(r), r.Header.Get("idempotency-key"), options, func(ctx context.Context) (payment, error) {
-			return insert(r.WithContext(ctx))
+			made, err := insert(r.WithContext(ctx))
+			if err == nil {
+				err = onceward.AttemptOf(ctx).Publish("payment.created", made)
+			}
+			return made, err
 		})
 		respond(w, http.StatusCreated, outcome.Value, err)
 	})
+	// This handler needs a second connection, as for its authentication.
+	mux.Handle("POST /greedy", routers.New(router, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := r.Context()
+		if r.Header.Get("x-then") == "ignore the context" {
+			ctx = context.Background()
+		}
+		must(0, txOf(r.Context()).exec(r.Context(), r.Header.Get("x-sql")))
+		if err := pool.exec(ctx, "SELECT 1"); err != nil {
+			onceward.AttemptOf(r.Context()).Fail(err)
+			return
+		}
+		pay(w, r)
+	}), receipts))
 	mux.HandleFunc("POST /sweep", func(w http.ResponseWriter, r *http.Request) {
 		swept, err := client.Sweep(r.Context(), database)
 		respond(w, http.StatusOK, swept, err)
@@ -69,10 +90,10 @@ type payment struct {
 }
 
 func insert(r *http.Request) (made payment, err error) {
-	ctx, tx := r.Context(), onceward.Tx(r.Context())
-	err = tx.QueryRowContext(ctx, "INSERT INTO payments (ref) VALUES ($1) RETURNING id, ref", r.URL.Query().Get("ref")).Scan(&made.ID, &made.Ref)
+	ctx, tx := r.Context(), txOf(r.Context())
+	err = tx.row(ctx, "INSERT INTO payments (ref) VALUES ($1) RETURNING id, ref", r.URL.Query().Get("ref")).Scan(&made.ID, &made.Ref)
 	if statement := r.Header.Get("x-sql"); err == nil && statement != "" {
-		_, err = tx.ExecContext(ctx, statement)
+		err = tx.exec(ctx, statement)
 	}
 	switch r.Header.Get("x-then") {
 	case "raise":
@@ -83,17 +104,28 @@ func insert(r *http.Request) (made payment, err error) {
 		// Another goroutine goes on with the transaction while the work fails.
 		go func() {
 			for failures := 0; failures < 100; {
-				if _, err := tx.Exec("INSERT INTO payments (ref) VALUES ($1)", made.Ref); err != nil {
+				if err := tx.exec(context.Background(), "INSERT INTO payments (ref) VALUES ($1)", made.Ref); err != nil {
 					failures++
 				}
 			}
 			log.Print("the straggler has ended")
 		}()
-		_, _ = tx.Exec("SELECT pg_sleep(0.05)")
+		_ = tx.exec(ctx, "SELECT pg_sleep(0.05)")
 		err = errors.New("the work fails")
 	case "commit":
 		// The guard makes this fail, and a careless handler goes on.
-		_ = tx.Commit()
+		_ = tx.commit()
+	case "reset":
+		panic(&net.OpError{Op: "read", Err: os.NewSyscallError("read", syscall.ECONNRESET)})
+	case "use pgx":
+		err = usePgx(ctx, made.Ref)
+	case "leave rows open":
+		_, err = oncewardpgx.Tx(ctx).Query(ctx, "SELECT 1")
+	case "nest":
+		_, err = onceward.Once(ctx, client, made.Ref, "nested", func(ctx context.Context) (bool, error) {
+			log.Print("nested work has a transaction: ", onceward.TransactionOf(ctx) != nil)
+			return true, nil
+		})
 	case "die":
 		must(0, syscall.Kill(os.Getpid(), syscall.SIGKILL))
 		select {}
@@ -132,12 +164,16 @@ func pay(w http.ResponseWriter, r *http.Request) {
 		}
 		attempt.Fail(err)
 		return
+	case "say nothing":
+		return
 	case "linger":
 		<-r.Context().Done()
 	}
 	respond(w, status, made, nil)
-	// No client may see the status before the commit.
-	must(0, http.NewResponseController(w).Flush())
+	// No client may see the status before the commit. The middleware can't hold back a flush that bypasses it.
+	if r.URL.Path != "/"+routers.GinWithOwnWriter {
+		must(0, http.NewResponseController(w).Flush())
+	}
 }
 
 func respond(w http.ResponseWriter, status int, body any, err error) {

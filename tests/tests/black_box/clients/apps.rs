@@ -35,7 +35,7 @@ const PYTHON: [(&str, &str, &str); 5] = [
     ("django", GUNICORN, "django_app:app"),
     ("django-asgi", UVICORN, "django_app:app"),
 ];
-const OTHERS: [&str; 6] = ["express", "fastify", "hono", "next", "axum", "go"];
+const OTHERS: [&str; 8] = ["express", "fastify", "hono", "next", "axum", "go", "gin", "echo"];
 
 pub struct App {
     pub name: &'static str,
@@ -90,7 +90,10 @@ impl App {
                 succeeds(node(cluster, javascript, [NEXT, "build", "apps/next"]).envs(app.variables())).await;
                 node(cluster, javascript, [NEXT, "start", "apps/next", "--hostname", "127.0.0.1"])
             }
-            None if name == "go" => Command::new(go::build("shop", cluster.dir()).await),
+            None if matches!(name, "go" | "gin" | "echo") => {
+                // Each gets its own file, because they are built at the same time.
+                Command::new(go::build("shop", &cluster.dir().join(name)).await)
+            }
             None => node(cluster, javascript, [format!("apps/{name}.mjs")]),
         };
         app.run(command, cluster, &nodes).await

@@ -83,6 +83,12 @@ async fn payments_in_go_outlast_kills_and_freezes() {
     assert_payments_survive_faults("golang").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payments_in_gin_and_echo_with_pgx_outlast_kills_and_freezes() {
+    require!(PYTHON, JAVASCRIPT, GO, "initdb");
+    assert_payments_survive_faults("pgx").await;
+}
+
 /// Runs the script that injects faults into the applications, while killing and freezing the nodes.
 async fn assert_payments_survive_faults(apps: &str) {
     let (mut cluster, mut pytest, _project) = start("test_faults.py").await;

@@ -1,0 +1,51 @@
+// Package oncewardecho puts Onceward's middleware into Echo 4.
+package oncewardecho
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+
+	"github.com/labstack/echo/v4"
+
+	"onceward"
+)
+
+type contextKey struct{}
+
+// Context returns Echo's context of a request, for the functions in the middleware's options, such as Account and Key. It
+// returns nil for a request that has not passed [Wrap].
+func Context(r *http.Request) echo.Context {
+	c, _ := r.Context().Value(contextKey{}).(echo.Context)
+	return c
+}
+
+// Wrap adapts the result of RateLimit or Idempotency. Unlike [echo.WrapMiddleware], it lets HTTPErrorHandler write a
+// handler's error while that can still be stored and counted. Outer middleware gets the error too, and its own request
+// and response back.
+func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
+	return func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) (err error) {
+			request, response := c.Request(), c.Response()
+			copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
+			defer func() {
+				// net/http removes only the uploads of the original request.
+				request.MultipartForm = cmp.Or(request.MultipartForm, c.Request().MultipartForm, copied.MultipartForm)
+				c.SetRequest(request)
+				c.SetResponse(response)
+			}()
+			middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				inner := echo.NewResponse(w, c.Echo())
+				c.SetRequest(r)
+				c.SetResponse(inner)
+				if err = next(c); err != nil && !inner.Committed {
+					c.Error(err)
+				} else if attempt := onceward.AttemptOf(r.Context()); err != nil && attempt != nil && inner.Status < 300 {
+					// The handler has failed in the middle of a success.
+					attempt.Fail(err)
+				}
+			})).ServeHTTP(response, copied)
+			return err
+		}
+	}
+}
