@@ -3,8 +3,6 @@ package readme
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,22 +20,6 @@ func withReceipt(client *onceward.Client, db *sql.DB, mux *http.ServeMux) {
 // withLibraries matches the sections whose programs need libraries. The tests of receipts run those.
 var withLibraries = regexp.MustCompile(`(?s)\n## Gin and Echo\n.*?\n## Calls`)
 
-// freePorts returns the first of the four ports that one node takes. Ports from 20000 on belong to other tests.
-func freePorts() string {
-	for {
-		first, free := 10_000+rand.N(9_000), 0
-		for port := first; port <= first+300; port += 100 {
-			if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
-				listener.Close()
-				free++
-			}
-		}
-		if free == 4 {
-			return fmt.Sprint(first)
-		}
-	}
-}
-
 func TestTheReadmeWorks(t *testing.T) {
 	checkout, _ := filepath.Abs("../../../..")
 	readme, err := os.ReadFile(checkout + "/clients/go/README.md")
@@ -47,7 +29,7 @@ func TestTheReadmeWorks(t *testing.T) {
 	project, script := t.TempDir(), "go mod init shop\n"
 	readme = withLibraries.ReplaceAll(readme, []byte("\n## Calls"))
 	for _, block := range regexp.MustCompile("(?s)```(go|sh) ?(\\S*)\n(.*?)```").FindAllStringSubmatch(string(readme), -1) {
-		name, code := block[2], strings.ReplaceAll(block[3], "14001", freePorts())
+		name, code := block[2], block[3]
 		if block[1] == "sh" {
 			script += strings.ReplaceAll(code, "path/to/checkout", "'"+checkout+"'")
 			continue
