@@ -40,14 +40,14 @@ jobs:
     timeout-minutes: 240
     # The packages need a C library that is at least as new as the one they were built with.
     container:
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: chown -R root . && scripts/setup package containers pgo && scripts/package release "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.runner }}
           path: dist
@@ -58,7 +58,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: built
       # Both machines build the chart and the container file, so the checksums are made again for what is published.
