@@ -154,10 +154,10 @@ async function webhooksSurviveTheSdk() {
   for (const [path, resource, ...ids] of [
     ["/api/v1/app/shop", svix.application, "shop"],
     ["/api/v1/event-type/paid", svix.eventType, "paid"],
-    ["/api/v1/operational-webhook/endpoint/own", svix.operationalWebhookEndpoint, "own"],
+    ["/api/v1/operational-webhook/endpoint/own", svix.operationalWebhook.endpoint, "own"],
     ...endpoints.map((one) => [pathOf(one), svix.endpoint, "shop", one.uid]),
   ]) {
-    await unchangedBy(path, async () => resource.update(...ids, await resource.get(...ids)));
+    await unchangedBy(path, async () => resource.upsert(...ids, await resource.get(...ids)));
   }
   await done("PUT", "/api/v1/operational-webhook/endpoint/own", { url: endpoint.url });
   assert.equal((await read("/api/v1/operational-webhook/endpoint/own")).retryScheduleSeconds, null, "other clients replace");

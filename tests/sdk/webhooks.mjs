@@ -51,7 +51,7 @@ async function applications() {
   assert.equal((await node().application.getOrCreate({ name: "Another", uid: "js" })).id, app.id);
   assert.deepEqual(await node().application.get(app.id), app);
   assert.equal((await node().application.patch("js", { name: "Acme Inc." })).name, "Acme Inc.");
-  assert.equal((await node().application.update("js", { name: "Acme", uid: "js" })).name, "Acme");
+  assert.equal((await node().application.upsert("js", { name: "Acme", uid: "js" })).name, "Acme");
   assert((await node().application.list({ limit: 250 })).data.some((listed) => listed.id === app.id));
   await refused(404, () => node().application.get("nobody"));
   return app;
@@ -61,7 +61,7 @@ async function eventTypes() {
   const made = await node().eventType.create({ name: "js.made", description: "x", schemas: { 1: { type: "object" } } });
   assert.equal((await node().eventType.get("js.made")).description, made.description);
   assert.equal((await node().eventType.patch("js.made", { description: "y" })).description, "y");
-  assert.equal((await node().eventType.update("js.made", { description: "z" })).description, "z");
+  assert.equal((await node().eventType.upsert("js.made", { description: "z" })).description, "z");
   assert((await node().eventType.list({ limit: 250 })).data.some((listed) => listed.name === "js.made"));
   const spec = { webhooks: { "js.imported": { post: { description: "from a document" } } } };
   assert.deepEqual((await node().eventType.importOpenapi({ spec })).data.modified, ["js.imported"]);
@@ -69,10 +69,11 @@ async function eventTypes() {
 }
 
 async function deliveries(url, app) {
-  const endpoint = await node().endpoint.create("js", { url: `${url}/all`, uid: "all", filterTypes: ["js.made"] });
+  const endpoint = await node().endpoint.create("js", { url: `${url}/all`, uid: "all", eventTypes: ["js.made"] });
   assert.equal((await node().endpoint.get("js", "all")).id, endpoint.id);
+  assert.deepEqual(endpoint.eventTypes, ["js.made"]);
   assert.equal((await node().endpoint.list("js")).data.length, 1);
-  await node().endpoint.updateHeaders("js", "all", { headers: { "X-Tenant": "acme" } });
+  await node().endpoint.setHeaders("js", "all", { headers: { "X-Tenant": "acme" } });
   await node().endpoint.patchHeaders("js", "all", { headers: { "X-Other": "1" } });
   assert.deepEqual((await node().endpoint.getHeaders("js", "all")).headers, { "X-Tenant": "acme", "X-Other": "1" });
 
@@ -108,7 +109,7 @@ async function deliveries(url, app) {
   await node().endpoint.rotateSecret("js", "all", {});
   assert.notEqual((await node().endpoint.getSecret("js", "all")).key, key);
   assert.equal((await node().endpoint.patch("js", "all", { disabled: true })).disabled, true);
-  assert.equal((await node().endpoint.update("js", "all", { url: `${url}/moved` })).disabled, false);
+  assert.equal((await node().endpoint.upsert("js", "all", { url: `${url}/moved` })).disabled, false);
 
   const { token } = await node().authentication.appPortalAccess("js", {});
   const customer = new Svix(token, { serverUrl: urls[0] });
@@ -140,8 +141,9 @@ async function polling() {
 
 async function operational(url) {
   const { endpoint } = node().operationalWebhook;
-  const watch = await endpoint.create({ url: `${url}/operations`, filterTypes: ["message.attempt.exhausted"] });
+  const watch = await endpoint.create({ url: `${url}/operations`, eventTypes: ["message.attempt.exhausted"] });
   assert.equal((await endpoint.get(watch.id)).id, watch.id);
+  assert.deepEqual(watch.eventTypes, ["message.attempt.exhausted"]);
   await node().endpoint.create("js", { url: `${url}/fail` });
   const lost = await node().message.create("js", { eventType: "js.made", payload: {} });
   const [told] = await arrived("/operations", 1);

@@ -55,7 +55,11 @@ const standard = (Webhook, prefix, more) => ({
     const signature = new Webhook(secret).sign(id, new Date(at * 1_000), body);
     return { [`${prefix}-id`]: id, [`${prefix}-timestamp`]: String(at), [`${prefix}-signature`]: signature };
   },
-  verify: (secret, { body, headers }) => new Webhook(secret).verify(body, headers) && isFresh(headers[`${prefix}-timestamp`]),
+  verify(secret, { body, headers }) {
+    // It throws if the signature is wrong.
+    new Webhook(secret).verify(body, headers);
+    return isFresh(headers[`${prefix}-timestamp`]);
+  },
   ...more,
 });
 

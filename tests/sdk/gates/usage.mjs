@@ -18,7 +18,7 @@ const APIS = {
     settle: "openai",
     call: (url, number, stream) =>
       openai(url).chat.completions.create({ model: "m", messages: messages(number), stream, stream_options: { include_usage: true } }),
-    first: (input) => [{ choices: [{ delta: { content: "Hi" } }], usage: input ? { total_tokens: input } : null }],
+    first: (input) => [{ choices: [{ delta: { content: "Hi" }, finish_reason: null }], usage: input ? { total_tokens: input } : null }],
     last: (total) => [{ choices: [], usage: { total_tokens: total } }, "[DONE]"],
     whole: (total) => ({ choices: [], usage: { total_tokens: total } }),
   },
