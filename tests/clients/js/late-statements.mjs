@@ -32,6 +32,7 @@ const WRITERS = {
   pool: () => ({ "raw SQL": (tx, ref) => () => tx.query(INSERT(ref)) }),
   prisma: (orm) => ({
     ...usual(orm),
+    "a nested transaction": (tx, ref) => () => tx.$transaction((inner) => times(20, () => orm.insert(inner, ref))),
     "a nested write": ({ payments }, ref) => () => payments.create({ data: { ref, lines: { connectOrCreate: Array(20).fill({ where: { id: 0 }, create: { ref } }) } } }),
   }),
   drizzle: (orm) => ({ ...usual(orm), ...nested(orm) }),
@@ -57,7 +58,7 @@ const WRITERS = {
 const inNested = (nest) => ({ run }) => [(tx, text) => (text.includes("SAVEPOINT") ? run(tx, text) : nest(tx, (inner) => run(inner, text)))];
 /** Further ways to send raw SQL. */
 const OTHER_RUNNERS = {
-  prisma: () => [(tx, text) => tx.$executeRaw(Object.assign([text], { raw: [text] }))],
+  prisma: (orm) => [(tx, text) => tx.$executeRaw(Object.assign([text], { raw: [text] })), ...inNested((tx, work) => tx.$transaction(work))(orm)],
   knex: inNested((tx, work) => tx.transaction(work)),
   typeorm: inNested((tx, work) => tx.transaction(work)),
   sequelize: inNested((tx, work) => tx.sequelize.transaction({ transaction: tx }, work)),

@@ -60,29 +60,13 @@ def test_an_app_outlasts_a_full_pool_and_the_loss_of_all_connections(kind, postg
     assert_paid_once(app, ref)
 
 
-# Prisma would download its usual engine. This one uses the adapter, which must take the catalog's types for text.
-PRISMA_CONFIG = """import { PrismaPg } from "@prisma/adapter-pg"; import pg from "pg";
-    const [query, AS_TEXT] = [pg.Client.prototype.query, { 18: 25, 19: 25, 1003: 1009 }];
-    const retyped = (result) => {
-      for (const field of result?.fields ?? []) field.dataTypeID = AS_TEXT[field.dataTypeID] ?? field.dataTypeID;
-      return result;
-    };
-    pg.Client.prototype.query = function (...given) {
-      const done = typeof given.at(-1) === "function" && given.pop();
-      const result = query.apply(this, given).then(retyped);
-      return done ? result.then((rows) => done(null, rows), done) : result;
-    };
-    // The engine leaves a timer of a minute behind.
-    const timer = setTimeout;
-    globalThis.setTimeout = (run, ms, ...more) => (ms === 60_000 ? timer(run, ms).unref() : timer(run, ms, ...more));
-    const adapter = async () => new PrismaPg({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
-    export default { experimental: { adapter: true }, engine: "js", adapter };"""
+PRISMA_CONFIG = "export default { datasource: { url: process.env.DATABASE_URL } };"
 DRIZZLE_CONFIG = """export default { dialect: "postgresql", schema: "schema.ts", dbCredentials: { url: process.env.DATABASE_URL },
     tablesFilter: process.env.FILTER?.split(",") };"""
 DRIZZLE_SCHEMA = """import { sql } from "drizzle-orm";
     import { bigint, index, pgTable, primaryKey, text } from "drizzle-orm/pg-core";
     export const shop = pgTable("shop", { id: text() });"""
-PRISMA_SCHEMA = 'datasource db {\nprovider = "postgresql"\nurl = env("DATABASE")\n}\nmodel shop {\nid Int @id\n}\n'
+PRISMA_SCHEMA = 'datasource db {\nprovider = "postgresql"\n}\nmodel shop {\nid Int @id\n}\n'
 SCHEMAS = {
     "prisma.config.ts": PRISMA_CONFIG,
     "prisma/schema.prisma": PRISMA_SCHEMA + recipe("Prisma's schema", "receipts", "prisma"),
@@ -100,7 +84,7 @@ TOOLS = {
         {recipe("Drizzle's schema", "receipts", "bash")} drizzle-kit migrate""",
         ["payments"],
     ),
-    "prisma push": ("prisma db push --accept-data-loss --skip-generate", []),
+    "prisma push": ("prisma db push --accept-data-loss", []),
     "prisma migrate": (
         f"""prisma migrate resolve --applied 0_baseline
         {recipe("Prisma's schema", "receipts", "bash")} prisma migrate deploy""",
@@ -120,7 +104,7 @@ def test_a_migration_tool_leaves_the_receipts_alone(tool, postgres):
     for file, text in SCHEMAS.items():
         (project / file).parent.mkdir(parents=True, exist_ok=True)
         (project / file).write_text(text)
-    offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/true", "PRISMA_QUERY_ENGINE_LIBRARY": "/bin/true"}
+    offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": f"{JAVASCRIPT}/apps/schema-engine.mjs"}
     path = f"{Path(JAVASCRIPT).parent}/node_modules/.bin:{os.environ['PATH']}"
     subprocess.check_call(["sh", "-ec", commands], **database.options("express", PATH=path, **offline) | {"cwd": project})
     tables = database.rows("SELECT tablename FROM pg_tables WHERE schemaname = 'public'")

@@ -6,9 +6,9 @@ import { databaseOf, newPool } from "./manual.mjs";
 
 export async function prisma(pool) {
   // With these variables, Prisma neither downloads nor reports anything.
-  const env = { ...process.env, CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true", PRISMA_QUERY_ENGINE_LIBRARY: "/bin/true" };
-  if (!existsSync("node_modules/till-prisma")) execFileSync("../node_modules/.bin/prisma", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
-  const [{ PrismaClient }, { PrismaPg }] = [await import("till-prisma"), await import("@prisma/adapter-pg")];
+  const env = { ...process.env, CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true" };
+  if (!existsSync("apps/generated")) execFileSync("../node_modules/.bin/prisma", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
+  const [{ PrismaClient }, { PrismaPg }] = [await import("./generated/client.mts"), await import("@prisma/adapter-pg")];
   const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), await databaseOf("prisma", { PrismaClient, PrismaPg }, pool)];
   return { db, database, insert: (tx, ref) => tx.payments.create({ data: { ref } }), run: (tx, text) => tx.$executeRawUnsafe(text) };
 }
