@@ -48,7 +48,7 @@ function theTypesAreTrue() {
   const [, code] = readFileSync(join(source, "README.md"), "utf8").match(/```ts\n(.*?)```/s);
   const check = (text) => {
     writeFileSync(join(directory, "types.mts"), text);
-    run("typescript/bin/tsc", "--noEmit", "--strict", "--module", "nodenext", "--target", "es2022", "types.mts");
+    run("@typescript/native/bin/tsc", "--noEmit", "--strict", "--module", "nodenext", "--target", "es2022", "types.mts");
   };
   check(code);
   assert.throws(() => check(code.replace("burst:", "bursts:")), /types.mts|Command failed/);

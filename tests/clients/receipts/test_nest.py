@@ -19,7 +19,8 @@ def compiled():
         (folder / file).write_text(re.sub(r'\["http://localhost.*?\]', str(os.environ["ONCEWARD_NODES"].split()), code))
     (folder / "package.json").write_text('{"type": "module"}')
     options = "--strict --skipLibCheck --module nodenext --target es2022 --experimentalDecorators --emitDecoratorMetadata"
-    subprocess.check_call([f"{JAVASCRIPT}/../node_modules/.bin/tsc", *options.split(), "--types", "node", "main.ts"], cwd=folder)
+    tsc = f"{JAVASCRIPT}/../node_modules/@typescript/native/bin/tsc"
+    subprocess.check_call([tsc, *options.split(), "--types", "node", "main.ts"], cwd=folder)
 
 
 def pay(app, user, key="k", amount=1):
