@@ -272,141 +272,11 @@ function connect(url, fetch) {
 }
 __name(connect, "connect");
 
-// src/transport/sockets.js
-var import_node_buffer2 = require("node:buffer");
-
-// src/transport/http1.js
+// src/transport/http.js
 var import_node_buffer = require("node:buffer");
-var HEAD_BYTES_MAX = 64 << 10;
-var FIELDS = /(?:\r\n[-!#$%&'*+.^`|~\w]+:[^\0\n-\r]*)*/.source;
-var SIZE = /[\dA-Fa-f]{1,12}(?:;[^\n\r]*)?[ \t]*/.source;
-var HEAD = new RegExp(`^${/HTTP\/1\.[01] (?!101)[1-9]\d\d(?: [^\0\n-\r]*)?/.source}${FIELDS}$`);
-var CHUNK2 = new RegExp(`^${SIZE}$`);
-var LAST_CHUNK = new RegExp(`^${SIZE}${FIELDS}$`);
-var NOTHING = import_node_buffer.Buffer.alloc(0);
-var CHUNKED = -1;
-var lastNames = [];
-var ResponseReader = class {
-  static {
-    __name(this, "ResponseReader");
-  }
-  /** Whether the connection can carry another request after the response. */
-  isReusable = false;
-  /** @type {Buffer} */
-  #unread = NOTHING;
-  /** @type {number | undefined} Once the head is read: the bytes that the body lacks, or `CHUNKED`. */
-  #left;
-  #method;
-  #receiver;
-  /**
-   * @param {string} method
-   * @param {Receiver} receiver
-   */
-  constructor(method, receiver) {
-    this.#method = method;
-    this.#receiver = receiver;
-  }
-  /** Whether the end of the connection is the end of the response. */
-  get endsWithConnection() {
-    return this.#left === Infinity;
-  }
-  /**
-   * Returns whether the response is whole. It throws if the bytes are no response.
-   * @param {Buffer} bytes
-   * @returns {boolean}
-   */
-  feed(bytes2) {
-    this.#unread = this.#unread.length === 0 ? bytes2 : import_node_buffer.Buffer.concat([this.#unread, bytes2]);
-    this.#left ??= this.#readHead();
-    const isWhole = this.#left === CHUNKED ? this.#readChunks() : this.#left !== void 0 && this.#readBody(this.#left);
-    if (isWhole && this.#unread.length > 0) this.isReusable = false;
-    return isWhole;
-  }
-  /** @returns {number | undefined} The length of the body. */
-  #readHead() {
-    for (let head; head = this.#textBefore("\r\n\r\n", HEAD); ) {
-      this.#unread = this.#unread.subarray(head.length + 4);
-      const [status, headers] = [Number(head.slice(9, 12)), headersOf(head)];
-      const stated = lengthOf(headers);
-      if (status < 200) continue;
-      const length = status === 204 || status === 304 || this.#method === "HEAD" ? 0 : stated;
-      this.isReusable = head[7] === "1" && length !== Infinity && !/close/i.test(headers.connection ?? "");
-      this.#receiver.onHead(status, headers);
-      return length;
-    }
-    if (!"HTTP/1.".startsWith(this.#unread.toString("latin1", 0, 7))) throw garbled();
-    return void 0;
-  }
-  /**
-   * @param {number} left
-   * @returns {boolean}
-   */
-  #readBody(left) {
-    const piece = left >= this.#unread.length ? this.#unread : this.#unread.subarray(0, left);
-    this.#unread = piece === this.#unread ? NOTHING : this.#unread.subarray(left);
-    if (piece.length > 0) this.#receiver.onData(piece);
-    return (this.#left = left - piece.length) === 0;
-  }
-  /** @returns {boolean} */
-  #readChunks() {
-    for (let line; line = this.#textBefore("\r\n", CHUNK2); ) {
-      const [unread, start] = [this.#unread, line.length + 2];
-      const end = start + Number.parseInt(line, 16);
-      if (end === start) {
-        const last = this.#textBefore("\r\n\r\n", LAST_CHUNK);
-        if (last) this.#unread = unread.subarray(last.length + 4);
-        return Boolean(last);
-      }
-      if (unread.length < end + 2) break;
-      if (unread[end] !== 13 || unread[end + 1] !== 10) throw garbled();
-      this.#unread = unread.subarray(end + 2);
-      this.#receiver.onData(unread.subarray(start, end));
-    }
-    return false;
-  }
-  /**
-   * @param {string} delimiter
-   * @param {RegExp} pattern
-   * @returns {string | undefined} It is missing until the delimiter has arrived.
-   */
-  #textBefore(delimiter, pattern) {
-    const end = this.#unread.indexOf(delimiter);
-    if ((end < 0 ? this.#unread.length : end) > HEAD_BYTES_MAX) throw garbled();
-    if (end < 0) return void 0;
-    const text = this.#unread.toString("latin1", 0, end);
-    if (!pattern.test(text)) throw garbled();
-    return text;
-  }
-};
-var garbled = /* @__PURE__ */ __name(() => new Error("its response is no valid HTTP/1.1"), "garbled");
-function headersOf(head) {
-  const headers = {};
-  for (let at = head.indexOf("\n") + 1, index = 0; at > 0; index++) {
-    const colon = head.indexOf(":", at);
-    const written = head.slice(at, colon);
-    if (lastNames[index]?.written !== written) lastNames[index] = { written, name: written.toLowerCase() };
-    const { name } = lastNames[index];
-    at = head.indexOf("\n", colon) + 1;
-    let start = colon + 1;
-    let end = at > 0 ? at - 2 : head.length;
-    while (head[start] === " " || head[start] === "	") start++;
-    while (head[end - 1] === " " || head[end - 1] === "	") end--;
-    const value = head.slice(start, end);
-    headers[name] = Object.hasOwn(headers, name) ? `${headers[name]}, ${value}` : value;
-  }
-  return headers;
-}
-__name(headersOf, "headersOf");
-function lengthOf({ "transfer-encoding": coding, "content-length": length }) {
-  if (length === void 0 && coding === void 0) return Infinity;
-  if (length === void 0 && coding?.toLowerCase() === "chunked") return CHUNKED;
-  if (coding !== void 0 || !/^(\d{1,15})(?: *, *\1)*$/.test(length ?? "")) throw garbled();
-  return Number.parseInt(length ?? "", 10);
-}
-__name(lengthOf, "lengthOf");
-
-// src/transport/pool.js
-var import_node_net2 = __toESM(require("node:net"), 1);
+var import_node_http = __toESM(require("node:http"), 1);
+var import_node_https = __toESM(require("node:https"), 1);
+var import_node_net2 = require("node:net");
 var import_node_tls = __toESM(require("node:tls"), 1);
 
 // src/transport/addresses.js
@@ -453,7 +323,7 @@ var Addresses = class {
   }
   /** @param {string} address */
   leave(address) {
-    if (address !== this.known[0]) return;
+    if (this.known.length < 2 || address !== this.known[0]) return;
     this.known = [...this.known.slice(1), address];
     this.#leftAt = import_node_perf_hooks.performance.now();
   }
@@ -475,272 +345,153 @@ var Addresses = class {
   }
 };
 
-// src/transport/pool.js
+// src/transport/http.js
 var IDLE_MAX_MS = 15e3;
-var SWEEP_EVERY_MS = 1e3;
-var HEAD_START_MS = 250;
-var Connection = class {
-  static {
-    __name(this, "Connection");
-  }
-  /** @type {User | undefined} */
-  user;
-  /** It is a time of the wall clock, which also runs while a serverless function is suspended. */
-  usedAt = 0;
-  isClosed = false;
-  /**
-   * @param {net.Socket} socket
-   * @param {string} address
-   */
-  constructor(socket, address) {
-    this.socket = socket;
-    this.address = address;
-    socket.on("data", (bytes2) => this.user ? this.user.onBytes(bytes2) : this.close());
-    socket.on("error", (error) => this.#end(error));
-    for (const event of ["end", "close"]) socket.on(event, () => this.#end());
-  }
-  close() {
-    this.user = void 0;
-    this.isClosed = true;
-    this.socket.destroy();
-  }
-  /** @param {Error} [error] */
-  #end(error) {
-    const { user } = this;
-    this.close();
-    user?.onClose(error);
-  }
-};
-var Pool = class {
-  static {
-    __name(this, "Pool");
-  }
-  /** @type {Connection[]} */
-  #idle = [];
-  /** @type {ReturnType<typeof setInterval> | undefined} */
-  #sweeper;
-  #name;
-  #port;
-  #isTls;
-  /** @param {URL} url */
-  constructor({ hostname, port, protocol }) {
-    this.#name = hostname.replace(/^\[|\]$/g, "");
-    this.#isTls = protocol === "https:";
-    this.#port = Number(port || (this.#isTls ? 443 : 80));
-    this.addresses = new Addresses(this.#name);
-  }
-  /** @returns {Connection | undefined} The one that was used last, so that those which a burst has left behind grow old. */
-  take() {
-    for (let connection; connection = this.#idle.pop(); connection.close()) {
-      if (this.#isUsable(connection)) return connection;
-    }
-    return void 0;
-  }
-  /** @param {Connection} connection */
-  keep(connection) {
-    connection.user = void 0;
-    connection.usedAt = Date.now();
-    this.#idle.push(connection);
-    this.#sweeper ??= setInterval2(() => this.#sweep(), SWEEP_EVERY_MS).unref();
-  }
-  closeIdle() {
-    for (const connection of this.#idle.splice(0)) connection.close();
-    clearInterval2(this.#sweeper);
-    this.#sweeper = void 0;
-  }
-  /**
-   * Connects to the first address that takes it. Returns a function that gives up, after which neither callback is called.
-   * @param {Exchange} exchange
-   * @param {(connection: Connection) => void} onOpen
-   * @param {(error: unknown) => void} onError
-   * @returns {() => void}
-   */
-  open(exchange, onOpen, onError) {
-    const opening = /* @__PURE__ */ new Set();
-    const errors = [];
-    let timer;
-    let isOver = false;
-    const giveUp = /* @__PURE__ */ __name(() => {
-      isOver = true;
-      clearTimeout2(timer);
-      for (const connection of opening) connection.close();
-    }, "giveUp");
-    const tryNext = /* @__PURE__ */ __name((addresses) => {
-      clearTimeout2(timer);
-      const address = addresses.shift();
-      if (isOver || address === void 0 && opening.size > 0) return;
-      if (address === void 0) return onError(new AggregateError(errors));
-      const connection = new Connection(this.#dial(address), address);
-      opening.add(connection);
-      connection.user = {
-        onBytes() {
-        },
-        onClose(error = closedEarly()) {
-          errors.push(error);
-          opening.delete(connection);
-          tryNext(addresses);
-        }
-      };
-      connection.socket.once(this.#isTls ? "secureConnect" : "connect", () => {
-        if (connection.isClosed) return;
-        if (errors.length + opening.size > 1 && !exchange.isProbe) this.addresses.prefer(address);
-        opening.delete(connection);
-        giveUp();
-        connection.socket.setNoDelay(true).unref();
-        onOpen(connection);
-      });
-      if (addresses.length > 0) timer = setTimeout2(tryNext, HEAD_START_MS, addresses);
-    }, "tryNext");
-    this.addresses.inOrder(exchange).then(tryNext).catch((error) => isOver || onError(error));
-    return giveUp;
-  }
-  /**
-   * @param {string} host
-   * @returns {net.Socket}
-   */
-  #dial(host) {
-    const target = { host, port: this.#port };
-    return this.#isTls ? import_node_tls.default.connect({ ...target, servername: import_node_net2.default.isIP(this.#name) ? void 0 : this.#name.replace(/\.$/, "") }) : import_node_net2.default.connect(target);
-  }
-  /** @param {Connection} connection */
-  #isUsable({ isClosed: isClosed2, address, usedAt }) {
-    return !isClosed2 && address === this.addresses.known[0] && Math.abs(Date.now() - usedAt) < IDLE_MAX_MS;
-  }
-  #sweep() {
-    while (this.#idle.length > 0 && !this.#isUsable(this.#idle[0])) this.#idle.shift()?.close();
-    if (this.#idle.length === 0) this.closeIdle();
-  }
-};
-var closedEarly = /* @__PURE__ */ __name(() => Object.assign(new Error("the connection was closed"), { code: "ECONNRESET" }), "closedEarly");
-
-// src/transport/sockets.js
+var CONNECT_MAX_MS = 250;
 var REDIRECTS = [301, 302, 303, 307, 308];
 var REDIRECTS_FOR_MS = 6e4;
-function connect2(url) {
-  const base = new URL(url);
-  const [pool, following, prefix, host] = [new Pool(base), connect(url), base.pathname.replace(/\/$/, ""), base.host];
-  let redirectsUntil = 0;
-  const textOf2 = /* @__PURE__ */ __name((method, { path, body = "", trace = "" }, headers) => {
-    if (!/^[A-Z]+$/.test(method)) throw new TypeError(`there is no method ${JSON.stringify(method)}`);
-    const target = /^[\w/]+$/.test(path) ? prefix + path : new URL(url + path).href.slice(base.origin.length).split("#")[0];
-    let head = `${method} ${target} HTTP/1.1\r
-host: ${host}\r
-${trace}`;
-    for (const name in headers) head += `${name}: ${headers[name]}\r
-`;
-    return body === "" && method === "GET" ? `${head}\r
-` : `${head}content-length: ${import_node_buffer2.Buffer.byteLength(body)}\r
-\r
-${body}`;
-  }, "textOf");
-  return {
-    send(request, headers, exchange) {
-      if (redirectsUntil > 0 && import_node_perf_hooks.performance.now() < redirectsUntil) return following.send(request, headers, exchange);
-      const method = request.method.toUpperCase();
-      const talk = new Talk(pool, exchange, method, textOf2(method, request, headers), (isOfNode) => {
-        if (!isOfNode) redirectsUntil = import_node_perf_hooks.performance.now() + REDIRECTS_FOR_MS;
-        return following.send(request, headers, exchange);
-      });
-      return () => talk.abort();
-    },
-    close: /* @__PURE__ */ __name(() => pool.closeIdle(), "close")
-  };
-}
-__name(connect2, "connect");
-var Talk = class {
+var peers = /* @__PURE__ */ new WeakMap();
+var connect2 = /* @__PURE__ */ __name((url) => new HttpTransport(url), "connect");
+var HttpTransport = class {
   static {
-    __name(this, "Talk");
+    __name(this, "HttpTransport");
   }
-  /** @type {Connection | undefined} It is missing before and after the talk. */
-  #connection;
-  /** @type {(() => void) | undefined} Ends what goes on without that connection. */
-  #cancel;
-  #isKept;
-  #pool;
-  #exchange;
-  #reader;
-  #follow;
-  /**
-   * @param {Pool} pool
-   * @param {Exchange} exchange
-   * @param {string} method
-   * @param {string} text
-   * @param {(isOfNode: boolean) => () => void} follow Sends the request again in a way that follows a redirect.
-   */
-  constructor(pool, exchange, method, text, follow) {
-    this.#pool = pool;
-    this.#exchange = exchange;
-    this.#follow = follow;
-    this.#reader = new ResponseReader(method, this);
-    const kept = exchange.isProbe ? void 0 : pool.take();
-    this.#isKept = kept !== void 0;
-    if (kept) this.#write(kept, text);
-    else this.#cancel = pool.open(exchange, (connection) => this.#write(connection, text), (error) => exchange.onError(error));
+  #url;
+  #base;
+  #name;
+  #module;
+  #agent;
+  #probeAgent;
+  #addresses;
+  #fetch;
+  #redirectsUntil = 0;
+  /** The time and the preferred address of the last request. The wall clock also runs while a serverless function is suspended. */
+  #last = { at: 0, address: "" };
+  /** @param {string} url */
+  constructor(url) {
+    this.#url = url;
+    this.#base = new URL(url);
+    this.#name = this.#base.hostname.replace(/^\[|\]$/g, "");
+    this.#module = this.#base.protocol === "https:" ? import_node_https.default : import_node_http.default;
+    this.#agent = this.#newAgent({ keepAlive: true, timeout: IDLE_MAX_MS });
+    this.#probeAgent = this.#newAgent({ keepAlive: false });
+    this.#addresses = new Addresses(this.#name);
+    this.#fetch = connect(url);
   }
-  abort() {
-    this.#cancel?.();
-    this.#drop(true);
+  /** @type {Transport["send"]} */
+  send(outgoing, headers, exchange) {
+    if (import_node_perf_hooks.performance.now() < this.#redirectsUntil) return this.#fetch.send(outgoing, headers, exchange);
+    const [last, now] = [this.#last, { at: Date.now(), address: this.#addresses.known[0] }];
+    if (Math.abs(now.at - last.at) > IDLE_MAX_MS || last.address && last.address !== now.address) this.close();
+    this.#last = now;
+    return this.#send(outgoing, headers, exchange);
   }
-  /** @param {Buffer} bytes */
-  onBytes(bytes2) {
-    try {
-      if (!this.#reader.feed(bytes2)) return;
-    } catch (error) {
-      return this.onClose(
-        /** @type {Error} */
-        error
-      );
-    }
-    this.#finish();
+  close() {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
-  /** @param {Error} [error] */
-  onClose(error) {
-    if (this.#connection === void 0) return;
-    if (error === void 0 && this.#reader.endsWithConnection) return this.#finish();
-    this.#drop(!this.#isKept);
-    this.#exchange.onError(error ?? closedEarly());
+  /** @param {http.AgentOptions} options */
+  #newAgent(options) {
+    const agent = new this.#module.Agent(options);
+    if (this.#module === import_node_https.default) agent.createConnection = (target) => import_node_tls.default.connect(
+      /** @type {tls.ConnectionOptions} */
+      target
+    );
+    return agent;
   }
   /**
-   * @param {number} status
+   * @param {Outgoing} outgoing
    * @param {Record<string, string>} headers
+   * @param {Exchange} exchange
+   * @param {string} [onlyAddress] With it, a new connection tries no other address.
+   * @returns {() => void} It aborts the request.
    */
-  onHead(status, headers) {
-    if (status === 408 && this.#isKept) throw closedEarly();
-    if (headers.location === void 0 || !REDIRECTS.includes(status)) return this.#exchange.onHead(status, headers);
-    this.#drop(false);
-    this.#cancel = this.#follow("onceward-node" in headers);
-  }
-  /** @param {Uint8Array} chunk */
-  onData(chunk) {
-    if (this.#connection) this.#exchange.onData(chunk);
+  #send(outgoing, headers, exchange, onlyAddress) {
+    const request = this.#request(outgoing, headers, exchange, onlyAddress);
+    const address = /* @__PURE__ */ __name(() => (request.socket && peers.get(request.socket)) ?? this.#addresses.known[0], "address");
+    let abortSuccessor;
+    const replace = /* @__PURE__ */ __name((successor) => {
+      abortSuccessor = successor();
+      request.destroy();
+    }, "replace");
+    const drop = /* @__PURE__ */ __name((leavesAddress) => {
+      replace(() => () => {
+      });
+      if (exchange.isProbe) return;
+      this.close();
+      if (leavesAddress) this.#addresses.leave(address());
+    }, "drop");
+    const fail = /* @__PURE__ */ __name((error) => {
+      if (abortSuccessor) return;
+      const late = error.errors?.slice(0, -1).find((each) => each.code === "ETIMEDOUT")?.address;
+      if (late) return replace(() => this.#send(outgoing, headers, exchange, late));
+      drop(!request.reusedSocket);
+      exchange.onError(error);
+    }, "fail");
+    request.on("error", fail).on("response", (response) => {
+      const [status, fields] = [
+        Number(response.statusCode),
+        /** @type {Record<string, string>} */
+        response.headers
+      ];
+      response.on("error", fail);
+      if (status === 408 && request.reusedSocket) return fail(Object.assign(new Error("the connection was closed"), { code: "ECONNRESET" }));
+      if (REDIRECTS.includes(status) && fields.location !== void 0) {
+        if (!("onceward-node" in fields)) this.#redirectsUntil = import_node_perf_hooks.performance.now() + REDIRECTS_FOR_MS;
+        return replace(() => this.#fetch.send(outgoing, headers, exchange));
+      }
+      exchange.onHead(status, fields);
+      response.on("data", (chunk) => exchange.onData(chunk)).on("end", () => {
+        if (abortSuccessor) return;
+        const used = address();
+        if (exchange.isProbe && exchange.isSignOfLife) this.#addresses.prefer(used);
+        if (!exchange.isProbe && status >= 500) this.#addresses.tryAnother(used);
+        if (used !== this.#addresses.known[0]) request.socket?.destroy();
+        exchange.onEnd();
+      });
+    });
+    request.end(outgoing.body);
+    return () => abortSuccessor ? abortSuccessor() : drop(true);
   }
   /**
-   * @param {Connection} connection
-   * @param {string} text
+   * @param {Outgoing} outgoing
+   * @param {Record<string, string>} headers
+   * @param {Exchange} exchange
+   * @param {string} [onlyAddress]
+   * @returns {http.ClientRequest}
    */
-  #write(connection, text) {
-    this.#connection = connection;
-    connection.user = this;
-    connection.socket.write(text);
+  #request({ method, path, body, trace }, headers, exchange, onlyAddress) {
+    const { origin, pathname, port } = this.#base;
+    const lookup = /* @__PURE__ */ __name((_name, _options, done) => {
+      const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
+      found.then((all) => done(null, all.map((address) => ({ address, family: (0, import_node_net2.isIP)(address) }))), (error) => done(error, []));
+    }, "lookup");
+    const options = {
+      host: this.#name,
+      port,
+      servername: (0, import_node_net2.isIP)(this.#name) ? void 0 : this.#name.replace(/\.$/, ""),
+      method,
+      // Unusual paths are encoded as `fetch` does it.
+      path: pathname === "/" && /^[\w/]+$/.test(path) ? path : new URL(this.#url + path).href.slice(origin.length).split("#")[0],
+      headers: { ...trace?.headers, ...headers, ...body !== void 0 && { "content-length": import_node_buffer.Buffer.byteLength(body) } },
+      agent: exchange.isProbe ? this.#probeAgent : this.#agent,
+      lookup,
+      autoSelectFamily: true,
+      autoSelectFamilyAttemptTimeout: CONNECT_MAX_MS
+    };
+    const request = this.#module.request(options);
+    return request.reusedSocket ? request : request.on("socket", (socket) => this.#watchConnect(socket, exchange.isProbe));
   }
-  #finish() {
-    const [connection, { isProbe, isHeard, status }] = [this.#connection, this.#exchange];
-    if (connection === void 0) return;
-    this.#connection = void 0;
-    if (isProbe && isHeard) this.#pool.addresses.prefer(connection.address);
-    if (!isProbe && status >= 500) this.#pool.addresses.tryAnother(connection.address);
-    if (this.#reader.isReusable && (isHeard || !isProbe)) this.#pool.keep(connection);
-    else connection.close();
-    this.#exchange.onEnd();
-  }
-  /** @param {boolean} leavesAddress */
-  #drop(leavesAddress) {
-    const connection = this.#connection;
-    this.#connection = void 0;
-    connection?.close();
-    if (connection === void 0 || this.#exchange.isProbe) return;
-    this.#pool.closeIdle();
-    if (leavesAddress) this.#pool.addresses.leave(connection.address);
+  /**
+   * Notes which address accepts a new connection. Later requests prefer it if those before it have failed.
+   * @param {Socket} socket
+   * @param {boolean} isProbe
+   */
+  #watchConnect(socket, isProbe) {
+    if (isProbe) socket.unref();
+    if (!socket.connecting) return;
+    let tries = 0;
+    socket.on("connectionAttempt", (address) => (tries++, peers.set(socket, address)));
+    socket.once("connect", () => tries > 1 && !isProbe && this.#addresses.prefer(String(peers.get(socket))));
   }
 };
 
@@ -939,7 +690,8 @@ var Exchange = class {
     this.#timer = setInterval2(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
     try {
-      this.#abort = node.wire.send(request, node.headersFor(request, timeoutMs), this);
+      const send3 = /* @__PURE__ */ __name(() => node.transport.send(request, node.headersFor(request, timeoutMs), this), "send");
+      this.#abort = request.trace ? request.trace.run(send3) : send3();
     } catch (error) {
       void Promise.resolve().then(() => this.onError(error));
     }
@@ -949,7 +701,7 @@ var Exchange = class {
     return this.headers["onceward-node"] !== void 0;
   }
   /** Whether a response has begun that is not the error of a proxy. */
-  get isHeard() {
+  get isSignOfLife() {
     return this.status > 0 && (this.status < 500 || this.isFromNode);
   }
   /** Whether the node has sent anything since this exchange began, on any connection. */
@@ -989,7 +741,7 @@ var Exchange = class {
     this.#listener.onEnd(this);
   }
   #hear() {
-    if (this.isHeard) this.node.health.hear();
+    if (this.isSignOfLife) this.node.health.hear();
   }
   /**
    * @param {number} timeoutMs
@@ -1155,17 +907,16 @@ function currentTrace() {
     /** @type {any} */
     globalThis[API] ?? {}
   );
-  if (!context || !propagation) return "";
-  let lines = "";
-  const set = /* @__PURE__ */ __name((_, name, value) => {
-    if (/^[\w-]+$/.test(name) && /^[ -~]*$/.test(value)) lines += `${name}: ${value}\r
-`;
+  if (!context || !propagation) return void 0;
+  const set = /* @__PURE__ */ __name((headers2, name, value) => {
+    if (/^[\w-]+$/.test(name) && /^[ -~]*$/.test(value)) headers2[name] = value;
   }, "set");
-  propagation.inject(context.active(), {}, { set });
-  return lines;
+  const [active, headers] = [context.active(), {}];
+  propagation.inject(active, headers, { set });
+  return { headers, run: /* @__PURE__ */ __name((send3) => context.with(active, send3), "run") };
 }
 __name(currentTrace, "currentTrace");
-var isSampled = /* @__PURE__ */ __name((trace) => trace !== "" && /^traceparent: \S+[13579bdf]\r/m.test(trace), "isSampled");
+var isSampled = /* @__PURE__ */ __name((trace) => /[13579bdf]$/.test(trace?.headers.traceparent ?? ""), "isSampled");
 
 // src/batches/batch.js
 var RECONNECTS_MAX = 2;
@@ -1295,12 +1046,12 @@ var Batch = class {
    * Goes on without the node that has left calls undecided.
    * @param {Exchange} exchange
    */
-  #leave({ node, failure, status, headers, isHeard }) {
+  #leave({ node, failure, status, headers, isSignOfLife }) {
     const [{ terms, answer: answer2 }] = this.#entries;
     node.health.noteFailure();
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
-    this.#isLost &&= failure ? failure.kind !== "own" : !isHeard;
+    this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
     void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer2?.status ?? status}`}`);
   }
   /** @param {string} reason What went wrong at the last node. */
@@ -1622,7 +1373,7 @@ var Node = class {
     this.url = urlOf(url);
     this.index = index;
     const known = fetch ? void 0 : ofUrls.get(this.url);
-    this.wire = known?.wire ?? (fetch ? connect(this.url, fetch) : connect3(this.url));
+    this.transport = known?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url));
     this.health = known?.health ?? new Health();
     this.lanes = known?.lanes ?? new Lanes();
     if (ofUrls.size >= SHARED_MAX) ofUrls.clear();
@@ -1818,9 +1569,9 @@ var Nodes = class {
   close() {
     this.closings++;
     for (const doubt of this.doubts) doubt.abort();
-    for (const { wire, health } of this.all) {
+    for (const { transport, health } of this.all) {
       health.endWatch();
-      wire.close();
+      transport.close();
     }
   }
   /**
@@ -2570,7 +2321,7 @@ async function publish(nodes, account, message) {
 __name(publish, "publish");
 
 // src/receipts/sweeper.js
-var SWEEP_EVERY_MS2 = 6e4;
+var SWEEP_EVERY_MS = 6e4;
 var TICK_MS = 1e3;
 var WAIT_MAX_MS = 1e4;
 var JOBS_MAX = 1e3;
@@ -2624,7 +2375,7 @@ async function run(name, job) {
   } catch (error) {
     if (table !== void 0 && !isStopped()) logFailure(`the receipts were not swept, which is tried again in a minute: ${error}`);
   } finally {
-    [job.isRunning, job.dueAt] = [false, import_node_perf_hooks.performance.now() + SWEEP_EVERY_MS2];
+    [job.isRunning, job.dueAt] = [false, import_node_perf_hooks.performance.now() + SWEEP_EVERY_MS];
   }
 }
 __name(run, "run");
@@ -3108,11 +2859,11 @@ async function waive(request) {
   await Promise.all(refunds.get(origin)?.splice(0).map((refund) => refund()) ?? []);
 }
 __name(waive, "waive");
-function lengthOf2(method, status, contentLength) {
+function lengthOf(method, status, contentLength) {
   if (method === "HEAD" || status < 200 || status === 204 || status === 304) return 0;
   return /^\d+$/.test(String(contentLength)) ? Number(contentLength) : Infinity;
 }
-__name(lengthOf2, "lengthOf");
+__name(lengthOf, "lengthOf");
 var asFailure = /* @__PURE__ */ __name((status) => status < 300 ? 500 : status, "asFailure");
 var Admission = class {
   static {
@@ -3933,7 +3684,7 @@ function delayLastBytes(response, admission) {
         /** @type {BufferEncoding} */
         args[1]
       ) : void 0);
-      const length = lengthOf2(response.req?.method, response.statusCode, response.getHeader("content-length"));
+      const length = lengthOf(response.req?.method, response.statusCode, response.getHeader("content-length"));
       if (!waiting && written < length) return original.write.apply(response, args);
       delay(() => original.write.apply(response, args));
       return true;
@@ -4692,7 +4443,7 @@ async function settling(request, admission, handle) {
     const response = await handling(request, handle);
     refuseProxy(response, "a rateLimit with slots, reserve, counts or resets", () => void waive(request));
     const status = unlessLeft(response.status);
-    const length = lengthOf2(request.method, response.status, response.headers.get("content-length"));
+    const length = lengthOf(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(status);
       return response;
@@ -5586,22 +5337,22 @@ __name(rateOf, "rateOf");
 
 // src/fake/mistakes.js
 var ALGORITHMS = ["token_bucket", "sliding_window", "calendar", "concurrency"];
-var FIELDS2 = `algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below
+var FIELDS = `algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below
   on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms warnings`.split(/\s+/);
 var isWithin = /* @__PURE__ */ __name((value, least, most) => value === void 0 || Number.isInteger(value) && Number(value) >= least && Number(value) <= most, "isWithin");
-var lengthOf3 = /* @__PURE__ */ __name((text) => typeof text === "string" ? utf8(text).length : 0, "lengthOf");
+var lengthOf2 = /* @__PURE__ */ __name((text) => typeof text === "string" ? utf8(text).length : 0, "lengthOf");
 var ofItem = /* @__PURE__ */ __name((spec, { rate, plan, key }) => [
   [rate ? rateOf(rate)?.tokens : spec, "the policy or the rate must exist"],
   [!plan || entryOf(spec?.plans, plan), "the policy must have the plan"],
-  [isWithin(lengthOf3(key), 1, 512), "a key has 1 to 512 bytes"]
+  [isWithin(lengthOf2(key), 1, 512), "a key has 1 to 512 bytes"]
 ], "ofItem");
 var ofCosts = /* @__PURE__ */ __name((items, least) => [[items.every(({ cost }) => isWithin(cost, least, 1e12)), `a cost is ${least} to 10^12`]], "ofCosts");
 var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: leaseMs, request_id: id, retry_id: retryId, mode }) => [
   ...items.flatMap((item) => ofItem(policies.specs.get(item.policy), item)),
   [isWithin(items.length, 1, 16), "a check has 1 to 16 limits"],
   ...ofCosts(items, Number(mode !== "peek")),
-  [isWithin(lengthOf3(id ?? "-"), 1, 64), "a request_id has 1 to 64 bytes"],
-  [isWithin(lengthOf3(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
+  [isWithin(lengthOf2(id ?? "-"), 1, 64), "a request_id has 1 to 64 bytes"],
+  [isWithin(lengthOf2(retryId ?? "-"), 1, 64), "a retry_id has 1 to 64 bytes"],
   [!(id && retryId), "a check has a request_id or a retry_id, not both"],
   [isWithin(leaseMs, 100, 864e5), "a lease is 100 ms to a day"],
   [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
@@ -5610,7 +5361,7 @@ var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: 
 ], "ofCheck");
 var ofPolicy = /* @__PURE__ */ __name((name, spec) => [
   [/^[a-z0-9_.-]{1,63}$/.test(name), "a name has 1 to 63 of a-z, 0-9, _, . and -"],
-  [Object.keys(spec).every((field) => FIELDS2.includes(field)), "a policy has no such field"],
+  [Object.keys(spec).every((field) => FIELDS.includes(field)), "a policy has no such field"],
   [!spec.algorithm || ALGORITHMS.includes(spec.algorithm), `the algorithm is one of ${ALGORITHMS.join(", ")}`],
   [
     [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
@@ -5620,15 +5371,15 @@ var ofPolicy = /* @__PURE__ */ __name((name, spec) => [
   [isWithin(spec.ban_ms || void 0, 1e3, 31536e6), "a ban is a second to a year"]
 ], "ofPolicy");
 var ofMessage = /* @__PURE__ */ __name(({ eventType = "", eventId, payload }) => [
-  [JSON.stringify(payload)?.startsWith("{") && lengthOf3(JSON.stringify(payload)) <= 1 << 20, "a payload is an object of at most 1 MiB"],
+  [JSON.stringify(payload)?.startsWith("{") && lengthOf2(JSON.stringify(payload)) <= 1 << 20, "a payload is an object of at most 1 MiB"],
   [[eventType, eventId ?? "-"].every((word2) => /^[\w.-]{1,256}$/.test(word2)), "an event's type and id have 1 to 256 letters, digits, _, . and -"]
 ], "ofMessage");
 var ofKey = /* @__PURE__ */ __name(({ account, key, fingerprint = "-", lease_ms: leaseMs, ttl_ms: ttlMs, response = {}, messages = [] }) => [
-  [isWithin(lengthOf3(fingerprint), 1, 128), "a fingerprint has 1 to 128 bytes"],
-  [[account, key].every((name) => isWithin(lengthOf3(name), 1, 255) && !new RegExp("\\p{Cc}", "u").test(name)), "an account and a key have 1 to 255 bytes of text"],
+  [isWithin(lengthOf2(fingerprint), 1, 128), "a fingerprint has 1 to 128 bytes"],
+  [[account, key].every((name) => isWithin(lengthOf2(name), 1, 255) && !new RegExp("\\p{Cc}", "u").test(name)), "an account and a key have 1 to 255 bytes of text"],
   [isWithin(leaseMs, 100, 36e5), "a lease is 100 ms to an hour"],
   [isWithin(ttlMs, 1e3, 31536e6), "a ttl is a second to a year"],
-  [lengthOf3(response.body) * (response.body_encoding === "base64" ? 0.75 : 1) <= 256 << 10, "a response has at most 256 KiB"],
+  [lengthOf2(response.body) * (response.body_encoding === "base64" ? 0.75 : 1) <= 256 << 10, "a response has at most 256 KiB"],
   ...messages.flatMap(ofMessage)
 ], "ofKey");
 

@@ -208,9 +208,9 @@ export class Nodes {
   close() {
     this.closings++;
     for (const doubt of this.doubts) doubt.abort();
-    for (const { wire, health } of this.all) {
+    for (const { transport, health } of this.all) {
       health.endWatch();
-      wire.close();
+      transport.close();
     }
   }
 

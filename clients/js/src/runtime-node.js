@@ -5,7 +5,7 @@ import { closeSync, openSync } from "node:fs";
 import { devNull } from "node:os";
 import { shared } from "./copies.js";
 import { connect as connectWithFetch } from "./transport/fetch.js";
-import { connect as connectWithSockets } from "./transport/sockets.js";
+import { connect as connectWithHttp } from "./transport/http.js";
 
 /** A process with fewer free file descriptors may have had none a moment ago. */
 const SPARE_FILES = 16;
@@ -13,7 +13,7 @@ const SPARE_FILES = 16;
 /** Whether one request may wait for the I/O of another. A bundle for Node.js may also be deployed to Cloudflare Workers. */
 export const sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
 
-export const connect = sharesIo ? connectWithSockets : connectWithFetch;
+export const connect = sharesIo ? connectWithHttp : connectWithFetch;
 
 /** @type {AsyncLocalStorage<Request> | undefined} */
 export const currentRequest = shared("currentRequest", new AsyncLocalStorage());

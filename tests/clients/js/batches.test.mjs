@@ -169,6 +169,12 @@ test("a node may have no scheme and a path, and any path and token are sent as f
   assert.deepEqual([response.status, response.headers.get("onceward-node"), [...new Uint8Array(await response.arrayBuffer())]], [200, new URL(mock.url).port, [255]]);
 });
 
+test("a body arrives with every method", async (t) => {
+  const mock = await mockNode(t, null, (_, response) => response.end());
+  for (const method of ["POST", "put", "DELETE"]) await new Onceward(mock.url).request(method, "/", { name: "ä" });
+  assert.deepEqual(mock.calls.map(({ bytes }) => bytes), [13, 13, 13]);
+});
+
 test("concurrent keys are begun and completed in batches, and a large response travels alone", async () => {
   const paths = [];
   const noting = (url, init) => paths.push(new URL(url).pathname) && fetch(url, init);

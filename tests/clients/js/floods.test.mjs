@@ -3,13 +3,15 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import dns from "node:dns";
 import { once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Onceward } from "onceward-client";
 import { BUSY, DEAD, limited, listen, logged, mockNode, NEVER, nodes, PATIENT, refused, tally, waitUntil } from "./kit.mjs";
 
-const TRANSPORTS = { "its own sockets": {}, "a given fetch": { fetch: (...request) => fetch(...request) } };
+const TRANSPORTS = { "node:http": {}, "a given fetch": { fetch: (...request) => fetch(...request) } };
 const stall = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
 for (const [transport, options] of Object.entries(TRANSPORTS)) {
@@ -52,6 +54,15 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
     assert.equal(await limited(onceward, { ...PATIENT, failOpen: false })(), 503);
   });
 }
+
+test("a stall while a name's first address accepts a connection fails no call", async (t) => {
+  const { url } = await mockNode(t, () => refused());
+  t.mock.method(dns, "lookup", (_name, _options, done) => done(null, [{ address: "127.0.0.1" }, { address: "127.0.0.2" }]));
+  const stallAfterConnect = ({ socket }) => socket.on("connectionAttempt", () => setImmediate(stall, 300));
+  subscribe("net.client.socket", stallAfterConnect);
+  t.after(() => unsubscribe("net.client.socket", stallAfterConnect));
+  assert.equal(await limited(new Onceward(url.replace("127.0.0.1", "localhost")), PATIENT)(), 429);
+});
 
 test("a node's 503 never opens the door, even if the other nodes are dead", async (t) => {
   logged(t);

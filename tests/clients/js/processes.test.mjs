@@ -1,11 +1,14 @@
 // The client in a process that traces, fakes its timers, or wants to end.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFile } from "node:child_process";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { trace } from "@opentelemetry/api";
-import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
+import { context, propagation, ROOT_CONTEXT, trace } from "@opentelemetry/api";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+import { TracerProvider } from "@opentelemetry/sdk-trace";
 import { Onceward } from "onceward-client";
 import { ADMITTED, DEAD, mockNode } from "./kit.mjs";
 
@@ -15,12 +18,20 @@ async function printed(code) {
 }
 
 test("each call has the trace of its own caller, also after a wait", async (t) => {
-  new NodeTracerProvider().register();
+  const storage = new AsyncLocalStorage();
+  context.setGlobalContextManager({ active: () => storage.getStore() ?? ROOT_CONTEXT, with: (active, run, self, ...given) => storage.run(active, () => run.apply(self, given)) });
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+  trace.setGlobalTracerProvider(new TracerProvider());
+  // An instrumentation of node:http takes the active span for the parent of its own.
+  const parents = [];
+  const noteParent = () => parents.push(trace.getActiveSpan()?.spanContext().traceId);
+  subscribe("http.client.request.created", noteParent);
+  t.after(() => unsubscribe("http.client.request.created", noteParent));
   const seen = [];
   const onceward = new Onceward((await mockNode(t, () => ADMITTED, (_, { req }) => void seen.push(req.headers.traceparent?.split("-")[1]))).url);
   const calls = [() => onceward.check("api", "a"), () => onceward.check("api", "b"), () => onceward.request("GET", "/")];
   const traces = await Promise.all(calls.map((call) => trace.getTracer("app").startActiveSpan("request", (span) => call().then(() => span.spanContext().traceId))));
-  assert.deepEqual(new Set(seen), new Set(traces));
+  assert.deepEqual([seen.toSorted(), parents.toSorted()], [traces.toSorted(), traces.toSorted()]);
 });
 
 test("without a node, calls end under fake timers", async () => {

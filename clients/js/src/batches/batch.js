@@ -150,12 +150,12 @@ export class Batch {
    * Goes on without the node that has left calls undecided.
    * @param {Exchange} exchange
    */
-  #leave({ node, failure, status, headers, isHeard }) {
+  #leave({ node, failure, status, headers, isSignOfLife }) {
     const [{ terms, answer }] = this.#entries;
     node.health.noteFailure();
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
-    this.#isLost &&= failure ? failure.kind !== "own" : !isHeard;
+    this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
     void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer?.status ?? status}`}`);
   }
 

@@ -49,7 +49,7 @@ export class Addresses {
 
   /** @param {string} address */
   leave(address) {
-    if (address !== this.known[0]) return;
+    if (this.known.length < 2 || address !== this.known[0]) return;
     this.known = [...this.known.slice(1), address];
     this.#leftAt = performance.now();
   }

@@ -10,12 +10,13 @@ import { failureOf } from "./failures.js";
 
 /** @import { Node } from "./node.js" */
 /** @import { Failure } from "./failures.js" */
+/** @import { Trace } from "./tracing.js" */
 
-/** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: string }} Outgoing */
+/** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: Trace }} Outgoing */
 
 /**
  * `send` tells the exchange what follows, and returns a function that aborts the request. `close` ends the idle connections.
- * @typedef {{ send: (request: Outgoing, headers: Record<string, string>, exchange: Exchange) => () => void, close: () => void }} Wire
+ * @typedef {{ send: (request: Outgoing, headers: Record<string, string>, exchange: Exchange) => () => void, close: () => void }} Transport
  */
 
 /**
@@ -67,7 +68,8 @@ export class Exchange {
     this.#timer = setInterval(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
     try {
-      this.#abort = node.wire.send(request, node.headersFor(request, timeoutMs), this);
+      const send = () => node.transport.send(request, node.headersFor(request, timeoutMs), this);
+      this.#abort = request.trace ? request.trace.run(send) : send();
     } catch (error) {
       void Promise.resolve().then(() => this.onError(error));
     }
@@ -79,7 +81,7 @@ export class Exchange {
   }
 
   /** Whether a response has begun that is not the error of a proxy. */
-  get isHeard() {
+  get isSignOfLife() {
     return this.status > 0 && (this.status < 500 || this.isFromNode);
   }
 
@@ -126,7 +128,7 @@ export class Exchange {
   }
 
   #hear() {
-    if (this.isHeard) this.node.health.hear();
+    if (this.isSignOfLife) this.node.health.hear();
   }
 
   /**

@@ -1,14 +1,14 @@
-// Sends calls with a `fetch`: the caller's own, or that of a runtime without node:net.
+// Sends calls with a `fetch`: the caller's own, or that of a runtime without node:http.
 
-/** @import { Wire } from "./exchange.js" */
+/** @import { Transport } from "./exchange.js" */
 
 /**
  * @param {string} url
  * @param {typeof globalThis.fetch} [fetch]
- * @returns {Wire}
+ * @returns {Transport}
  */
 export function connect(url, fetch) {
-  /** @type {Wire["send"]} */
+  /** @type {Transport["send"]} */
   const send = ({ method, path, body }, headers, exchange) => {
     const controller = new AbortController();
     const read = async () => {

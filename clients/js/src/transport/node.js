@@ -7,12 +7,12 @@ import { Health } from "./health.js";
 import { Lanes } from "./lanes.js";
 
 /** @import { Options } from "../../index.js" */
-/** @import { Outgoing, Wire } from "./exchange.js" */
+/** @import { Outgoing, Transport } from "./exchange.js" */
 
 /** With more URLs than this, new clients share nothing with older ones. */
 const SHARED_MAX = 1_000;
 
-/** @type {Map<string, { wire: Wire, health: Health, lanes: Lanes }>} What the clients without a `fetch` of their own share. */
+/** @type {Map<string, { transport: Transport, health: Health, lanes: Lanes }>} What the clients without a `fetch` of their own share. */
 const ofUrls = shared("urls", new Map());
 
 export class Node {
@@ -27,7 +27,7 @@ export class Node {
     this.url = urlOf(url);
     this.index = index;
     const known = fetch ? undefined : ofUrls.get(this.url);
-    this.wire = known?.wire ?? (fetch ? connectWithFetch(this.url, fetch) : connect(this.url));
+    this.transport = known?.transport ?? (fetch ? connectWithFetch(this.url, fetch) : connect(this.url));
     this.health = known?.health ?? new Health();
     this.lanes = known?.lanes ?? new Lanes();
     if (ofUrls.size >= SHARED_MAX) ofUrls.clear();

@@ -1,22 +1,29 @@
-// The caller's trace. OpenTelemetry adds it to the requests of `fetch` and node:http, but knows nothing of our sockets.
+// The caller's OpenTelemetry trace. A queued call is sent later, from the asynchronous context of another caller, so it
+// takes its own trace along.
 
 /** All copies of @opentelemetry/api share their state under this name. */
 const API = Symbol.for("opentelemetry.js.api.1");
 
+/**
+ * @typedef {object} Trace
+ * @property {Record<string, string>} headers `traceparent` and its relatives.
+ * @property {<T>(send: () => T) => T} run Makes the caller's span the parent of those that an instrumentation starts.
+ */
+
 export const hasTracing = () => Boolean(/** @type {any} */ (globalThis)[API]?.propagation);
 
-/** @returns {string} The lines for the head of a request. */
+/** @returns {Trace | undefined} */
 export function currentTrace() {
   const { context, propagation } = /** @type {any} */ (globalThis)[API] ?? {};
-  if (!context || !propagation) return "";
-  let lines = "";
-  /** @type {(carrier: unknown, name: string, value: string) => void} */
-  const set = (_, name, value) => {
-    if (/^[\w-]+$/.test(name) && /^[ -~]*$/.test(value)) lines += `${name}: ${value}\r\n`;
+  if (!context || !propagation) return undefined;
+  /** @type {(headers: Trace["headers"], name: string, value: string) => void} */
+  const set = (headers, name, value) => {
+    if (/^[\w-]+$/.test(name) && /^[ -~]*$/.test(value)) headers[name] = value;
   };
-  propagation.inject(context.active(), {}, { set });
-  return lines;
+  const [active, headers] = [context.active(), {}];
+  propagation.inject(active, headers, { set });
+  return { headers, run: (send) => context.with(active, send) };
 }
 
-/** @type {(trace: string) => boolean} */
-export const isSampled = (trace) => trace !== "" && /^traceparent: \S+[13579bdf]\r/m.test(trace);
+/** @type {(trace: Trace | undefined) => boolean} */
+export const isSampled = (trace) => /[13579bdf]$/.test(trace?.headers.traceparent ?? "");
