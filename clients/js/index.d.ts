@@ -1,8 +1,11 @@
-/** There was no definite answer before the deadline. The call may have taken effect. */
-export class Unavailable extends Error {}
+/** The base class of the errors below. A mistake in an argument or an option is a `TypeError` or a `RangeError` instead. */
+export class OncewardError extends Error {}
+
+/** There was no final response before the deadline. The call may have taken effect. If the last try ended in an error, that is the `cause`. */
+export class Unavailable extends OncewardError {}
 
 /** Onceward refuses the call. Its message says what is allowed. */
-export class Refused extends Error {
+export class Refused extends OncewardError {
   readonly status: number;
   /** For example `indeterminate`, `fenced` or `fingerprint_mismatch`. */
   readonly code: string | undefined;
@@ -165,8 +168,13 @@ export interface Options {
   token?: string;
   /** How long a call may take over all nodes. Default: 5000. */
   deadlineMs?: number;
-  /** Sends the calls. Default: its own connections on Node.js, Bun and Deno, and the global `fetch` elsewhere. */
+  /** Sends the calls. Default: `node:http` on Node.js, Bun and Deno, and the global `fetch` elsewhere. */
   fetch?: typeof fetch;
+  /**
+   * Called for each limiter that lets a request pass unchecked because no node has responded, with the policies or rates of
+   * that check. The request doesn't wait for it, and what it throws is logged.
+   */
+  onFailOpen?: (limits: string[]) => unknown;
 }
 
 /** `JSON`, superjson and devalue are serializers. */
@@ -252,7 +260,7 @@ export interface Webhook {
 }
 
 /** The request is not signed with the secret, or is too old. Answer 401. */
-export class Unverified extends Error {
+export class Unverified extends OncewardError {
   status: number;
 }
 

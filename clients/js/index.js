@@ -14,10 +14,9 @@ import { stopSweeping } from "./src/receipts/sweeper.js";
 import { checkOrRefund } from "./src/refunds.js";
 import { handleWebhook } from "./src/webhooks.js";
 
-export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
+export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, Unverified } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";
 export { RECEIPTS_MIGRATION } from "./src/receipts/table.js";
-export { Unverified } from "./src/webhooks.js";
 
 /** How many things have a known leader. With more, it starts again. */
 const LEADERS_MAX = 10_000;

@@ -109,18 +109,26 @@ function shareClasses(classes) {
 __name(shareClasses, "shareClasses");
 
 // src/errors.js
-var Unavailable = class extends Error {
+var OncewardError = class extends Error {
+  static {
+    __name(this, "OncewardError");
+  }
+};
+var Unavailable = class extends OncewardError {
   static {
     __name(this, "Unavailable");
   }
 };
-var Refused = class extends Error {
+var Refused = class extends OncewardError {
   static {
     __name(this, "Refused");
   }
-  /** @param {Problem & { status: number }} problem */
-  constructor({ status, code, detail }) {
-    super(`${status} ${code}: ${typeof detail === "object" ? JSON.stringify(detail) : detail}`);
+  /**
+   * @param {Problem & { status: number }} problem
+   * @param {ErrorOptions} [options]
+   */
+  constructor({ status, code, detail }, options) {
+    super(`${status} ${code}: ${typeof detail === "object" ? JSON.stringify(detail) : detail}`, options);
     this.status = status;
     this.code = code;
   }
@@ -144,13 +152,12 @@ var ResultNotKept = class extends Refused {
   }
   /**
    * @param {unknown} [result]
-   * @param {unknown} [cause]
+   * @param {ErrorOptions} [options]
    */
-  constructor(result, cause) {
+  constructor(result, options) {
     const detail = "the work is done, but its result was not kept: it must be serializable, and at most 256 KiB";
-    super({ status: 409, code: "answer_not_kept", detail });
+    super({ status: 409, code: "answer_not_kept", detail }, options);
     this.result = result;
-    this.cause = cause;
   }
 };
 var CompletionPending = class extends Unavailable {
@@ -159,14 +166,23 @@ var CompletionPending = class extends Unavailable {
   }
   /**
    * @param {unknown} result
-   * @param {unknown} cause
+   * @param {ErrorOptions} options
    */
-  constructor(result, cause) {
-    super("the work is done, but no node has confirmed its result yet", { cause });
+  constructor(result, options) {
+    super("the work is done, but no node has confirmed its result yet", options);
     this.result = result;
   }
 };
-shareClasses({ Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending });
+var Unverified = class extends OncewardError {
+  static {
+    __name(this, "Unverified");
+  }
+  /** Express and Fastify respond with this status. */
+  status = 401;
+};
+var CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified };
+for (const [name, { prototype }] of Object.entries(CLASSES)) Object.defineProperty(prototype, "name", { value: name, writable: true, configurable: true });
+shareClasses(CLASSES);
 
 // src/bytes.js
 var CHUNK = 8192;
@@ -592,7 +608,7 @@ function sleep(ms, signal, { clearTimeout: clearTimeout3, setTimeout: setTimeout
 __name(sleep, "sleep");
 async function within(ms, exchange) {
   const controller = new AbortController();
-  const timer = setTimeout(() => controller.abort(new Error("no answer in time")), Math.min(ms, TIMER_MAX_MS));
+  const timer = setTimeout(() => controller.abort(new DOMException("no answer in time", "TimeoutError")), Math.min(ms, TIMER_MAX_MS));
   try {
     return await exchange(controller.signal);
   } finally {
@@ -606,24 +622,21 @@ async function retry(send3, { deadlineMs, backoffMaxMs, waitMaxMs = Infinity, se
   const end = performance3.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
     let waitMs = 0;
-    let reason;
+    let failure;
     signal?.throwIfAborted();
     try {
       const { answer: answer2, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
       if (isFinal) return answer2;
       waitMs = Math.min(retryAfterMs(answer2.headers.get("retry-after") ?? ""), waitMaxMs / 2);
-      reason = `${answer2.url}: status ${answer2.status}`;
+      failure = new Unavailable(`${answer2.url}: status ${answer2.status}`);
     } catch (error) {
       signal?.throwIfAborted();
-      reason = String(
-        /** @type {Error} */
-        error.cause ?? error
-      );
+      failure = error instanceof Unavailable ? error : new Unavailable(String(Object(error).cause ?? error), { cause: error });
     }
     const backoffs = tries + 1 - servers;
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
     waitMs = backoffs < 0 ? 0 : Math.min(waitMs + jitterMs, waitMaxMs);
-    if (performance3.now() + waitMs >= end) throw new Unavailable(reason);
+    if (performance3.now() + waitMs >= end) throw failure;
     await sleep(waitMs, signal, clock);
   }
 }
@@ -637,10 +650,10 @@ function failureOf(error) {
   const cause = error?.cause ?? error;
   const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
   const usable = all.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
-  if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files` };
+  if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files`, cause: error };
   const kinds = usable.map((each) => kindOf(each?.code, `${error} ${each}`));
   const kind = kinds.length === 0 || kinds.includes("own") ? "own" : kinds.includes("broken") ? "broken" : "unreachable";
-  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", ") };
+  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", "), cause: error };
 }
 __name(failureOf, "failureOf");
 function kindOf(code, message) {
@@ -749,7 +762,7 @@ var Exchange = class {
    */
   #tick(timeoutMs, isUrgent) {
     if (this.waitsForThread) {
-      if (++this.#lookupTicks === TICKS) this.#giveUp({ kind: "own", reason: `its name was not looked up in ${Math.round(timeoutMs)} ms` });
+      if (++this.#lookupTicks === TICKS) this.#timeOut("own", `its name was not looked up in ${Math.round(timeoutMs)} ms`);
       return;
     }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {
@@ -758,12 +771,15 @@ var Exchange = class {
     }
     if (this.#ticks < TICKS) return;
     if (!this.isNodeAlive) this.node.health.noteSilence(timeoutMs);
-    this.#giveUp({ kind: this.isNodeAlive ? "slow" : "silent", reason: `no answer in ${Math.round(timeoutMs)} ms` });
+    this.#timeOut(this.isNodeAlive ? "slow" : "silent", `no answer in ${Math.round(timeoutMs)} ms`);
   }
-  /** @param {Failure} failure */
-  #giveUp(failure) {
+  /**
+   * @param {Failure["kind"]} kind
+   * @param {string} reason
+   */
+  #timeOut(kind, reason) {
     this.#abort();
-    this.onEnd(failure);
+    this.onEnd({ kind, reason, cause: new DOMException(reason, "TimeoutError") });
   }
 };
 
@@ -1052,10 +1068,13 @@ var Batch = class {
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
     this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
-    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer2?.status ?? status}`}`);
+    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer2?.status ?? status}`}`, failure?.cause);
   }
-  /** @param {string} reason What went wrong at the last node. */
-  async #goOn(reason) {
+  /**
+   * @param {string} reason What went wrong at the last node.
+   * @param {unknown} [cause]
+   */
+  async #goOn(reason, cause) {
     const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
@@ -1064,7 +1083,7 @@ var Batch = class {
       return this.#askNext();
     }
     const isLost = asksAll && this.#isLost;
-    const outcome = { isOutage: isLost && await isOutage(all, this.#signs), reason: this.#reasons.join("; ") };
+    const outcome = { isOutage: isLost && await isOutage(all, this.#signs), reason: this.#reasons.join("; "), cause };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();
@@ -1484,16 +1503,18 @@ var Nodes = class {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, deadlineMs = 5e3, fetch, ...others } = options;
+    const { token, deadlineMs = 5e3, fetch, onFailOpen, ...others } = options;
     const [unknown] = Object.keys(others);
-    if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch`);
+    if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch, onFailOpen`);
     if (token && !(typeof token === "string" && /^[ -~]*$/.test(token.trimEnd()))) throw new TypeError("token must be a string of printable ASCII characters");
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
+    if (onFailOpen !== void 0 && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
+    this.onFailOpen = onFailOpen;
     this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
   }
@@ -1529,7 +1550,7 @@ var Nodes = class {
       const timeoutMs = Math.min(Math.ceil(leftMs / 100) * 100, TRY_MAX_MS);
       const outcome = await this.check(call2, { timeoutMs, queueMs: leftMs, asksAll: false });
       if (outcome instanceof Answer) return { answer: outcome, isFinal: true };
-      if (outcome.answer === void 0) throw new Error(outcome.reason);
+      if (outcome.answer === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
       return { answer: outcome.answer, isFinal: false };
     }, "send");
     return await retry(send3, { deadlineMs: this.deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
@@ -1595,7 +1616,7 @@ var Nodes = class {
     const outcome = await this.#queueOf(route).add(call2, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
     if (outcome instanceof Answer) return outcome;
     tried.push(...outcome.tried ?? []);
-    if (outcome.answer === void 0) throw new Error(outcome.reason);
+    if (outcome.answer === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
     return outcome.answer;
   }
   /**
@@ -1607,9 +1628,9 @@ var Nodes = class {
   async #sendInTurn(node, call2, leftMs) {
     const [lane, end, { silences }] = [node.lanes.of(call2), import_node_perf_hooks.performance.now() + leftMs, node.health];
     const notSent = `${node.url}: the calls before this one got no answer in time`;
-    if (!await lane.enter(leftMs)) throw new Error(notSent);
+    if (!await lane.enter(leftMs)) throw new Unavailable(notSent);
     try {
-      if (node.health.silences !== silences) throw new Error(notSent);
+      if (node.health.silences !== silences) throw new Unavailable(notSent);
       call2.tries++;
       const timeoutMs = Math.min(Math.max(end - import_node_perf_hooks.performance.now() - call2.waitMs, 1), TRY_MAX_MS);
       return await new Promise((onEnd) => new Exchange(node, call2, timeoutMs, { onEnd }));
@@ -1630,7 +1651,7 @@ var Nodes = class {
     else this.learn(call2.about, exchange);
     if (failure) {
       call2.unclear ||= failure.kind !== "unreachable";
-      throw new Error(`${node.url}: ${failure.reason}`);
+      throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
     call2.unclear ||= status >= 500 && !call2.isTurnedAway(status);
     return new Answer(exchange);
@@ -4191,7 +4212,7 @@ var Limiter = class {
   #terms;
   #onUse;
   #refusals = new Refusals();
-  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
+  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
@@ -4237,7 +4258,7 @@ var Limiter = class {
     return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
   /**
-   * Decides about a request while all nodes are down, and logs that.
+   * Decides about a request while all nodes are down, and reports the decision.
    * @param {Limit[]} limits
    * @param {string} reason
    * @returns {boolean}
@@ -4248,7 +4269,17 @@ var Limiter = class {
     const passes = failOpen ?? closed === void 0;
     const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
     this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
+    if (passes) void this.#callHook(limits);
     return passes;
+  }
+  /** @param {Limit[]} limits */
+  async #callHook(limits) {
+    const { onFailOpen } = this.#nodes;
+    try {
+      await onFailOpen?.(limits.map(({ policy }) => policy));
+    } catch (error) {
+      this.#logs.hook(`onFailOpen has thrown: ${error}`);
+    }
   }
   /**
    * @param {R} request
@@ -4668,6 +4699,7 @@ var index_exports = {};
 __export(index_exports, {
   CompletionPending: () => CompletionPending,
   Onceward: () => Onceward,
+  OncewardError: () => OncewardError,
   RECEIPTS_MIGRATION: () => RECEIPTS_MIGRATION,
   RateLimited: () => RateLimited,
   Refused: () => Refused,
@@ -4813,10 +4845,10 @@ async function store(complete, result, serializer) {
     value = readResult(stored, serializer);
   } catch (error) {
     stored = notKept(200);
-    failure = new ResultNotKept(result, error);
+    failure = new ResultNotKept(result, { cause: error });
   }
   const isKept2 = await complete(stored).catch((error) => {
-    throw error instanceof Unavailable ? new CompletionPending(result, error) : error;
+    throw error instanceof Unavailable ? new CompletionPending(result, { cause: error }) : error;
   });
   if (failure || !isKept2) throw failure ?? new ResultNotKept(result);
   return value;
@@ -4850,15 +4882,6 @@ var TERMS = (
   /** @type {const} */
   { ttlMs: 30 * 864e5, onLeaseExpiry: "takeover" }
 );
-var Unverified = class extends Error {
-  static {
-    __name(this, "Unverified");
-  }
-  name = "Unverified";
-  /** Express and Fastify answer with it. */
-  status = 401;
-};
-shareClasses({ Unverified });
 async function handleWebhook(nodes, sender, { secret: secret2, headers, body, leaseMs, renewForMs = RENEW_MAX_MS, ...others }, handler) {
   if ("database" in others) throw new TypeError("handleWebhook has no option database; call once with it in the handler");
   if (!(typeof body === "string" || body instanceof Uint8Array || body instanceof ArrayBuffer)) {

@@ -4,12 +4,17 @@ import { shareClasses } from "./copies.js";
 
 /** @typedef {{ code?: string, detail?: unknown, errors?: { field: string }[], [member: string]: any }} Problem */
 
-export class Unavailable extends Error {}
+export class OncewardError extends Error {}
 
-export class Refused extends Error {
-  /** @param {Problem & { status: number }} problem */
-  constructor({ status, code, detail }) {
-    super(`${status} ${code}: ${typeof detail === "object" ? JSON.stringify(detail) : detail}`);
+export class Unavailable extends OncewardError {}
+
+export class Refused extends OncewardError {
+  /**
+   * @param {Problem & { status: number }} problem
+   * @param {ErrorOptions} [options]
+   */
+  constructor({ status, code, detail }, options) {
+    super(`${status} ${code}: ${typeof detail === "object" ? JSON.stringify(detail) : detail}`, options);
     this.status = status;
     this.code = code;
   }
@@ -29,25 +34,32 @@ export class RateLimited extends Refused {
 export class ResultNotKept extends Refused {
   /**
    * @param {unknown} [result]
-   * @param {unknown} [cause]
+   * @param {ErrorOptions} [options]
    */
-  constructor(result, cause) {
+  constructor(result, options) {
     const detail = "the work is done, but its result was not kept: it must be serializable, and at most 256 KiB";
-    super({ status: 409, code: "answer_not_kept", detail });
+    super({ status: 409, code: "answer_not_kept", detail }, options);
     this.result = result;
-    this.cause = cause;
   }
 }
 
 export class CompletionPending extends Unavailable {
   /**
    * @param {unknown} result
-   * @param {unknown} cause
+   * @param {ErrorOptions} options
    */
-  constructor(result, cause) {
-    super("the work is done, but no node has confirmed its result yet", { cause });
+  constructor(result, options) {
+    super("the work is done, but no node has confirmed its result yet", options);
     this.result = result;
   }
 }
 
-shareClasses({ Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending });
+export class Unverified extends OncewardError {
+  /** Express and Fastify respond with this status. */
+  status = 401;
+}
+
+const CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified };
+// A minifier renames classes, but not these keys. The first line of a stack trace takes the name from the prototype.
+for (const [name, { prototype }] of Object.entries(CLASSES)) Object.defineProperty(prototype, "name", { value: name, writable: true, configurable: true });
+shareClasses(CLASSES);

@@ -7,7 +7,7 @@ import { CallQueue } from "./batches/queue.js";
 import { CHECKS } from "./batches/routes.js";
 import { KnownPolicies } from "./checks/policies.js";
 import { shared } from "./copies.js";
-import { Refused } from "./errors.js";
+import { Refused, Unavailable } from "./errors.js";
 import { retry } from "./retries.js";
 import { Exchange } from "./transport/exchange.js";
 import { Node } from "./transport/node.js";
@@ -110,16 +110,18 @@ export class Nodes {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, deadlineMs = 5_000, fetch, ...others } = options;
+    const { token, deadlineMs = 5_000, fetch, onFailOpen, ...others } = options;
     const [unknown] = Object.keys(others);
-    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch`);
+    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch, onFailOpen`);
     if (token && !(typeof token === "string" && /^[ -~]*$/.test(token.trimEnd()))) throw new TypeError("token must be a string of printable ASCII characters");
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
+    if (onFailOpen !== undefined && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
+    this.onFailOpen = onFailOpen;
     /** The caller's `fetch` may add traces that the client can't see. */
     this.hasOwnFetch = fetch !== undefined;
     this.#leaders = leaders;
@@ -164,7 +166,7 @@ export class Nodes {
       const timeoutMs = Math.min(Math.ceil(leftMs / 100) * 100, TRY_MAX_MS);
       const outcome = await this.check(call, { timeoutMs, queueMs: leftMs, asksAll: false });
       if (outcome instanceof Answer) return { answer: outcome, isFinal: true };
-      if (outcome.answer === undefined) throw new Error(outcome.reason);
+      if (outcome.answer === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
       return { answer: outcome.answer, isFinal: false };
     };
     return await retry(send, { deadlineMs: this.deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
@@ -236,7 +238,7 @@ export class Nodes {
     const outcome = await this.#queueOf(route).add(call, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
     if (outcome instanceof Answer) return outcome;
     tried.push(...(outcome.tried ?? []));
-    if (outcome.answer === undefined) throw new Error(outcome.reason);
+    if (outcome.answer === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
     return outcome.answer;
   }
 
@@ -249,9 +251,9 @@ export class Nodes {
   async #sendInTurn(node, call, leftMs) {
     const [lane, end, { silences }] = [node.lanes.of(call), performance.now() + leftMs, node.health];
     const notSent = `${node.url}: the calls before this one got no answer in time`;
-    if (!(await lane.enter(leftMs))) throw new Error(notSent);
+    if (!(await lane.enter(leftMs))) throw new Unavailable(notSent);
     try {
-      if (node.health.silences !== silences) throw new Error(notSent);
+      if (node.health.silences !== silences) throw new Unavailable(notSent);
       call.tries++;
       const timeoutMs = Math.min(Math.max(end - performance.now() - call.waitMs, 1), TRY_MAX_MS);
       return await new Promise((onEnd) => new Exchange(node, call, timeoutMs, { onEnd }));
@@ -273,7 +275,7 @@ export class Nodes {
     else this.learn(call.about, exchange);
     if (failure) {
       call.unclear ||= failure.kind !== "unreachable";
-      throw new Error(`${node.url}: ${failure.reason}`);
+      throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
     call.unclear ||= status >= 500 && !call.isTurnedAway(status);
     return new Answer(exchange);

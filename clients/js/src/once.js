@@ -90,10 +90,10 @@ async function store(complete, result, serializer) {
     value = readResult(stored, serializer);
   } catch (error) {
     stored = notKept(200);
-    failure = new ResultNotKept(result, error);
+    failure = new ResultNotKept(result, { cause: error });
   }
   const isKept = await complete(stored).catch((error) => {
-    throw error instanceof Unavailable ? new CompletionPending(result, error) : error;
+    throw error instanceof Unavailable ? new CompletionPending(result, { cause: error }) : error;
   });
   if (failure || !isKept) throw failure ?? new ResultNotKept(result);
   return value;

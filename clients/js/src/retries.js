@@ -41,7 +41,7 @@ export function sleep(ms, signal, { clearTimeout, setTimeout } = realClock) {
  */
 export async function within(ms, exchange) {
   const controller = new AbortController();
-  const timer = setTimeout(() => controller.abort(new Error("no answer in time")), Math.min(ms, TIMER_MAX_MS));
+  const timer = setTimeout(() => controller.abort(new DOMException("no answer in time", "TimeoutError")), Math.min(ms, TIMER_MAX_MS));
   try {
     return await exchange(controller.signal);
   } finally {
@@ -66,23 +66,24 @@ export async function retry(send, { deadlineMs, backoffMaxMs, waitMaxMs = Infini
   const end = performance.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
     let waitMs = 0;
-    let reason;
+    let failure;
     signal?.throwIfAborted();
     try {
       const { answer, isFinal } = await send(tries, Math.max(end - performance.now(), 1));
       if (isFinal) return answer;
       // The other half is left for the jitter.
       waitMs = Math.min(retryAfterMs(answer.headers.get("retry-after") ?? ""), waitMaxMs / 2);
-      reason = `${answer.url}: status ${answer.status}`;
+      failure = new Unavailable(`${answer.url}: status ${answer.status}`);
     } catch (error) {
       signal?.throwIfAborted();
-      reason = String(/** @type {Error} */ (error).cause ?? error);
+      // The error of `fetch` only says "fetch failed", and its cause says why.
+      failure = error instanceof Unavailable ? error : new Unavailable(String(Object(error).cause ?? error), { cause: error });
     }
     const backoffs = tries + 1 - servers;
     // Clients that were told the same time don't come back at the same moment.
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
     waitMs = backoffs < 0 ? 0 : Math.min(waitMs + jitterMs, waitMaxMs);
-    if (performance.now() + waitMs >= end) throw new Unavailable(reason);
+    if (performance.now() + waitMs >= end) throw failure;
     await sleep(waitMs, signal, clock);
   }
 }

@@ -3,7 +3,7 @@
 import { crypto } from "#crypto";
 import { RENEW_MAX_MS } from "./attempts.js";
 import { concat, fromBase64, utf8 } from "./bytes.js";
-import { shareClasses } from "./copies.js";
+import { Unverified } from "./errors.js";
 import { once } from "./once.js";
 
 /** @import { Webhook } from "../index.js" */
@@ -13,15 +13,6 @@ import { once } from "./once.js";
 const TOLERANCE_S = 300;
 /** People can make senders repeat a webhook for weeks. If a process dies in its handler, the sender's retry runs it again. */
 const TERMS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpiry: "takeover" });
-
-/** The request is not signed with the secret, or is too old. Answer 401. */
-export class Unverified extends Error {
-  name = "Unverified";
-  /** Express and Fastify answer with it. */
-  status = 401;
-}
-
-shareClasses({ Unverified });
 
 /**
  * @param {Nodes} nodes

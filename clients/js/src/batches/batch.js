@@ -156,11 +156,14 @@ export class Batch {
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
     this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
-    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer?.status ?? status}`}`);
+    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer?.status ?? status}`}`, failure?.cause);
   }
 
-  /** @param {string} reason What went wrong at the last node. */
-  async #goOn(reason) {
+  /**
+   * @param {string} reason What went wrong at the last node.
+   * @param {unknown} [cause]
+   */
+  async #goOn(reason, cause) {
     const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
@@ -170,7 +173,7 @@ export class Batch {
       return this.#askNext();
     }
     const isLost = asksAll && this.#isLost;
-    const outcome = { isOutage: isLost && (await isOutage(all, this.#signs)), reason: this.#reasons.join("; ") };
+    const outcome = { isOutage: isLost && (await isOutage(all, this.#signs)), reason: this.#reasons.join("; "), cause };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();

@@ -17,7 +17,7 @@ import { Batch } from "./batch.js";
 
 /**
  * No node has decided a call. It is an outage only if none of them answers at all. `answer` is not final.
- * @typedef {{ isOutage: boolean, reason: string, answer?: Answer, tried?: Node[] }} Undecided
+ * @typedef {{ isOutage: boolean, reason: string, cause?: unknown, answer?: Answer, tried?: Node[] }} Undecided
  */
 
 /**

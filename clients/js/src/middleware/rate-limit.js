@@ -38,7 +38,7 @@ export class Limiter {
   #terms;
   #onUse;
   #refusals = new Refusals();
-  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
+  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
 
   /**
    * @param {Onceward} onceward
@@ -87,7 +87,7 @@ export class Limiter {
   }
 
   /**
-   * Decides about a request while all nodes are down, and logs that.
+   * Decides about a request while all nodes are down, and reports the decision.
    * @param {Limit[]} limits
    * @param {string} reason
    * @returns {boolean}
@@ -98,7 +98,18 @@ export class Limiter {
     const passes = failOpen ?? closed === undefined;
     const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
     this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
+    if (passes) void this.#callHook(limits);
     return passes;
+  }
+
+  /** @param {Limit[]} limits */
+  async #callHook(limits) {
+    const { onFailOpen } = this.#nodes;
+    try {
+      await onFailOpen?.(limits.map(({ policy }) => policy));
+    } catch (error) {
+      this.#logs.hook(`onFailOpen has thrown: ${error}`);
+    }
   }
 
   /**

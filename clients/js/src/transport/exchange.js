@@ -137,7 +137,7 @@ export class Exchange {
    */
   #tick(timeoutMs, isUrgent) {
     if (this.waitsForThread) {
-      if (++this.#lookupTicks === TICKS) this.#giveUp({ kind: "own", reason: `its name was not looked up in ${Math.round(timeoutMs)} ms` });
+      if (++this.#lookupTicks === TICKS) this.#timeOut("own", `its name was not looked up in ${Math.round(timeoutMs)} ms`);
       return;
     }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {
@@ -146,12 +146,15 @@ export class Exchange {
     }
     if (this.#ticks < TICKS) return;
     if (!this.isNodeAlive) this.node.health.noteSilence(timeoutMs);
-    this.#giveUp({ kind: this.isNodeAlive ? "slow" : "silent", reason: `no answer in ${Math.round(timeoutMs)} ms` });
+    this.#timeOut(this.isNodeAlive ? "slow" : "silent", `no answer in ${Math.round(timeoutMs)} ms`);
   }
 
-  /** @param {Failure} failure */
-  #giveUp(failure) {
+  /**
+   * @param {Failure["kind"]} kind
+   * @param {string} reason
+   */
+  #timeOut(kind, reason) {
     this.#abort();
-    this.onEnd(failure);
+    this.onEnd({ kind, reason, cause: new DOMException(reason, "TimeoutError") });
   }
 }

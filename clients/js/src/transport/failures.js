@@ -12,7 +12,7 @@ import { isShortOfFiles } from "#runtime";
  * @typedef {"unreachable" | "broken" | "silent" | "slow" | "own"} FailureKind
  */
 
-/** @typedef {{ kind: FailureKind, reason: string }} Failure */
+/** @typedef {{ kind: FailureKind, reason: string, cause: unknown }} Failure */
 
 /** The last code of each list is Bun's. */
 const UNREACHABLE = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ENETDOWN", "ConnectionRefused"];
@@ -31,10 +31,10 @@ export function failureOf(error) {
   const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
   const usable = all.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
   // A resolver that can't open its files says that the name doesn't exist.
-  if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files` };
+  if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files`, cause: error };
   const kinds = usable.map((each) => kindOf(each?.code, `${error} ${each}`));
   const kind = kinds.length === 0 || kinds.includes("own") ? "own" : kinds.includes("broken") ? "broken" : "unreachable";
-  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", ") };
+  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", "), cause: error };
 }
 
 /**
