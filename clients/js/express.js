@@ -8,7 +8,7 @@ import { hold, setHead } from "./src/middleware/node-response.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
 
-/** @import { Response } from "express" */
+/** @import { Request, Response } from "express" */
 
 export { costOf } from "./src/middleware/admission.js";
 export { attemptOf } from "./src/middleware/attempt.js";
@@ -16,7 +16,7 @@ export { attemptOf } from "./src/middleware/attempt.js";
 /** @type {typeof import("./express.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
-  return (request, response, next) => {
+  return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
     const admitted = limiter.admit(request, request.ip).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
@@ -31,7 +31,7 @@ export function rateLimit(onceward, limit, options) {
 /** @type {typeof import("./express.js").idempotency} */
 export function idempotency(onceward, options) {
   const keeper = new Keeper(onceward, options);
-  return (request, response, next) => {
+  return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
     const begun = begin(keeper, request, request).then((attempt) => {
       if (attempt instanceof Reply) return send(response, attempt);
       if (attempt) hold(response, attempt, response.getHeaders());

@@ -1,3 +1,5 @@
+/// <reference lib="es2015.collection" />
+
 /** The base class of the errors below. A mistake in an argument or an option is a `TypeError` or a `RangeError` instead. */
 export class OncewardError extends Error {}
 
@@ -183,6 +185,22 @@ export interface Serializer<T> {
   parse(text: string): T;
 }
 
+type Json = string | number | boolean | null | Json[] | { [name: string]: Json | undefined };
+type Item<T> = unknown extends T ? T : T extends undefined | Function | symbol ? null : ReadBack<T>;
+
+/**
+ * The type that a result of `once` has without a serializer. An instance of a class becomes the result of its `toJSON`, or else a
+ * plain object. That also loses the getters of the class, which TypeScript can't tell from fields.
+ */
+export type ReadBack<T> = unknown extends T ? T
+  : T extends Json | undefined | void | bigint | Date | Uint8Array ? T
+  : T extends Function | symbol ? undefined
+  : T extends Map<infer K, infer V> ? Map<Item<K>, Item<V>>
+  : T extends Set<infer V> ? Set<Item<V>>
+  : T extends { toJSON(...args: any[]): infer J } ? ReadBack<J>
+  : T extends readonly unknown[] ? { [I in keyof T]: Item<T[I]> }
+  : { [K in keyof T as K extends symbol ? never : 0 extends 1 & T[K] ? K : T[K] extends Function ? never : K]: ReadBack<T[K]> };
+
 export interface Outcome<T> {
   value: T;
   /** Whether an earlier call did the work. */
@@ -295,18 +313,26 @@ export class Onceward {
   addCredits(policy: string, key: Key, amount: number, options: { purchaseId: string; expiresAt?: Date | string | null }): Promise<number>;
   /** Tells what a key was charged in each of its latest 1000 periods, the latest first. */
   history(policy: string, key: Key): Promise<ChargedPeriod[]>;
+  /** The work runs in a transaction of `database`, and the `serializer` restores its result. */
+  once<T, Tx = Transaction>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Database | Transact<Tx>; serializer: Serializer<T> }): Promise<T>;
   /** The work runs in a transaction of `database`, which also commits a receipt with its result. */
-  once<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<T>;
+  once<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<ReadBack<T>>;
   /** The work gets the ORM's own transaction. */
-  once<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<T>;
+  once<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<ReadBack<T>>;
+  /** The `serializer` restores the result, so it keeps its type. */
+  once<T>(account: Key, key: Key, work: () => T | Promise<T>, options: OnceOptions<T> & { serializer: Serializer<T> }): Promise<T>;
   /** Returns the result of `work`, which runs at most once for this key. All callers get it as it is read back. */
-  once<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
+  once<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<ReadBack<T>>;
+  /** The work runs in a transaction of `database`, and the `serializer` restores its result. */
+  onceOutcome<T, Tx = Transaction>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Database | Transact<Tx>; serializer: Serializer<T> }): Promise<Outcome<T>>;
   /** The work runs in a transaction of `database`, which also commits a receipt with its result. */
-  onceOutcome<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<Outcome<T>>;
+  onceOutcome<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<Outcome<ReadBack<T>>>;
   /** The work gets the ORM's own transaction. */
-  onceOutcome<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<Outcome<T>>;
+  onceOutcome<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<Outcome<ReadBack<T>>>;
+  /** The `serializer` restores the result, so it keeps its type. */
+  onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options: OnceOptions<T> & { serializer: Serializer<T> }): Promise<Outcome<T>>;
   /** Like `once`, and tells whether the result is a replay. */
-  onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
+  onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<ReadBack<T>>>;
   /** Publishes the events that receipts still have, and deletes expired receipts. A running process does so every minute; a serverless app needs a scheduled call. */
   sweep(database: Database | Transact): Promise<Swept>;
   /**
@@ -422,3 +448,6 @@ export interface Attempt<Tx = Transaction> {
   /** With the option `database`: the transaction that is committed with the response. */
   readonly transaction?: Tx;
 }
+
+// Without this line, a declaration file exports its private types too.
+export {};

@@ -31,7 +31,7 @@ test("Unavailable has the error of the last try as its cause", async (t) => {
     [frozen.url, {}, (cause) => cause.name === "TimeoutError"],
   ];
   for (const [url, options, isExpected] of cases) {
-    const onceward = new Onceward(url, { ...options, deadlineMs: url === DEAD ? 500 : 100 });
+    const onceward = new Onceward(url, { ...options, deadlineMs: 100 });
     for (const call of [() => onceward.check("1/s", "ann"), () => onceward.putPolicy("api", {})]) {
       const error = await thrownBy(call());
       assert.ok(error.name === "Unavailable" && error.message.startsWith(url) && isExpected(error.cause), `${error}: ${error.cause}`);
