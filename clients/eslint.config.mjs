@@ -5,6 +5,12 @@ import { createRequire } from "node:module";
 // The linter's packages are installed outside the checkout.
 const require = createRequire(`${process.env.ONCEWARD_SDK_JAVASCRIPT}/`);
 
+/** Forbids these files of the client to import from these folders, so that its parts form no circle. */
+const layer = (files, folders) => ({
+  files: files.map((pattern) => `clients/js/src/${pattern}`),
+  rules: { "no-restricted-imports": ["error", { patterns: [{ regex: `/(${folders})/`, message: "Imports lead from middleware and once to receipts, and from there to the core." }] }] },
+});
+
 export default [
   {
     ignores: [
@@ -20,4 +26,6 @@ export default [
   },
   require("@eslint/js").configs.recommended,
   { languageOptions: { globals: require("globals").nodeBuiltin }, rules: { eqeqeq: "error", "prefer-const": "error" } },
+  layer(["**"], "middleware|once|receipts"),
+  layer(["receipts/**", "middleware/**", "once/**"], "middleware|once"),
 ];

@@ -5,14 +5,14 @@ import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
-import { withDefaults } from "./src/middleware/options.js";
 import { asName, Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
-import { once } from "./src/once.js";
+import { once } from "./src/once/once.js";
+import { handleWebhook } from "./src/once/webhooks.js";
+import { withDefaults } from "./src/options.js";
 import { assign, usage } from "./src/plans.js";
 import { sweep } from "./src/receipts/sweep.js";
 import { stopSweeping } from "./src/receipts/sweeper.js";
 import { checkOrRefund } from "./src/refunds.js";
-import { handleWebhook } from "./src/webhooks.js";
 
 export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, Unverified } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";

@@ -1663,160 +1663,10 @@ function refusal({ json, status }) {
 __name(refusal, "refusal");
 var asName = /* @__PURE__ */ __name((value) => Number.isSafeInteger(value) || typeof value === "bigint" ? String(value) : value, "asName");
 
-// src/receipts/errors.js
-var OF_PRISMA = /* @__PURE__ */ new Map([["P2034", "40001"], ["TransactionWriteConflict", "40001"], ["P2002", "23505"], ["P2003", "23503"]]);
-function stateOf(error, depth = 5) {
-  if (!error || depth === 0) return void 0;
-  for (const code of [error.originalCode, error.code, error.errno, error.kind]) {
-    if (typeof code === "string" && /^(\d[\dA-Z]|P0|XX)[\dA-Z]{3}$/.test(code)) return code;
-    if (OF_PRISMA.has(code)) return OF_PRISMA.get(code);
-  }
-  return stateOf(error.cause ?? error.meta ?? error.driverAdapterError ?? error.original, depth - 1);
-}
-__name(stateOf, "stateOf");
-var isConflict = /* @__PURE__ */ __name((error) => ["40001", "40P01", "55P03"].includes(stateOf(error) ?? ""), "isConflict");
-var ADVICE = /* @__PURE__ */ new Map([
-  ["25P02", "a statement of the work has failed: run one that may fail in a nested transaction or a SAVEPOINT"],
-  ["34000", "the work has ended the transaction, and what it wrote afterwards is committed without a receipt: throw instead of a ROLLBACK"],
-  ["42P01", "the work has changed the search_path: set it in the function database"]
-]);
-function withAdvice(error) {
-  const advice2 = ADVICE.get(stateOf(error) ?? "");
-  return advice2 ? Object.assign(error, { message: `${error.message} (${advice2})` }) : error;
-}
-__name(withAdvice, "withAdvice");
-
-// src/receipts/pipeline.js
-var ignore = /* @__PURE__ */ __name(() => {
-}, "ignore");
-var takesCustomQueries = /* @__PURE__ */ __name(({ connection, pipeline: pipeline2 }) => Boolean(connection?.parse) && !connection.writer && !pipeline2, "takesCustomQueries");
-async function pipeline(client, statements) {
-  if (statements.length > 1 && takesCustomQueries(client)) {
-    return await new Promise((resolve, reject) => {
-      client.query(submittable(statements), (error, rows) => error ? reject(error) : resolve(rows));
-    });
-  }
-  let result;
-  for (const { text, values: values2 } of statements) result = await client.query(text, values2);
-  return result.rows;
-}
-__name(pipeline, "pipeline");
-function submittable(statements) {
-  const rows = [];
-  let columns = [];
-  return {
-    text: statements.map(({ text }) => text).join("; "),
-    /** @param {any} connection */
-    submit(connection) {
-      connection.stream.cork?.();
-      for (const { text, values: values2 } of statements) {
-        connection.parse({ text });
-        connection.bind({ values: values2 });
-        connection.describe({ type: "P" });
-        connection.execute({});
-      }
-      connection.sync();
-      connection.stream.uncork?.();
-    },
-    /** @param {{ fields: { name: string }[] }} description */
-    handleRowDescription: /* @__PURE__ */ __name(({ fields }) => columns = fields, "handleRowDescription"),
-    /** @param {{ fields: (string | null)[] }} row */
-    handleDataRow: /* @__PURE__ */ __name(({ fields }) => rows.push(Object.fromEntries(columns.map(({ name }, at) => [name, fields[at]]))), "handleDataRow"),
-    handleCommandComplete: ignore,
-    /** @param {unknown} error */
-    handleError(error) {
-      this.callback(error);
-    },
-    handleReadyForQuery() {
-      this.callback(null, rows);
-    }
-  };
-}
-__name(submittable, "submittable");
-
-// src/receipts/pool.js
-var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
-var ignore2 = /* @__PURE__ */ __name(() => {
-}, "ignore");
-function checkDatabase(database) {
-  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
-  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
-  const given = typeof database === "function" ? "client" : database?.constructor?.name ?? database;
-  throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
-}
-__name(checkDatabase, "checkDatabase");
-function checkOpen(isOpen) {
-  if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
-}
-__name(checkOpen, "checkOpen");
-function checkStatement(statement, isLent) {
-  checkOpen(isLent);
-  checkWithin(statement);
-}
-__name(checkStatement, "checkStatement");
-function checkWithin(statement) {
-  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement?.text)) {
-    throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
-  }
-}
-__name(checkWithin, "checkWithin");
-var Pooled = class {
-  static {
-    __name(this, "Pooled");
-  }
-  /** Whether a statement of the work has met another transaction. */
-  hasConflict = false;
-  isUsed = false;
-  isLent = true;
-  /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
-  holdsBack = false;
-  #pool;
-  /** @param {Database} pool */
-  constructor(pool) {
-    this.#pool = pool;
-  }
-  /** @param {Parameters<Transact<Transaction>>[0]} work */
-  transact = /* @__PURE__ */ __name(async (work) => {
-    const client = (await this.#pool.connect()).on("error", ignore2);
-    const held = [{ text: "BEGIN" }];
-    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => {
-      held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values: values2 });
-      return this.holdsBack ? [] : await pipeline(client, held.splice(0));
-    }, "sql");
-    let isSound = true;
-    try {
-      await work(this.#lend(client), sql);
-      await pipeline(client, [...held, { text: "COMMIT" }]);
-    } catch (error) {
-      await client.query("ROLLBACK").catch(() => isSound = false);
-      throw error;
-    } finally {
-      if (isSound) client.off("error", ignore2);
-      client.release(!isSound);
-    }
-  }, "transact");
-  /**
-   * @param {any} client
-   * @returns {Transaction}
-   */
-  #lend(client) {
-    const query = /* @__PURE__ */ __name(async (statement, values2) => {
-      checkStatement(statement, this.isLent);
-      this.isUsed = true;
-      try {
-        return await client.query(statement, values2);
-      } catch (error) {
-        this.hasConflict ||= isConflict(error);
-        throw error;
-      }
-    }, "query");
-    return { query };
-  }
-};
-
 // src/attempts.js
 var BACKGROUND_MAX_MS = 6e4;
 var RENEW_MAX_MS = 6e5;
+var BODY_BYTES_MAX = 256 << 10;
 var LEASE_MIN_MS = 100;
 var WAIT_STEP_MS = 1e3;
 var POLL_MIN_MS = 20;
@@ -1866,14 +1716,6 @@ async function persist(step, deadlineMs) {
   }
 }
 __name(persist, "persist");
-function leaseExpiryOf({ onLeaseExpiry, database }) {
-  if (![void 0, "hold", "takeover"].includes(onLeaseExpiry)) throw new RangeError('onLeaseExpiry must be "hold" or "takeover"');
-  if (database === void 0) return onLeaseExpiry ?? "hold";
-  checkDatabase(database);
-  if (onLeaseExpiry === "hold") throw new RangeError("with database, the receipt decides whether work runs again: leave out onLeaseExpiry");
-  return "takeover";
-}
-__name(leaseExpiryOf, "leaseExpiryOf");
 var Held = class {
   static {
     __name(this, "Held");
@@ -2011,7 +1853,7 @@ var Held = class {
 };
 var isFenced = /* @__PURE__ */ __name((error) => ["fenced", "already_completed"].includes(error?.code), "isFenced");
 
-// src/middleware/log.js
+// src/log.js
 var QUIET_MS = 1e4;
 function rareLog(level) {
   let [quietUntil, skipped] = [0, 0];
@@ -2022,6 +1864,55 @@ function rareLog(level) {
   };
 }
 __name(rareLog, "rareLog");
+
+// src/options.js
+function withDefaults(options = {}, defaults) {
+  if (typeof options !== "object" || options === null) throw new TypeError(`the options must be an object with some of ${Object.keys(defaults).join(", ")}`);
+  const unknown = Object.keys(options).find((name) => !(name in defaults));
+  if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are ${Object.keys(defaults).join(", ")}`);
+  return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== void 0)) };
+}
+__name(withDefaults, "withDefaults");
+
+// src/receipts/options.js
+function checkDatabase(database) {
+  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
+  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
+  const given = typeof database === "function" ? "client" : database?.constructor?.name ?? database;
+  throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
+}
+__name(checkDatabase, "checkDatabase");
+function leaseExpiryOf({ onLeaseExpiry, database }) {
+  if (![void 0, "hold", "takeover"].includes(onLeaseExpiry)) throw new RangeError('onLeaseExpiry must be "hold" or "takeover"');
+  if (database === void 0) return onLeaseExpiry ?? "hold";
+  checkDatabase(database);
+  if (onLeaseExpiry === "hold") throw new RangeError("with database, the receipt decides whether work runs again: leave out onLeaseExpiry");
+  return "takeover";
+}
+__name(leaseExpiryOf, "leaseExpiryOf");
+
+// src/receipts/errors.js
+var OF_PRISMA = /* @__PURE__ */ new Map([["P2034", "40001"], ["TransactionWriteConflict", "40001"], ["P2002", "23505"], ["P2003", "23503"]]);
+function stateOf(error, depth = 5) {
+  if (!error || depth === 0) return void 0;
+  for (const code of [error.originalCode, error.code, error.errno, error.kind]) {
+    if (typeof code === "string" && /^(\d[\dA-Z]|P0|XX)[\dA-Z]{3}$/.test(code)) return code;
+    if (OF_PRISMA.has(code)) return OF_PRISMA.get(code);
+  }
+  return stateOf(error.cause ?? error.meta ?? error.driverAdapterError ?? error.original, depth - 1);
+}
+__name(stateOf, "stateOf");
+var isConflict = /* @__PURE__ */ __name((error) => ["40001", "40P01", "55P03"].includes(stateOf(error) ?? ""), "isConflict");
+var ADVICE = /* @__PURE__ */ new Map([
+  ["25P02", "a statement of the work has failed: run one that may fail in a nested transaction or a SAVEPOINT"],
+  ["34000", "the work has ended the transaction, and what it wrote afterwards is committed without a receipt: throw instead of a ROLLBACK"],
+  ["42P01", "the work has changed the search_path: set it in the function database"]
+]);
+function withAdvice(error) {
+  const advice2 = ADVICE.get(stateOf(error) ?? "");
+  return advice2 ? Object.assign(error, { message: `${error.message} (${advice2})` }) : error;
+}
+__name(withAdvice, "withAdvice");
 
 // src/receipts/table.js
 var CREATE = `BEGIN IF to_regclass(quote_ident(current_schema()) || $$.onceward_receipts_unsent$$) IS NULL THEN
@@ -2053,6 +1944,127 @@ var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
 var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
   SELECT 1 AS one FROM deleted`;
+
+// src/receipts/pipeline.js
+var ignore = /* @__PURE__ */ __name(() => {
+}, "ignore");
+var takesCustomQueries = /* @__PURE__ */ __name(({ connection, pipeline: pipeline2 }) => Boolean(connection?.parse) && !connection.writer && !pipeline2, "takesCustomQueries");
+async function pipeline(client, statements) {
+  if (statements.length > 1 && takesCustomQueries(client)) {
+    return await new Promise((resolve, reject) => {
+      client.query(submittable(statements), (error, rows) => error ? reject(error) : resolve(rows));
+    });
+  }
+  let result;
+  for (const { text, values: values2 } of statements) result = await client.query(text, values2);
+  return result.rows;
+}
+__name(pipeline, "pipeline");
+function submittable(statements) {
+  const rows = [];
+  let columns = [];
+  return {
+    text: statements.map(({ text }) => text).join("; "),
+    /** @param {any} connection */
+    submit(connection) {
+      connection.stream.cork?.();
+      for (const { text, values: values2 } of statements) {
+        connection.parse({ text });
+        connection.bind({ values: values2 });
+        connection.describe({ type: "P" });
+        connection.execute({});
+      }
+      connection.sync();
+      connection.stream.uncork?.();
+    },
+    /** @param {{ fields: { name: string }[] }} description */
+    handleRowDescription: /* @__PURE__ */ __name(({ fields }) => columns = fields, "handleRowDescription"),
+    /** @param {{ fields: (string | null)[] }} row */
+    handleDataRow: /* @__PURE__ */ __name(({ fields }) => rows.push(Object.fromEntries(columns.map(({ name }, at) => [name, fields[at]]))), "handleDataRow"),
+    handleCommandComplete: ignore,
+    /** @param {unknown} error */
+    handleError(error) {
+      this.callback(error);
+    },
+    handleReadyForQuery() {
+      this.callback(null, rows);
+    }
+  };
+}
+__name(submittable, "submittable");
+
+// src/receipts/pool.js
+var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
+var ignore2 = /* @__PURE__ */ __name(() => {
+}, "ignore");
+function checkOpen(isOpen) {
+  if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+}
+__name(checkOpen, "checkOpen");
+function checkStatement(statement, isLent) {
+  checkOpen(isLent);
+  checkWithin(statement);
+}
+__name(checkStatement, "checkStatement");
+function checkWithin(statement) {
+  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement?.text)) {
+    throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
+  }
+}
+__name(checkWithin, "checkWithin");
+var Pooled = class {
+  static {
+    __name(this, "Pooled");
+  }
+  /** Whether a statement of the work has met another transaction. */
+  hasConflict = false;
+  isUsed = false;
+  isLent = true;
+  /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
+  holdsBack = false;
+  #pool;
+  /** @param {Database} pool */
+  constructor(pool) {
+    this.#pool = pool;
+  }
+  /** @param {Parameters<Transact<Transaction>>[0]} work */
+  transact = /* @__PURE__ */ __name(async (work) => {
+    const client = (await this.#pool.connect()).on("error", ignore2);
+    const held = [{ text: "BEGIN" }];
+    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => {
+      held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values: values2 });
+      return this.holdsBack ? [] : await pipeline(client, held.splice(0));
+    }, "sql");
+    let isSound = true;
+    try {
+      await work(this.#lend(client), sql);
+      await pipeline(client, [...held, { text: "COMMIT" }]);
+    } catch (error) {
+      await client.query("ROLLBACK").catch(() => isSound = false);
+      throw error;
+    } finally {
+      if (isSound) client.off("error", ignore2);
+      client.release(!isSound);
+    }
+  }, "transact");
+  /**
+   * @param {any} client
+   * @returns {Transaction}
+   */
+  #lend(client) {
+    const query = /* @__PURE__ */ __name(async (statement, values2) => {
+      checkStatement(statement, this.isLent);
+      this.isUsed = true;
+      try {
+        return await client.query(statement, values2);
+      } catch (error) {
+        this.hasConflict ||= isConflict(error);
+        throw error;
+      }
+    }, "query");
+    return { query };
+  }
+};
 
 // src/receipts/fences.js
 function fence(tx, state) {
@@ -3072,7 +3084,6 @@ var INCOMPLETE = invalid("the body of the request is incomplete");
 var HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it was running");
 
 // src/middleware/stored.js
-var BODY_BYTES_MAX = 256 << 10;
 var UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 var UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
 var LATIN1 = "onceward-latin1";
@@ -3419,13 +3430,6 @@ function nodesOf(onceward) {
   return nodes;
 }
 __name(nodesOf, "nodesOf");
-function withDefaults(options = {}, defaults) {
-  if (typeof options !== "object" || options === null) throw new TypeError(`the options must be an object with some of ${Object.keys(defaults).join(", ")}`);
-  const unknown = Object.keys(options).find((name) => !(name in defaults));
-  if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are ${Object.keys(defaults).join(", ")}`);
-  return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== void 0)) };
-}
-__name(withDefaults, "withDefaults");
 function expectType(options, type, names) {
   const wrong = names.find((name) => options[name] !== void 0 && typeof options[name] !== type);
   if (wrong !== void 0) throw new TypeError(`${wrong} must be ${type === "boolean" ? "true or false" : "a function of the request"}`);
@@ -4790,7 +4794,7 @@ function xxh3(length) {
 }
 __name(xxh3, "xxh3");
 
-// src/once.js
+// src/once/once.js
 var STILL_HELD = "another attempt still holds the key";
 async function once3(nodes, given, work, options) {
   const [names, { renewForMs }] = [{ account: asName(given.account), key: asName(given.key) }, options];
@@ -4856,27 +4860,7 @@ async function store(complete, result, serializer) {
 __name(store, "store");
 var hasParameter = /* @__PURE__ */ __name((work) => work.length > 0 || !/^[^(=]*\(\s*\)/.test(String(work)), "hasParameter");
 
-// src/plans.js
-async function usage(nodes, policy, key, named) {
-  const query = named === void 0 ? "" : `?plan=${encodeURIComponent(named)}`;
-  const answer2 = await nodes.ask(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
-${key}`));
-  if (answer2.status !== 200) throw refusal(answer2);
-  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer2.json;
-  const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
-  const billing = answer2.json.billing ?? null;
-  return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
-}
-__name(usage, "usage");
-async function assign(nodes, policy, assignments) {
-  if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
-  const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
-  const answer2 = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
-  if (answer2.status !== 200) throw refusal(answer2);
-}
-__name(assign, "assign");
-
-// src/webhooks.js
+// src/once/webhooks.js
 var TOLERANCE_S = 300;
 var TERMS = (
   /** @type {const} */
@@ -4926,6 +4910,26 @@ async function verifiedId(keys, headers, body) {
   return id;
 }
 __name(verifiedId, "verifiedId");
+
+// src/plans.js
+async function usage(nodes, policy, key, named) {
+  const query = named === void 0 ? "" : `?plan=${encodeURIComponent(named)}`;
+  const answer2 = await nodes.ask(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
+${key}`));
+  if (answer2.status !== 200) throw refusal(answer2);
+  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer2.json;
+  const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
+  const billing = answer2.json.billing ?? null;
+  return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
+}
+__name(usage, "usage");
+async function assign(nodes, policy, assignments) {
+  if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
+  const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
+  const answer2 = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
+  if (answer2.status !== 200) throw refusal(answer2);
+}
+__name(assign, "assign");
 
 // src/fetch-once.js
 var ANSWER_MAX_MS = 3e4;

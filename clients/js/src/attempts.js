@@ -9,7 +9,6 @@ import { BEGINS, COMPLETIONS } from "./batches/routes.js";
 import { Unavailable } from "./errors.js";
 import { withApplication } from "./messages.js";
 import { callOnKey, refusal } from "./nodes.js";
-import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
 import { hasTracing } from "./transport/tracing.js";
 
@@ -33,6 +32,8 @@ import { hasTracing } from "./transport/tracing.js";
 export const BACKGROUND_MAX_MS = 60_000;
 /** How long the lease of a handler is renewed. After that, the key of one that hangs follows `onLeaseExpiry`. */
 export const RENEW_MAX_MS = 600_000;
+/** The largest body that a cluster keeps. */
+export const BODY_BYTES_MAX = 256 << 10;
 /** The shortest lease that a node grants. */
 const LEASE_MIN_MS = 100;
 /** How long one `begin` waits on its node for another attempt. */
@@ -112,19 +113,6 @@ async function persist(step, deadlineMs) {
     if (error instanceof Unavailable) step(BACKGROUND_MAX_MS).catch(logOpenKey);
     throw error;
   }
-}
-
-/**
- * Checks these two options, and returns the value of the first.
- * @param {{ onLeaseExpiry?: "hold" | "takeover", database?: unknown }} options
- * @returns {"hold" | "takeover"}
- */
-export function leaseExpiryOf({ onLeaseExpiry, database }) {
-  if (![undefined, "hold", "takeover"].includes(onLeaseExpiry)) throw new RangeError('onLeaseExpiry must be "hold" or "takeover"');
-  if (database === undefined) return onLeaseExpiry ?? "hold";
-  checkDatabase(database);
-  if (onLeaseExpiry === "hold") throw new RangeError("with database, the receipt decides whether work runs again: leave out onLeaseExpiry");
-  return "takeover";
 }
 
 /** A key that an attempt holds. */

@@ -1,12 +1,12 @@
 // Runs a handler that takes a Request and returns a Response under an idempotency key, for `fetch` handlers and Hono.
 
+import { BODY_BYTES_MAX } from "../attempts.js";
 import { concat } from "../bytes.js";
 import { thrownSuccess } from "./attempt.js";
 import { watchReads } from "./fingerprint.js";
 import { refuseProxy } from "./next-proxy.js";
 import { handling } from "./origins.js";
 import { HANDLER_FAILED, INCOMPLETE } from "./replies.js";
-import { BODY_BYTES_MAX } from "./stored.js";
 
 /** @import { Bytes } from "../bytes.js" */
 /** @import { RunningAttempt } from "./attempt.js" */

@@ -4,9 +4,9 @@
 // different request gets the first one's response.
 
 import { digest, toLatin1, utf8 } from "../bytes.js";
+import { rareLog } from "../log.js";
 import { split } from "../multipart.js";
 import { writeResult } from "../results.js";
-import { rareLog } from "./log.js";
 
 /** @import { Incoming } from "./idempotency.js" */
 

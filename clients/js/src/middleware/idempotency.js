@@ -1,15 +1,17 @@
 // Decides whether a request with an `Idempotency-Key` reaches its handler. This file knows no framework.
 
-import { acquire, Held, leaseExpiryOf } from "../attempts.js";
+import { acquire, Held } from "../attempts.js";
 import { fromLatin1, textOf } from "../bytes.js";
+import { rareLog } from "../log.js";
 import { refusal } from "../nodes.js";
+import { withDefaults } from "../options.js";
+import { leaseExpiryOf } from "../receipts/options.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
 import { keepSwept } from "../receipts/sweeper.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { Fingerprinter } from "./fingerprint.js";
-import { rareLog } from "./log.js";
-import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
+import { checkScope, expectType, isStatusList, nameOf, nodesOf } from "./options.js";
 import { keyHeaders } from "./origins.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";

@@ -1,8 +1,9 @@
 // The options of `rateLimit`. A mistake in them is an error when the application starts.
 
 import { checkLength, COST_MAX } from "../leases.js";
+import { withDefaults } from "../options.js";
 import { isRate, limitsOf } from "../rates.js";
-import { checkScope, expectType, isStatusList, withDefaults } from "./options.js";
+import { checkScope, expectType, isStatusList } from "./options.js";
 
 /** @import { LimitOptions } from "../../index.js" */
 

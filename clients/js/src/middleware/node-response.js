@@ -1,10 +1,9 @@
 // Holds a response of Node's HTTP server back until it is stored, for Express and Fastify.
 
-import { RENEW_MAX_MS } from "../attempts.js";
+import { BODY_BYTES_MAX, RENEW_MAX_MS } from "../attempts.js";
 import { hideHangUp } from "./hang-up.js";
 import { isLimitHeader, limitHeadersOf, setLimitHeaders } from "./limit-headers.js";
 import { HANDLER_FAILED } from "./replies.js";
-import { BODY_BYTES_MAX } from "./stored.js";
 
 /** @import { OutgoingHttpHeaders, ServerResponse } from "node:http" */
 /** @import { RunningAttempt } from "./attempt.js" */

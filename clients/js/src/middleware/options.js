@@ -1,4 +1,4 @@
-// What the caller passes to the middleware and to calls. A mistake in it is an error.
+// Checks the arguments of the middleware, and what the functions in its options return.
 
 import { nodesOfClients } from "../nodes.js";
 
@@ -12,19 +12,6 @@ export function nodesOf(onceward) {
   const nodes = nodesOfClients.get(onceward);
   if (nodes === undefined) throw new TypeError("the first argument must be an Onceward");
   return nodes;
-}
-
-/**
- * @template {object} T
- * @param {Partial<T> | undefined} options
- * @param {T} defaults
- * @returns {T}
- */
-export function withDefaults(options = {}, defaults) {
-  if (typeof options !== "object" || options === null) throw new TypeError(`the options must be an object with some of ${Object.keys(defaults).join(", ")}`);
-  const unknown = Object.keys(options).find((name) => !(name in defaults));
-  if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are ${Object.keys(defaults).join(", ")}`);
-  return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) };
 }
 
 /**

@@ -7,8 +7,6 @@ import { problem, Reply } from "./replies.js";
 /** @import { Stored } from "../attempts.js" */
 /** @import { HeaderList } from "./replies.js" */
 
-/** The largest body that a cluster keeps. */
-export const BODY_BYTES_MAX = 256 << 10;
 /** These headers are for one client, one connection or one moment. */
 const UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
 const UNKEPT_PREFIXES = ["onceward-", "ratelimit"];

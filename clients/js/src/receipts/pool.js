@@ -10,15 +10,6 @@ const OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback
 /** Without a listener, a connection that breaks would end the process. The next query reports it. */
 const ignore = () => {};
 
-/** @param {any} database */
-export function checkDatabase(database) {
-  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
-  // Knex and Postgres.js are functions, too.
-  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
-  const given = typeof database === "function" ? "client" : (database?.constructor?.name ?? database);
-  throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
-}
-
 /** @param {boolean} isOpen */
 export function checkOpen(isOpen) {
   if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");

@@ -5,7 +5,7 @@
 import { crypto } from "#crypto";
 import { isFenced, notKept } from "../attempts.js";
 import { Refused } from "../errors.js";
-import { rareLog } from "../middleware/log.js";
+import { rareLog } from "../log.js";
 import { isConflict, stateOf, withAdvice } from "./errors.js";
 import { markOf, markSent } from "./marks.js";
 import { keepSwept } from "./sweeper.js";

@@ -3,7 +3,7 @@
 import { withApplication } from "../messages.js";
 import { callOnKey, refusal } from "../nodes.js";
 import { flushMarks, markOf } from "./marks.js";
-import { checkDatabase } from "./pool.js";
+import { checkDatabase } from "./options.js";
 import { DELETE, MARK_SENT, UNSENT } from "./table.js";
 import { aside } from "./transaction.js";
 

@@ -6,7 +6,7 @@
 import { clearTimeout, performance, setTimeout } from "#clock";
 import { inThisContext, sharesIo } from "#runtime";
 import { shared } from "../copies.js";
-import { rareLog } from "../middleware/log.js";
+import { rareLog } from "../log.js";
 import { sweep } from "./sweep.js";
 import { LOCATE } from "./table.js";
 import { aside } from "./transaction.js";

@@ -1,15 +1,15 @@
 // Work that runs once for a key, with the same result for everybody who asks.
 
-import { acquire, Held, leaseExpiryOf, NOT_KEPT, notKept } from "./attempts.js";
-import { CompletionPending, Refused, ResultNotKept, Unavailable } from "./errors.js";
-import { BODY_BYTES_MAX } from "./middleware/stored.js";
-import { asName, refusal } from "./nodes.js";
-import { Receipt, stopwatch } from "./receipts/receipt.js";
-import { readResult, writeResult } from "./results.js";
+import { acquire, BODY_BYTES_MAX, Held, NOT_KEPT, notKept } from "../attempts.js";
+import { CompletionPending, Refused, ResultNotKept, Unavailable } from "../errors.js";
+import { asName, refusal } from "../nodes.js";
+import { leaseExpiryOf } from "../receipts/options.js";
+import { Receipt, stopwatch } from "../receipts/receipt.js";
+import { readResult, writeResult } from "../results.js";
 
-/** @import { OnceOptions, Outcome, Serializer, Transaction } from "../index.js" */
-/** @import { Stored } from "./attempts.js" */
-/** @import { Nodes } from "./nodes.js" */
+/** @import { OnceOptions, Outcome, Serializer, Transaction } from "../../index.js" */
+/** @import { Stored } from "../attempts.js" */
+/** @import { Nodes } from "../nodes.js" */
 
 const STILL_HELD = "another attempt still holds the key";
 

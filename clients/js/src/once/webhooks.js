@@ -1,13 +1,13 @@
 // Verifies a Standard Webhook, and runs a handler once for its id.
 
 import { crypto } from "#crypto";
-import { RENEW_MAX_MS } from "./attempts.js";
-import { concat, fromBase64, utf8 } from "./bytes.js";
-import { Unverified } from "./errors.js";
+import { RENEW_MAX_MS } from "../attempts.js";
+import { concat, fromBase64, utf8 } from "../bytes.js";
+import { Unverified } from "../errors.js";
 import { once } from "./once.js";
 
-/** @import { Webhook } from "../index.js" */
-/** @import { Nodes } from "./nodes.js" */
+/** @import { Webhook } from "../../index.js" */
+/** @import { Nodes } from "../nodes.js" */
 
 /** The specification recommends five minutes. */
 const TOLERANCE_S = 300;
