@@ -1,6 +1,6 @@
 // Limits and idempotency keys as middleware for Express. express.d.ts describes the functions.
 
-import { Keeper } from "./src/middleware/idempotency.js";
+import { KeyHandler } from "./src/middleware/idempotency.js";
 import { setLimitHeaders } from "./src/middleware/limit-headers.js";
 import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
@@ -30,9 +30,9 @@ export function rateLimit(onceward, limit, options) {
 
 /** @type {typeof import("./express.js").idempotency} */
 export function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
-    const begun = begin(keeper, request, request).then((attempt) => {
+    const begun = begin(keyHandler, request, request).then((attempt) => {
       if (attempt instanceof Reply) return send(response, attempt);
       if (attempt) hold(response, attempt, response.getHeaders());
       next();

@@ -1,6 +1,6 @@
 // Limits and idempotency keys as hooks for Fastify. fastify.d.ts describes the functions.
 
-import { Keeper } from "./src/middleware/idempotency.js";
+import { KeyHandler } from "./src/middleware/idempotency.js";
 import { setLimitHeaders } from "./src/middleware/limit-headers.js";
 import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
@@ -26,9 +26,9 @@ export function rateLimit(onceward, limit, options) {
 
 /** @type {typeof import("./fastify.js").idempotency} */
 export function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return async (request, reply) => {
-    const attempt = await begin(keeper, request, request.raw);
+    const attempt = await begin(keyHandler, request, request.raw);
     if (attempt instanceof Reply) send(reply, attempt);
     else if (attempt) hold(reply.raw, attempt, reply.getHeaders());
   };

@@ -5,7 +5,7 @@ import { costOf as costOfOrigin } from "./src/middleware/admission.js";
 import { attemptOf as attemptOfOrigin } from "./src/middleware/attempt.js";
 import { watch } from "./src/middleware/fetch-admission.js";
 import { incomingOf, run } from "./src/middleware/fetch-attempt.js";
-import { Keeper } from "./src/middleware/idempotency.js";
+import { KeyHandler } from "./src/middleware/idempotency.js";
 import { recognize } from "./src/middleware/origins.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
@@ -28,24 +28,24 @@ export function rateLimit(onceward, limit, options) {
 
 /** @type {typeof import("./fetch.js").idempotency} */
 export function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (handler) => (request, ...rest) => {
-    const answered = once(keeper, recognize(request), () => handler(request, ...rest));
+    const responded = once(keyHandler, recognize(request), () => handler(request, ...rest));
     // Cloudflare Workers stop a request whose client has left, unless its context is told to wait.
     const context = /** @type {any[]} */ (rest).find((argument) => typeof argument?.waitUntil === "function");
-    context?.waitUntil(answered.catch(() => {}));
-    return answered;
+    context?.waitUntil(responded.catch(() => {}));
+    return responded;
   };
 }
 
 /**
- * @param {Keeper<Request>} keeper
+ * @param {KeyHandler<Request>} keyHandler
  * @param {Request} request
  * @param {() => Response | Promise<Response>} handle
  * @returns {Promise<Response>}
  */
-async function once(keeper, request, handle) {
-  const attempt = await keeper.begin(request, incomingOf(request));
+async function once(keyHandler, request, handle) {
+  const attempt = await keyHandler.begin(request, incomingOf(request));
   if (attempt === undefined) return await handle();
   const outcome = attempt instanceof Reply ? attempt : await run(attempt, request, handle);
   return outcome instanceof Reply ? outcome.toResponse() : outcome;

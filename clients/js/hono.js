@@ -4,7 +4,7 @@ import { costOf as costOfOrigin } from "./src/middleware/admission.js";
 import { attemptOf as attemptOfOrigin } from "./src/middleware/attempt.js";
 import { watch } from "./src/middleware/fetch-admission.js";
 import { incomingOf, run } from "./src/middleware/fetch-attempt.js";
-import { Keeper } from "./src/middleware/idempotency.js";
+import { KeyHandler } from "./src/middleware/idempotency.js";
 import { recognizeContext } from "./src/middleware/origins.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
@@ -24,43 +24,43 @@ export function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
-    if (verdict instanceof Reply) answer(context, verdict.toResponse(context.res.headers));
-    else answer(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
+    if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
+    else setResponse(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
   };
 }
 
 /** @type {typeof import("./hono.js").idempotency} */
 export function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (context, next) => {
-    const answered = once(keeper, recognizeContext(context), next);
+    const responded = once(keyHandler, recognizeContext(context), next);
     try {
       // Cloudflare Workers stop a request whose client has left, unless its context is told to wait.
-      if (context.req.header(keeper.keyHeader) !== undefined) context.executionCtx.waitUntil(answered.catch(() => {}));
+      if (context.req.header(keyHandler.keyHeader) !== undefined) context.executionCtx.waitUntil(responded.catch(() => {}));
     } catch {
       // Other runtimes have no such context.
     }
-    return answered;
+    return responded;
   };
 }
 
 /**
- * @param {Keeper<any>} keeper
+ * @param {KeyHandler<any>} keyHandler
  * @param {Context} context
  * @param {Next} next
  * @returns {Promise<void>}
  */
-async function once(keeper, context, next) {
+async function once(keyHandler, context, next) {
   const incoming = incomingOf(context.req.raw);
   const { body } = incoming;
   incoming.body = (bytesMax) => (context.req.raw.bodyUsed ? cachedBody(context) : body(bytesMax));
   incoming.watchUnparsed = (onRead) => watchValidated(context, onRead);
-  const attempt = await keeper.begin(context, incoming);
+  const attempt = await keyHandler.begin(context, incoming);
   if (attempt === undefined) return await next();
   const earlier = new Headers(context.res.headers);
-  if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
+  if (attempt instanceof Reply) return setResponse(context, attempt.toResponse(earlier));
   const outcome = await run(attempt, context.req.raw, () => responseAfter(context, next).finally(() => (attempt.error = context.error)), earlier);
-  answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
+  setResponse(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
 }
 
 /**
@@ -111,7 +111,7 @@ async function responseAfter(context, next) {
  * @param {Context} context
  * @param {Response} response
  */
-function answer(context, response) {
+function setResponse(context, response) {
   // Otherwise Hono copies the headers of the response before.
   context.res = undefined;
   context.res = response;

@@ -75,7 +75,7 @@ export class Onceward {
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: undefined, leaseMs: undefined });
     if ((requestId ?? leaseMs) === undefined) return decide(await checkOrRefund(this.#nodes, limits));
-    return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.requestCheck(checkCall(limits, requestId, leaseMs)));
   }
 
   async reserve(limits, work, options) {
@@ -84,11 +84,11 @@ export class Onceward {
 
   async extendLease(limits, requestId, leaseMs) {
     checkLength(leaseMs);
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId, leaseMs)));
   }
 
   async settleLease(limits, requestId) {
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId)));
   }
 
   async usage(policy, key, options) {
@@ -129,17 +129,17 @@ export class Onceward {
 
   async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
     if (answer.status !== 202) throw refusal(answer);
     return answer.json.id;
   }
 
   async putPolicy(name, policy) {
-    const answer = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
+    const answer = await this.#nodes.request(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
     if (!answer.ok) throw refusal(answer);
   }
 
   async request(method, path, body) {
-    return (await this.#nodes.ask(new Call(method, path, body))).toResponse(path);
+    return (await this.#nodes.request(new Call(method, path, body))).toResponse(path);
   }
 }

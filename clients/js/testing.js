@@ -26,14 +26,14 @@ export class FakeCluster {
     const asked = body ? JSON.parse(body) : Object.fromEntries(searchParams);
     if (pathname === "/v1/limits/batch") return this.#batch("limits", asked.requests.map((check) => ({ check })));
     if (pathname === "/v1/idempotency-batch") return this.#batch("idempotency", asked.requests);
-    const answer = this.#node.answer(`${method.toUpperCase()} ${pathname}`, asked);
+    const answer = this.#node.respond(`${method.toUpperCase()} ${pathname}`, asked);
     return new Response(answer.status === 204 ? null : JSON.stringify(answer.body), answer);
   };
 
   #batch(area, requests) {
     const lines = requests.map((request, index) => {
       const [[operation, asked]] = Object.entries(request);
-      const { status, body, headers } = this.#node.answer(`POST /v1/${area}/${operation}`, asked);
+      const { status, body, headers } = this.#node.respond(`POST /v1/${area}/${operation}`, asked);
       return `${JSON.stringify({ index, status, ...body, headers })}\n`;
     });
     return new Response(lines.join(""), { headers: { "content-type": "application/x-ndjson" } });

@@ -333,17 +333,17 @@ var Addresses = class {
     const first = exchange.isProbe ? this.#turns++ % this.known.length : 0;
     return [...this.known.slice(first), ...this.known.slice(0, first)];
   }
-  /** @param {string} address */
+  /** @param {string} address It moves to the front. */
   prefer(address) {
     this.known.sort((one, other) => Number(other === address) - Number(one === address));
   }
-  /** @param {string} address */
+  /** @param {string} address If it is the first, it moves to the back. */
   leave(address) {
     if (this.known.length < 2 || address !== this.known[0]) return;
     this.known = [...this.known.slice(1), address];
     this.#leftAt = import_node_perf_hooks.performance.now();
   }
-  /** @param {string} address Like `leave`, for an address that has answered with an error. */
+  /** @param {string} address Like `leave`, for an address that has responded with a 5xx. */
   tryAnother(address) {
     if (import_node_perf_hooks.performance.now() - this.#leftAt >= STAY_MIN_MS) this.leave(address);
   }
@@ -537,16 +537,16 @@ function isShortOfFiles() {
 }
 __name(isShortOfFiles, "isShortOfFiles");
 
-// src/answer.js
+// src/response.js
 var decoder = new TextDecoder();
-var Answer = class {
+var NodeResponse = class {
   static {
-    __name(this, "Answer");
+    __name(this, "NodeResponse");
   }
   #exchange;
   /**
    * @param {Exchange} exchange
-   * @param {Problem} [line] What a batch says about one of its requests.
+   * @param {Problem} [line] The call's line in the response to a batch.
    */
   constructor(exchange, line) {
     this.#exchange = exchange;
@@ -577,7 +577,7 @@ var Answer = class {
     return Object.defineProperty(response, "url", { value: this.url + path });
   }
 };
-shareClasses({ Answer });
+shareClasses({ NodeResponse });
 function objectOf(text) {
   try {
     return Object(JSON.parse(text));
@@ -625,10 +625,10 @@ async function retry(send3, { deadlineMs, backoffMaxMs, waitMaxMs = Infinity, se
     let failure;
     signal?.throwIfAborted();
     try {
-      const { answer: answer2, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
-      if (isFinal) return answer2;
-      waitMs = Math.min(retryAfterMs(answer2.headers.get("retry-after") ?? ""), waitMaxMs / 2);
-      failure = new Unavailable(`${answer2.url}: status ${answer2.status}`);
+      const { response, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
+      if (isFinal) return response;
+      waitMs = Math.min(retryAfterMs(response.headers.get("retry-after") ?? ""), waitMaxMs / 2);
+      failure = new Unavailable(`${response.url}: status ${response.status}`);
     } catch (error) {
       signal?.throwIfAborted();
       failure = error instanceof Unavailable ? error : new Unavailable(String(Object(error).cause ?? error), { cause: error });
@@ -669,11 +669,11 @@ var Exchange = class {
   static {
     __name(this, "Exchange");
   }
-  /** It is 0 until the head of the response has come. */
+  /** The HTTP status, or 0 until the headers have arrived. */
   status = 0;
   /** @type {Record<string, string>} */
   headers = {};
-  /** @type {Failure | undefined} It is set if the exchange has ended without a whole response. */
+  /** @type {Failure | undefined} Why the exchange has ended without a whole response. */
   failure;
   /** While the lookup of the name waits for a thread of this process, a timeout says nothing about the node. */
   waitsForThread = false;
@@ -685,7 +685,7 @@ var Exchange = class {
   #hasEnded = false;
   #abort = /* @__PURE__ */ __name(() => {
   }, "#abort");
-  #heardBefore;
+  #signsBefore;
   #listener;
   #timer;
   /**
@@ -697,7 +697,7 @@ var Exchange = class {
   constructor(node, request, timeoutMs, listener) {
     this.node = node;
     this.#listener = listener;
-    this.#heardBefore = node.health.heard;
+    this.#signsBefore = node.health.signsOfLife;
     this.isProbe = request.isProbe === true;
     const { waitMs = 0 } = request;
     this.#timer = setInterval2(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
@@ -709,17 +709,17 @@ var Exchange = class {
       void Promise.resolve().then(() => this.onError(error));
     }
   }
-  /** Whether a node has made the response, and not a proxy before it. */
+  /** Whether a node has made the response, and not a proxy in front of it. */
   get isFromNode() {
     return this.headers["onceward-node"] !== void 0;
   }
-  /** Whether a response has begun that is not the error of a proxy. */
+  /** Whether the response shows that a node is alive. A proxy's 5xx doesn't. */
   get isSignOfLife() {
     return this.status > 0 && (this.status < 500 || this.isFromNode);
   }
   /** Whether the node has sent anything since this exchange began, on any connection. */
   get isNodeAlive() {
-    return this.node.health.heard !== this.#heardBefore;
+    return this.node.health.signsOfLife !== this.#signsBefore;
   }
   /** @returns {Uint8Array} */
   get body() {
@@ -732,12 +732,12 @@ var Exchange = class {
   onHead(status, headers) {
     this.status = status;
     this.headers = headers;
-    this.#hear();
+    this.#noteActivity();
   }
   /** @param {Uint8Array} chunk */
   onData(chunk) {
     if (this.#hasEnded) return;
-    this.#hear();
+    this.#noteActivity();
     if (!this.#listener.onData?.(chunk, this)) this.#chunks.push(chunk);
   }
   /** @param {unknown} error */
@@ -753,12 +753,12 @@ var Exchange = class {
     if (this.isOverdue) this.node.health.overdue--;
     this.#listener.onEnd(this);
   }
-  #hear() {
-    if (this.isSignOfLife) this.node.health.hear();
+  #noteActivity() {
+    if (this.isSignOfLife) this.node.health.markAlive();
   }
   /**
    * @param {number} timeoutMs
-   * @param {boolean} isUrgent A request that asks the node to wait is never overdue.
+   * @param {boolean} isUrgent False for a probe or a long poll, which is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
     if (this.waitsForThread) {
@@ -786,7 +786,7 @@ var Exchange = class {
 // src/transport/health.js
 var AVOID_MS = 1e3;
 var MISSES_MIN = 40;
-var PLAIN_MISS = 5;
+var HARD_MISS_WEIGHT = 5;
 var MISSES_KEPT_MS = 5e3;
 var PROBE = { method: "GET", path: "/livez", isProbe: true };
 var PROBES_OPEN_MAX = 8;
@@ -796,29 +796,29 @@ var PAUSE_AFTER_REFUSAL_MS = 2;
 var PAUSE_WHILE_DOWN_MS = 500;
 var UNUSED_MAX_MS = 1e4;
 var LOST_AFTER_MS = 2e3;
-var LOOK_FIRST_MS = 2;
-var LOOK_MAX_MS = 250;
+var POLL_FIRST_MS = 2;
+var POLL_MAX_MS = 250;
 var Health = class {
   static {
     __name(this, "Health");
   }
-  /** It counts the heads and chunks that nodes have sent. */
-  heard = 0;
-  /** It counts the probes for whose failure this process is to blame. */
+  /** The number of headers and body chunks that have arrived from nodes. */
+  signsOfLife = 0;
+  /** The number of probes that have failed for a local reason, such as a lack of file descriptors. */
   ownFailures = 0;
-  /** It counts the calls that have timed out while nothing arrived. */
+  /** The number of calls that have timed out while nothing arrived on any connection. */
   silences = 0;
   /** How many calls have waited unusually long for a response. */
   overdue = 0;
-  /** The longest timeout that has passed since a node was heard. */
+  /** The longest timeout that has expired since the last sign of life. */
   #silenceMs = 0;
   #misses = 0;
   #failedAt = -Infinity;
   #usedAt = 0;
   /** @type {{ until: number } | undefined} */
   #watch;
-  hear() {
-    this.heard++;
+  markAlive() {
+    this.signsOfLife++;
     this.#misses = this.#silenceMs = 0;
     this.#watch = void 0;
   }
@@ -831,7 +831,7 @@ var Health = class {
     this.silences++;
     this.#silenceMs = Math.max(this.#silenceMs, timeoutMs);
   }
-  /** @returns {number} Lower ranks are asked first: sound nodes, then overdue or probed ones, then those that failed longest ago. */
+  /** @returns {number} Lower ranks are tried first: healthy nodes, then overdue or probed ones, then those that failed longest ago. */
   rank() {
     this.#usedAt = import_node_perf_hooks.performance.now();
     return this.#usedAt - this.#failedAt < AVOID_MS ? 2 + this.#failedAt : Number(this.overdue > 0 || this.#isWatched);
@@ -885,7 +885,7 @@ var Health = class {
     if (this.#watch === watch3) this.endWatch();
   }
   /**
-   * Returns whether more probes are needed. Checks themselves find out when a URL that fails at once is back.
+   * Returns whether more probes are needed. A URL that fails fast needs none once it is down, because each check still tries it.
    * @param {FailureKind | undefined} kind
    * @returns {boolean}
    */
@@ -895,14 +895,14 @@ var Health = class {
       return false;
     }
     this.noteFailure();
-    this.#misses += kind === "unreachable" || kind === "silent" ? PLAIN_MISS : 1;
+    this.#misses += kind === "unreachable" || kind === "silent" ? HARD_MISS_WEIGHT : 1;
     if (kind !== "silent") this.#silenceMs = 0;
     return kind === "silent" || !this.isDown;
   }
 };
-var signsOf = /* @__PURE__ */ __name((nodes) => nodes.reduce((sum, { health }) => sum + health.heard + health.ownFailures, 0), "signsOf");
+var signsOf = /* @__PURE__ */ __name((nodes) => nodes.reduce((sum, { health }) => sum + health.signsOfLife + health.ownFailures, 0), "signsOf");
 async function isOutage(nodes, signs) {
-  for (let pauseMs = LOOK_FIRST_MS; signsOf(nodes) === signs; pauseMs = Math.min(pauseMs * 2, LOOK_MAX_MS)) {
+  for (let pauseMs = POLL_FIRST_MS; signsOf(nodes) === signs; pauseMs = Math.min(pauseMs * 2, POLL_MAX_MS)) {
     const undecided = nodes.filter(({ health }) => !health.isDown);
     if (undecided.length === 0) return true;
     for (const node of undecided) node.health.watch(node);
@@ -943,34 +943,34 @@ var Batch = class {
   }
   #nodes;
   #queue;
-  /** The calls that the current node is asked about. */
+  /** The calls of the current try. */
   #entries;
   /** @type {Node[]} */
   #tried = [];
   /** @type {string[]} What went wrong at each of them. */
   #reasons = [];
-  /** Whether each try was lost on its way, so that another connection may work. */
+  /** Whether no try has got a response from a node. Only then can it be an outage, and another round may help. */
   #isLost = true;
   #roundsLeft = ROUNDS_MAX;
   #signs;
   #reconnects = 0;
-  /** @type {TextDecoder | undefined} It exists once a response in lines has begun. */
+  /** @type {TextDecoder | undefined} Set once an NDJSON response has begun. */
   #decoder;
   #partialLine = "";
   /**
    * @param {Nodes} nodes
    * @param {CallQueue} queue
-   * @param {Entry[]} entries They have the same terms.
+   * @param {Entry[]} entries They have the same options.
    */
   constructor(nodes, queue, entries) {
     this.#nodes = nodes;
     this.#queue = queue;
     this.#entries = entries;
     this.#signs = signsOf(nodes.all);
-    this.#askNext();
+    this.#sendToNext();
   }
   /**
-   * Hands out the lines of a batch's response as they arrive. Returns false for any other response.
+   * Resolves each call as soon as its line of the response arrives. Returns false for any other response.
    * @param {Uint8Array} chunk
    * @param {Exchange} exchange
    * @returns {boolean}
@@ -984,7 +984,7 @@ var Batch = class {
     for (const text of lines) {
       const line = objectOf(text);
       const entry = this.#entries[Number(line.index)];
-      if (entry !== void 0) this.#take(entry, new Answer(exchange, line));
+      if (entry !== void 0) this.#take(entry, new NodeResponse(exchange, line));
     }
     return true;
   }
@@ -997,55 +997,55 @@ var Batch = class {
       return this.#queue.onEnd(this);
     }
     if (!failure && (isSingle || !hasLines(exchange))) {
-      const answer2 = new Answer(exchange);
-      for (const entry of this.#entries) this.#take(entry, answer2);
+      const response = new NodeResponse(exchange);
+      for (const entry of this.#entries) this.#take(entry, response);
     }
-    const about = this.#about();
+    const routingKey = this.#routingKey();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== void 0);
-    if (failure?.kind !== "unreachable") for (const { call: call2, turnedAwayAt } of this.#entries) call2.unclear ||= turnedAwayAt !== call2.tries;
+    if (failure?.kind !== "unreachable") for (const { call: call2, rejectedTry } of this.#entries) call2.mayHaveApplied ||= rejectedTry !== call2.tries;
     if (this.#entries.length === 0) {
-      this.#nodes.learn(about, exchange);
+      this.#nodes.learn(routingKey, exchange);
       this.#queue.onEnd(this);
     } else if (failure?.kind === "broken" && exchange.status === 0 && this.#reconnects++ < RECONNECTS_MAX) {
-      this.#ask(node);
+      this.#send(node);
     } else {
-      this.#leave(exchange);
+      this.#failOver(exchange);
     }
   }
   /** @returns {string | undefined} Only a lone call has a leader. */
-  #about() {
-    return this.#entries.length === 1 ? this.#entries[0].call.about : void 0;
+  #routingKey() {
+    return this.#entries.length === 1 ? this.#entries[0].call.routingKey : void 0;
   }
-  #askNext() {
-    const node = this.#nodes.choose(this.#about(), this.#tried);
+  #sendToNext() {
+    const node = this.#nodes.choose(this.#routingKey(), this.#tried);
     this.#tried.push(node);
     this.#reconnects = 0;
-    const [{ terms }] = this.#entries;
-    if (terms.asksAll && node.health.isKnownSilent(terms.timeoutMs)) void this.#goOn(`${node.url}: no answer in ${terms.timeoutMs} ms`);
-    else this.#ask(node);
+    const [{ options }] = this.#entries;
+    if (options.triesAllNodes && node.health.isKnownSilent(options.timeoutMs)) void this.#continue(`${node.url}: no answer in ${options.timeoutMs} ms`);
+    else this.#send(node);
   }
   /** @param {Node} node */
-  #ask(node) {
-    const [{ call: call2, terms }] = this.#entries;
+  #send(node) {
+    const [{ call: call2, options }] = this.#entries;
     for (const entry of this.#entries) entry.call.tries++;
     this.#decoder = void 0;
     this.#partialLine = "";
-    new Exchange(node, this.#entries.length === 1 ? call2 : requestOf(this.#queue.route, this.#entries), terms.timeoutMs, this);
+    new Exchange(node, this.#entries.length === 1 ? call2 : requestOf(this.#queue.route, this.#entries), options.timeoutMs, this);
   }
   /**
    * @param {Entry} entry
-   * @param {Answer} answer
+   * @param {NodeResponse} response
    */
-  #take(entry, answer2) {
+  #take(entry, response) {
     const { call: call2 } = entry;
-    const { results } = answer2.json;
+    const { results } = response.json;
     if (results) this.#nodes.policies.note(results);
-    if (call2.isFinal(answer2.status)) return this.#queue.settle(entry, answer2);
-    if (call2.isTurnedAway(answer2.status) && !results) entry.turnedAwayAt = call2.tries;
-    if (entry.answer?.json.results === void 0) entry.answer = answer2;
+    if (call2.isFinal(response.status)) return this.#queue.settle(entry, response);
+    if (call2.isRejected(response.status) && !results) entry.rejectedTry = call2.tries;
+    if (entry.response?.json.results === void 0) entry.response = response;
   }
   /**
-   * Returns whether the calls have to be sent in another way, and arranges that.
+   * Returns whether the batch as a whole was refused. Its calls are then set to go in smaller batches, or alone.
    * @param {Exchange} exchange
    * @returns {boolean}
    */
@@ -1059,36 +1059,36 @@ var Batch = class {
     return true;
   }
   /**
-   * Goes on without the node that has left calls undecided.
+   * Records that a node has left calls undecided, and moves on to the next.
    * @param {Exchange} exchange
    */
-  #leave({ node, failure, status, headers, isSignOfLife }) {
-    const [{ terms, answer: answer2 }] = this.#entries;
+  #failOver({ node, failure, status, headers, isSignOfLife }) {
+    const [{ options, response }] = this.#entries;
     node.health.noteFailure();
-    if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
+    if (options.triesAllNodes && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
     this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
-    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer2?.status ?? status}`}`, failure?.cause);
+    void this.#continue(`${node.url}: ${failure?.reason ?? `status ${response?.status ?? status}`}`, failure?.cause);
   }
   /**
    * @param {string} reason What went wrong at the last node.
    * @param {unknown} [cause]
    */
-  async #goOn(reason, cause) {
-    const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
+  async #continue(reason, cause) {
+    const [{ all }, { triesAllNodes }] = [this.#nodes, this.#entries[0].options];
     this.#reasons.push(reason);
-    if (asksAll && this.#tried.length < all.length) return this.#askNext();
-    if (asksAll && this.#reasons.length === 1 && this.#entries.some(({ call: call2, answer: answer2 }) => call2.checkId && call2.unclear && answer2?.isFromNode)) {
+    if (triesAllNodes && this.#tried.length < all.length) return this.#sendToNext();
+    if (triesAllNodes && this.#reasons.length === 1 && this.#entries.some(({ call: call2, response }) => call2.checkId && call2.mayHaveApplied && response?.isFromNode)) {
       this.#tried.length = 0;
-      return this.#askNext();
+      return this.#sendToNext();
     }
-    const isLost = asksAll && this.#isLost;
+    const isLost = triesAllNodes && this.#isLost;
     const outcome = { isOutage: isLost && await isOutage(all, this.#signs), reason: this.#reasons.join("; "), cause };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
       this.#tried.length = this.#reasons.length = 0;
-      return this.#askNext();
+      return this.#sendToNext();
     }
-    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, response: entry.response, tried: this.#tried });
     this.#queue.onEnd(this);
   }
 };
@@ -1112,8 +1112,8 @@ var CallQueue = class {
     __name(this, "CallQueue");
   }
   #nodes;
-  /** @type {Map<number, Entry[]>} The waiting calls. Those of one lane have the same terms, and can share a batch. */
-  #lanes = /* @__PURE__ */ new Map();
+  /** @type {Map<number, Entry[]>} The waiting calls, in one queue for each set of options. Only calls of the same queue can share a batch. */
+  #queues = /* @__PURE__ */ new Map();
   #open = 0;
   #inFlight = 0;
   /** @type {Batch | undefined} The latest batch, while new calls wait for it. */
@@ -1132,22 +1132,22 @@ var CallQueue = class {
   /**
    * Each call has a promise of its own, so its caller goes on in its own asynchronous context.
    * @param {Call} call
-   * @param {Terms} terms
-   * @returns {Promise<Answer | Undecided>}
+   * @param {SendOptions} options
+   * @returns {Promise<NodeResponse | Undecided>}
    */
-  add(call2, terms) {
+  add(call2, options) {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} calls are waiting already` });
       this.#open++;
       const now = import_node_perf_hooks.performance.now();
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, turnedAwayAt: 0, resolve });
+      this.#queueFor(options).push({ call: call2, options, expiresAt: now + options.queueMs, isAlone: false, response: void 0, rejectedTry: 0, resolve });
       if (this.#holding === void 0) this.#flush(now);
       else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
   }
   /**
    * @param {Entry} entry
-   * @param {Answer | Undecided} outcome
+   * @param {NodeResponse | Undecided} outcome
    */
   settle(entry, outcome) {
     if (entry.resolve === void 0) return;
@@ -1156,18 +1156,18 @@ var CallQueue = class {
     this.#open--;
   }
   /**
-   * Puts calls of one lane back at its front.
+   * Puts the calls of a batch back at the front of their queue.
    * @param {Entry[]} entries
    */
   putBack(entries) {
-    this.#laneOf(entries[0].terms).unshift(...entries);
+    this.#queueFor(entries[0].options).unshift(...entries);
     this.#flush();
   }
   /** @param {number} callsMax */
   shrink(callsMax) {
     this.#shrunk = { callsMax: Math.min(callsMax, this.#callsMax()), until: import_node_perf_hooks.performance.now() + SHRUNK_MS };
   }
-  /** @param {Batch | undefined} batch New calls wait for it no longer. */
+  /** @param {Batch | undefined} batch The batch that has got its response. Calls that have waited for it are sent. */
   release(batch) {
     if (this.#holding !== void 0 && this.#holding !== batch) return;
     this.#flush();
@@ -1178,14 +1178,14 @@ var CallQueue = class {
     this.release(batch);
   }
   /**
-   * @param {Terms} terms
+   * @param {SendOptions} options
    * @returns {Entry[]}
    */
-  #laneOf({ timeoutMs, asksAll }) {
-    const name = asksAll ? timeoutMs : -timeoutMs;
-    let lane = this.#lanes.get(name);
-    if (lane === void 0) this.#lanes.set(name, lane = []);
-    return lane;
+  #queueFor({ timeoutMs, triesAllNodes }) {
+    const name = triesAllNodes ? timeoutMs : -timeoutMs;
+    let queue = this.#queues.get(name);
+    if (queue === void 0) this.#queues.set(name, queue = []);
+    return queue;
   }
   /** @returns {number} */
   #callsMax() {
@@ -1195,14 +1195,14 @@ var CallQueue = class {
   #flush(now = import_node_perf_hooks.performance.now()) {
     clearTimeout2(this.#holdTimer);
     this.#holding = this.#holdTimer = void 0;
-    if (this.#lanes.size === 0) return;
+    if (this.#queues.size === 0) return;
     const callsMax = this.#callsMax();
     let latest;
-    for (const [name, lane] of this.#lanes) {
+    for (const [name, queue] of this.#queues) {
       if (this.#inFlight >= this.route.inFlightMax) return;
-      const entries = this.#take(lane, callsMax, now);
-      this.#lanes.delete(name);
-      if (lane.length > 0) this.#lanes.set(name, lane);
+      const entries = this.#take(queue, callsMax, now);
+      this.#queues.delete(name);
+      if (queue.length > 0) this.#queues.set(name, queue);
       if (entries.length > 0) {
         this.#inFlight++;
         latest = new Batch(this.#nodes, this, entries);
@@ -1211,23 +1211,23 @@ var CallQueue = class {
     if (callsMax > 1) this.#holding = latest;
   }
   /**
-   * Takes the calls of one batch from the front of a lane.
-   * @param {Entry[]} lane
+   * Takes the calls of one batch from the front of a queue.
+   * @param {Entry[]} queue
    * @param {number} callsMax
    * @param {number} now
    * @returns {Entry[]}
    */
-  #take(lane, callsMax, now) {
+  #take(queue, callsMax, now) {
     const entries = [];
     let [taken, bytes2] = [0, 0];
-    for (const entry of lane) {
+    for (const entry of queue) {
       bytes2 += 3 * entry.call.body.length + WRAPPING_BYTES_MAX;
       if (entries.length > 0 && (entries.length >= callsMax || bytes2 > BATCH_BYTES_MAX || entry.isAlone || entries[0].isAlone)) break;
       taken++;
       if (entry.expiresAt > now) entries.push(entry);
       else this.settle(entry, { isOutage: false, reason: "the call has waited too long behind others" });
     }
-    lane.splice(0, taken);
+    queue.splice(0, taken);
     return entries;
   }
 };
@@ -1282,7 +1282,7 @@ __name(partsOf, "partsOf");
 
 // src/checks/policies.js
 var KNOWN_MAX = 1e4;
-var ofClusters = shared("policies", /* @__PURE__ */ new Map());
+var byCluster = shared("policies", /* @__PURE__ */ new Map());
 var KnownPolicies = class _KnownPolicies {
   static {
     __name(this, "KnownPolicies");
@@ -1296,7 +1296,7 @@ var KnownPolicies = class _KnownPolicies {
    */
   static of(urls) {
     const cluster = [...urls].sort().join(" ");
-    return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new _KnownPolicies());
+    return byCluster.get(cluster) ?? remember(byCluster, cluster, new _KnownPolicies());
   }
   /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */
   note(results) {
@@ -1325,49 +1325,49 @@ function remember(map, name, value) {
 }
 __name(remember, "remember");
 
-// src/transport/lanes.js
+// src/transport/queues.js
 var CALLS_MAX = sharesIo ? 64 : Infinity;
-var Lane = class {
+var Queue = class {
   static {
-    __name(this, "Lane");
+    __name(this, "Queue");
   }
   #free = CALLS_MAX;
-  /** @type {Set<(hasEntered: boolean) => void>} */
+  /** @type {Set<(isAcquired: boolean) => void>} */
   #waiting = /* @__PURE__ */ new Set();
   /**
-   * Returns whether it was the call's turn within this time. Then it must `leave`.
+   * Returns whether the call has got a permit within this time. Then it must `release`.
    * @param {number} ms
    * @returns {Promise<boolean>}
    */
-  async enter(ms) {
+  async acquire(ms) {
     if (this.#free > 0) return this.#free-- > 0;
     return await new Promise((resolve) => {
-      const wake = /* @__PURE__ */ __name((hasEntered) => {
+      const wake = /* @__PURE__ */ __name((isAcquired) => {
         clearTimeout2(timer);
         this.#waiting.delete(wake);
-        resolve(hasEntered);
+        resolve(isAcquired);
       }, "wake");
       const timer = setTimeout2(wake, Math.min(ms, TIMER_MAX_MS), false);
       this.#waiting.add(wake);
     });
   }
-  leave() {
+  release() {
     const [next] = this.#waiting;
     if (next) next(true);
     else this.#free++;
   }
 };
-var Lanes = class {
+var Queues = class {
   static {
-    __name(this, "Lanes");
+    __name(this, "Queues");
   }
-  #begin = new Lane();
-  #waitingBegin = new Lane();
-  #lease = new Lane();
-  #other = new Lane();
+  #begin = new Queue();
+  #waitingBegin = new Queue();
+  #lease = new Queue();
+  #other = new Queue();
   /**
    * @param {Outgoing} request
-   * @returns {Lane}
+   * @returns {Queue}
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;
@@ -1377,7 +1377,7 @@ var Lanes = class {
 
 // src/transport/node.js
 var SHARED_MAX = 1e3;
-var ofUrls = shared("urls", /* @__PURE__ */ new Map());
+var byUrl = shared("urls", /* @__PURE__ */ new Map());
 var Node = class {
   static {
     __name(this, "Node");
@@ -1391,12 +1391,12 @@ var Node = class {
   constructor(url, index, { token, fetch }) {
     this.url = urlOf(url);
     this.index = index;
-    const known = fetch ? void 0 : ofUrls.get(this.url);
+    const known = fetch ? void 0 : byUrl.get(this.url);
     this.transport = known?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url));
     this.health = known?.health ?? new Health();
-    this.lanes = known?.lanes ?? new Lanes();
-    if (ofUrls.size >= SHARED_MAX) ofUrls.clear();
-    if (!fetch) ofUrls.set(this.url, this);
+    this.queues = known?.queues ?? new Queues();
+    if (byUrl.size >= SHARED_MAX) byUrl.clear();
+    if (!fetch) byUrl.set(this.url, this);
     this.#authorization = token && `Bearer ${token.trimEnd()}`;
   }
   /**
@@ -1432,15 +1432,15 @@ var Call = class {
     __name(this, "Call");
   }
   /** Whether any try may have taken effect without a final response. */
-  unclear = false;
+  mayHaveApplied = false;
   /** Whether 408 and 429 mean that a proxy has shed the call. For a check, 429 is the decision. */
   canBeShed = false;
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
-  /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
+  /** @type {BatchRoute | undefined} With it, the first try may be sent in a batch. */
   batchRoute;
-  /** @type {string | undefined} It is missing for JSON. */
+  /** @type {string | undefined} The default is JSON. */
   contentType;
   /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
   checkId;
@@ -1450,14 +1450,14 @@ var Call = class {
    * @param {string} method
    * @param {string} path
    * @param {unknown} body
-   * @param {string} [about] Calls about the same thing go to the node that leads it.
-   * @param {number} [waitMs] How long the node is asked to wait for another attempt. Each try may take that much longer.
+   * @param {string} [routingKey] Calls with the same routing key go to the leader of its shard.
+   * @param {number} [waitMs] How long the node may long-poll for the end of another attempt. Each try may take that much longer.
    */
-  constructor(method, path, body, about, waitMs = 0) {
+  constructor(method, path, body, routingKey, waitMs = 0) {
     this.method = method;
     this.path = path;
     this.body = JSON.stringify(body);
-    this.about = about;
+    this.routingKey = routingKey;
     this.waitMs = waitMs;
   }
   /**
@@ -1465,7 +1465,7 @@ var Call = class {
    * @param {number | undefined} status
    * @returns {boolean}
    */
-  isTurnedAway(status) {
+  isRejected(status) {
     return status === 503 || this.canBeShed && (status === 408 || status === 429);
   }
   /**
@@ -1473,9 +1473,9 @@ var Call = class {
    * @returns {boolean}
    */
   isFinal(status) {
-    return status < 500 && !this.isTurnedAway(status);
+    return status < 500 && !this.isRejected(status);
   }
-  /** @param {string} raw It follows the JSON as it is. */
+  /** @param {string} raw A text that is appended to the JSON without escaping. */
   append(raw) {
     this.body += `
 ${raw}`;
@@ -1488,10 +1488,10 @@ var Nodes = class {
   static {
     __name(this, "Nodes");
   }
-  /** @type {Set<AbortController>} The checks with an unknown outcome that are being settled or refunded. `close` gives them up. */
-  doubts = /* @__PURE__ */ new Set();
+  /** @type {Set<AbortController>} The running settlements and refunds of checks whose outcome is unknown. `close` cancels them. */
+  pendingRefunds = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
-  closings = 0;
+  closeCount = 0;
   /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
@@ -1522,56 +1522,56 @@ var Nodes = class {
    * @param {Call} call
    * @param {number} [deadlineMs]
    * @param {AbortSignal} [signal] It ends the retries.
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async ask(call2, deadlineMs = this.deadlineMs, signal = void 0) {
+  async request(call2, deadlineMs = this.deadlineMs, signal = void 0) {
     const tried = [];
     const send3 = /* @__PURE__ */ __name(async (tries, leftMs) => {
       if (tries === 0 && call2.batchRoute) {
-        const answer3 = await this.#tryInQueue(call2, call2.batchRoute, deadlineMs, tried);
-        if (answer3.status !== 413 || answer3.json.index === void 0) return { answer: answer3, isFinal: call2.isFinal(answer3.status) };
+        const response2 = await this.#tryInQueue(call2, call2.batchRoute, deadlineMs, tried);
+        if (response2.status !== 413 || response2.json.index === void 0) return { response: response2, isFinal: call2.isFinal(response2.status) };
       }
       if (tried.length === this.all.length) tried.length = 0;
-      const node = this.choose(call2.about, tried);
+      const node = this.choose(call2.routingKey, tried);
       tried.push(node);
-      const answer2 = await this.#tryNode(node, call2, leftMs);
-      return { answer: answer2, isFinal: call2.isFinal(answer2.status) };
+      const response = await this.#tryNode(node, call2, leftMs);
+      return { response, isFinal: call2.isFinal(response.status) };
     }, "send");
     const waitMaxMs = call2.canBeShed ? BACKOFF_MAX_MS : Infinity;
     return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, waitMaxMs, servers: this.all.length, signal });
   }
   /**
-   * Like `ask`, for a check. It travels with the other checks of this client.
+   * Like `request`, for a check. It is batched with the other checks of this client.
    * @param {Call} call
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async askCheck(call2) {
+  async requestCheck(call2) {
     const send3 = /* @__PURE__ */ __name(async (_, leftMs) => {
       const timeoutMs = Math.min(Math.ceil(leftMs / 100) * 100, TRY_MAX_MS);
-      const outcome = await this.check(call2, { timeoutMs, queueMs: leftMs, asksAll: false });
-      if (outcome instanceof Answer) return { answer: outcome, isFinal: true };
-      if (outcome.answer === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
-      return { answer: outcome.answer, isFinal: false };
+      const outcome = await this.check(call2, { timeoutMs, queueMs: leftMs, triesAllNodes: false });
+      if (outcome instanceof NodeResponse) return { response: outcome, isFinal: true };
+      if (outcome.response === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
+      return { response: outcome.response, isFinal: false };
     }, "send");
     return await retry(send3, { deadlineMs: this.deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
   }
   /**
-   * Queues a check. It never rejects, and an answer has a status below 500.
+   * Queues a check. It never rejects, and a response has a status below 500.
    * @param {Call} call
-   * @param {Terms} terms
-   * @returns {Promise<Answer | Undecided>}
+   * @param {SendOptions} options
+   * @returns {Promise<NodeResponse | Undecided>}
    */
-  check(call2, terms) {
-    return this.#queueOf(CHECKS).add(call2, terms);
+  check(call2, options) {
+    return this.#queueOf(CHECKS).add(call2, options);
   }
   /**
    * Chooses among the nodes that were not tried: the leader, unless another node has a better rank.
-   * @param {string | undefined} about
+   * @param {string | undefined} routingKey
    * @param {Node[]} tried
    * @returns {Node}
    */
-  choose(about, tried) {
-    const first = this.#leaders.first(about, this.all.length);
+  choose(routingKey, tried) {
+    const first = this.#leaders.first(routingKey, this.all.length);
     let [best, bestRank] = [this.all[first], Infinity];
     for (let step = 0; step < this.all.length && bestRank > 0; step++) {
       const node = this.all[(first + step) % this.all.length];
@@ -1581,15 +1581,15 @@ var Nodes = class {
     return best;
   }
   /**
-   * @param {string | undefined} about
+   * @param {string | undefined} routingKey
    * @param {Exchange} exchange
    */
-  learn(about, { node, headers }) {
-    this.#leaders.learn(about, node.index, headers);
+  learn(routingKey, { node, headers }) {
+    this.#leaders.learn(routingKey, node.index, headers);
   }
   close() {
-    this.closings++;
-    for (const doubt of this.doubts) doubt.abort();
+    this.closeCount++;
+    for (const refund of this.pendingRefunds) refund.abort();
     for (const { transport, health } of this.all) {
       health.endWatch();
       transport.close();
@@ -1608,16 +1608,16 @@ var Nodes = class {
    * @param {Call} call
    * @param {BatchRoute} route
    * @param {number} deadlineMs
-   * @param {Node[]} tried It gets the node that has failed.
-   * @returns {Promise<Answer>}
+   * @param {Node[]} tried The node that fails is added to it.
+   * @returns {Promise<NodeResponse>}
    */
   async #tryInQueue(call2, route, deadlineMs, tried) {
     const ms = Math.max(deadlineMs, 1);
-    const outcome = await this.#queueOf(route).add(call2, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
-    if (outcome instanceof Answer) return outcome;
+    const outcome = await this.#queueOf(route).add(call2, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, triesAllNodes: false });
+    if (outcome instanceof NodeResponse) return outcome;
     tried.push(...outcome.tried ?? []);
-    if (outcome.answer === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
-    return outcome.answer;
+    if (outcome.response === void 0) throw new Unavailable(outcome.reason, { cause: outcome.cause });
+    return outcome.response;
   }
   /**
    * @param {Node} node
@@ -1625,36 +1625,36 @@ var Nodes = class {
    * @param {number} leftMs
    * @returns {Promise<Exchange>}
    */
-  async #sendInTurn(node, call2, leftMs) {
-    const [lane, end, { silences }] = [node.lanes.of(call2), import_node_perf_hooks.performance.now() + leftMs, node.health];
+  async #sendQueued(node, call2, leftMs) {
+    const [queue, end, { silences }] = [node.queues.of(call2), import_node_perf_hooks.performance.now() + leftMs, node.health];
     const notSent = `${node.url}: the calls before this one got no answer in time`;
-    if (!await lane.enter(leftMs)) throw new Unavailable(notSent);
+    if (!await queue.acquire(leftMs)) throw new Unavailable(notSent);
     try {
       if (node.health.silences !== silences) throw new Unavailable(notSent);
       call2.tries++;
       const timeoutMs = Math.min(Math.max(end - import_node_perf_hooks.performance.now() - call2.waitMs, 1), TRY_MAX_MS);
       return await new Promise((onEnd) => new Exchange(node, call2, timeoutMs, { onEnd }));
     } finally {
-      lane.leave();
+      queue.release();
     }
   }
   /**
    * @param {Node} node
    * @param {Call} call
    * @param {number} leftMs
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
   async #tryNode(node, call2, leftMs) {
-    const exchange = await this.#sendInTurn(node, call2, leftMs);
+    const exchange = await this.#sendQueued(node, call2, leftMs);
     const { failure, status } = exchange;
     if (failure || !call2.isFinal(status)) node.health.noteFailure();
-    else this.learn(call2.about, exchange);
+    else this.learn(call2.routingKey, exchange);
     if (failure) {
-      call2.unclear ||= failure.kind !== "unreachable";
+      call2.mayHaveApplied ||= failure.kind !== "unreachable";
       throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
-    call2.unclear ||= status >= 500 && !call2.isTurnedAway(status);
-    return new Answer(exchange);
+    call2.mayHaveApplied ||= status >= 500 && !call2.isRejected(status);
+    return new NodeResponse(exchange);
   }
 };
 function refusal({ json, status }) {
@@ -1679,34 +1679,34 @@ var NOT_KEPT = "onceward-answer-not-kept";
 var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } }), "notKept");
 var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an idempotency key may stay open:", String(error)), "logOpenKey");
 var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
-async function acquire(nodes, terms, waitMs, deadlineMs) {
-  const begin2 = { ...terms, attempt_id: import_node_crypto2.webcrypto.randomUUID() };
+async function acquire(nodes, fields, waitMs, deadlineMs) {
+  const begin2 = { ...fields, attempt_id: import_node_crypto2.webcrypto.randomUUID() };
   const end = import_node_perf_hooks.performance.now() + waitMs;
-  for (let stepMs = 0, isUnclear = false; ; ) {
+  for (let stepMs = 0, mayHaveApplied = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call2 = beginCall(begin2, isCrowded ? 0 : stepMs);
     if (call2.waitMs > 0) waiters.add(call2);
     else call2.batchRoute = BEGINS;
-    const answer2 = await nodes.ask(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
-      if (isUnclear || call2.unclear) abandonById(nodes, begin2, BACKGROUND_MAX_MS).catch(logOpenKey);
+    const response = await nodes.request(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
+      if (mayHaveApplied || call2.mayHaveApplied) abandonById(nodes, begin2, BACKGROUND_MAX_MS).catch(logOpenKey);
       throw error;
     });
-    isUnclear ||= call2.unclear;
+    mayHaveApplied ||= call2.mayHaveApplied;
     stepMs = Math.floor(Math.min(end - import_node_perf_hooks.performance.now(), WAIT_STEP_MS));
-    if (answer2.json.code === "in_progress" && stepMs > 0) {
+    if (response.json.code === "in_progress" && stepMs > 0) {
       await sleep(POLL_MIN_MS);
       continue;
     }
-    if (answer2.ok || !isUnclear) return answer2;
+    if (response.ok || !mayHaveApplied) return response;
     await persist((ms) => abandonById(nodes, begin2, ms), deadlineMs).catch(() => {
     });
-    if (answer2.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
-    return answer2;
+    if (response.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
+    return response;
   }
 }
 __name(acquire, "acquire");
-var abandonById = /* @__PURE__ */ __name((nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.ask(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs), "abandonById");
+var abandonById = /* @__PURE__ */ __name((nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs), "abandonById");
 async function persist(step, deadlineMs) {
   try {
     return await step(deadlineMs);
@@ -1716,13 +1716,13 @@ async function persist(step, deadlineMs) {
   }
 }
 __name(persist, "persist");
-var Held = class {
+var HeldKey = class {
   static {
-    __name(this, "Held");
+    __name(this, "HeldKey");
   }
   #nodes;
   #deadlineMs;
-  /** @type {Set<Promise<Answer>>} The calls of `extend` that are in flight. */
+  /** @type {Set<Promise<NodeResponse>>} The calls of `extend` that are in flight. */
   #extensions = /* @__PURE__ */ new Set();
   /**
    * @param {Nodes} nodes
@@ -1779,45 +1779,45 @@ var Held = class {
   }
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    const extension = this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    const extension = this.#nodes.request(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
     this.#extensions.add(extension);
     return extension.finally(() => this.#extensions.delete(extension));
   }
   /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
-    await persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {
+    await persist((deadlineMs) => this.#nodes.request(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {
     });
   }
   /**
    * Stores the response, and publishes the messages.
-   * @param {Stored} response
+   * @param {Stored} stored
    * @param {Message[]} messages
    * @returns {Promise<Completed>}
    */
-  complete(response, messages) {
-    return persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs), this.#deadlineMs);
+  complete(stored, messages) {
+    return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
   }
   /**
    * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
-   * @param {Stored} response
+   * @param {Stored} stored
    * @param {Message[]} all
    * @param {number} deadlineMs
    * @returns {Promise<Completed>}
    */
-  async #tryComplete(response, all, deadlineMs) {
+  async #tryComplete(stored, all, deadlineMs) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
     for (let isKept2 = true, messages = all; ; ) {
-      const answer2 = await this.#askToComplete({ response, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
-      if (answer2.status === 200) return { isKept: isKept2, refused: all.filter((message) => !messages.includes(message)) };
-      const error = refusal(answer2);
-      const fields = Array.isArray(answer2.json.errors) ? answer2.json.errors.map(({ field }) => String(field)) : [];
+      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+      if (response.status === 200) return { isKept: isKept2, refused: all.filter((message) => !messages.includes(message)) };
+      const error = refusal(response);
+      const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
       if (named.length > 0) {
         for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
         messages = messages.filter((message) => !named.includes(message));
-      } else if (isKept2 && [400, 413].includes(answer2.status) && answer2.isFromNode) {
+      } else if (isKept2 && [400, 413].includes(response.status) && response.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
-        response = notKept(response.status);
+        stored = notKept(stored.status);
         isKept2 = false;
       } else {
         throw error;
@@ -1827,20 +1827,20 @@ var Held = class {
   /**
    * @param {{ response: Stored, messages: unknown[] }} completion
    * @param {number} deadlineMs
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async #askToComplete(completion, deadlineMs) {
+  async #sendCompletion(completion, deadlineMs) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !new RegExp("\\p{Surrogate}", "u").test(body);
     if (isLongText && import_node_perf_hooks.performance.now() >= nodes.rawRefusedUntil) {
-      const answer2 = await nodes.ask(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
-      if (answer2.status < 400 || answer2.isFromNode && answer2.status !== 415) return answer2;
+      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      if (response.status < 400 || response.isFromNode && response.status !== 415) return response;
       nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call2 = this.#call("complete", completion);
     const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
     if (call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
-    return await nodes.ask(call2, deadlineMs);
+    return await nodes.request(call2, deadlineMs);
   }
   /**
    * @param {string} operation
@@ -2001,8 +2001,8 @@ function checkOpen(isOpen) {
   if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
 }
 __name(checkOpen, "checkOpen");
-function checkStatement(statement, isLent) {
-  checkOpen(isLent);
+function checkStatement(statement, isBound) {
+  checkOpen(isBound);
   checkWithin(statement);
 }
 __name(checkStatement, "checkStatement");
@@ -2019,9 +2019,9 @@ var Pooled = class {
   /** Whether a statement of the work has met another transaction. */
   hasConflict = false;
   isUsed = false;
-  isLent = true;
+  isBound = true;
   /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
-  holdsBack = false;
+  defersStatements = false;
   #pool;
   /** @param {Database} pool */
   constructor(pool) {
@@ -2033,27 +2033,27 @@ var Pooled = class {
     const held = [{ text: "BEGIN" }];
     const sql = /* @__PURE__ */ __name(async (parts, ...values2) => {
       held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values: values2 });
-      return this.holdsBack ? [] : await pipeline(client, held.splice(0));
+      return this.defersStatements ? [] : await pipeline(client, held.splice(0));
     }, "sql");
-    let isSound = true;
+    let isReusable = true;
     try {
-      await work(this.#lend(client), sql);
+      await work(this.#bind(client), sql);
       await pipeline(client, [...held, { text: "COMMIT" }]);
     } catch (error) {
-      await client.query("ROLLBACK").catch(() => isSound = false);
+      await client.query("ROLLBACK").catch(() => isReusable = false);
       throw error;
     } finally {
-      if (isSound) client.off("error", ignore2);
-      client.release(!isSound);
+      if (isReusable) client.off("error", ignore2);
+      client.release(!isReusable);
     }
   }, "transact");
   /**
    * @param {any} client
    * @returns {Transaction}
    */
-  #lend(client) {
+  #bind(client) {
     const query = /* @__PURE__ */ __name(async (statement, values2) => {
-      checkStatement(statement, this.isLent);
+      checkStatement(statement, this.isBound);
       this.isUsed = true;
       try {
         return await client.query(statement, values2);
@@ -2069,12 +2069,12 @@ var Pooled = class {
 // src/receipts/fences.js
 function fence(tx, state) {
   if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
-  if (typeof tx?.session?.client?.query === "function") return { lent: fenceDrizzle(tx, state) };
+  if (typeof tx?.session?.client?.query === "function") return { binding: fenceDrizzle(tx, state) };
   if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
   else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
   else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
   else if (tx?.isTransaction) tx.client?.on("query", ({ method, sql }) => method && checkWithin(sql));
-  return { lent: tx };
+  return { binding: tx };
 }
 __name(fence, "fence");
 function fencePrisma(tx, state) {
@@ -2103,7 +2103,7 @@ function fencePrisma(tx, state) {
       };
     }
   }), "watched");
-  return { lent: watched2(tx), drain: /* @__PURE__ */ __name(() => Promise.allSettled(running), "drain") };
+  return { binding: watched2(tx), drain: /* @__PURE__ */ __name(() => Promise.allSettled(running), "drain") };
 }
 __name(fencePrisma, "fencePrisma");
 var users = /* @__PURE__ */ new WeakMap();
@@ -2173,8 +2173,8 @@ function fenceTypeOrm(runner, state) {
 __name(fenceTypeOrm, "fenceTypeOrm");
 function fenceSequelize(tx, state) {
   const { connection } = tx;
-  const lent = checked(connection, ["query"], checkWithin);
-  Object.defineProperty(tx, "connection", { get: /* @__PURE__ */ __name(() => state.isOpen && !tx.finished ? lent : connection, "get") });
+  const binding = checked(connection, ["query"], checkWithin);
+  Object.defineProperty(tx, "connection", { get: /* @__PURE__ */ __name(() => state.isOpen && !tx.finished ? binding : connection, "get") });
   fenceSavepoints(tx);
 }
 __name(fenceSequelize, "fenceSequelize");
@@ -2201,8 +2201,8 @@ var OpenTransaction = class {
   static {
     __name(this, "OpenTransaction");
   }
-  /** @type {any} What the work gets. */
-  lent;
+  /** @type {any} The ORM's transaction, or the pool's, as the work gets it. */
+  binding;
   /** @type {Pooled | undefined} */
   pooled;
   /** @type {Sql | undefined} It is missing unless the transaction is open. */
@@ -2225,8 +2225,8 @@ var OpenTransaction = class {
     return new Promise((begun, failed) => {
       const work = /* @__PURE__ */ __name(async (tx, sql) => {
         if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE2);
-        const { lent, drain } = fence(tx, this);
-        [isSpent, this.lent, this.#sql] = [true, lent, sql];
+        const { binding, drain } = fence(tx, this);
+        [isSpent, this.binding, this.#sql] = [true, binding, sql];
         begun();
         const commits = await new Promise((end) => this.#end = end);
         await drain?.();
@@ -2253,13 +2253,13 @@ var OpenTransaction = class {
     if (!Array.isArray(rows)) throw new TypeError(ADVICE2);
     return rows;
   }
-  /** Until `takeBack`, nobody can commit. */
+  /** Until `unbind`, nobody can commit. */
   async guard() {
     if (!this.pooled) await this.rows(GUARD);
   }
-  /** With a pool, the statements that follow travel with the COMMIT. */
-  async takeBack() {
-    if (this.pooled) [this.pooled.isLent, this.pooled.holdsBack] = [false, true];
+  /** With a pool, the statements that follow are sent together with the COMMIT. */
+  async unbind() {
+    if (this.pooled) [this.pooled.isBound, this.pooled.defersStatements] = [false, true];
     else await this.rows("CLOSE onceward");
   }
   async commit() {
@@ -2274,12 +2274,12 @@ var OpenTransaction = class {
   }
   /** @param {boolean} commits */
   #close(commits) {
-    if (this.pooled) this.pooled.isLent = false;
+    if (this.pooled) this.pooled.isBound = false;
     this.#sql = void 0;
     this.#end(commits);
   }
 };
-async function aside(database, statement, values2, { keepsLevel } = {}) {
+async function runAlone(database, statement, values2, { keepsLevel } = {}) {
   const transaction = new OpenTransaction();
   try {
     await transaction.begin(database);
@@ -2289,17 +2289,17 @@ async function aside(database, statement, values2, { keepsLevel } = {}) {
     return rows;
   } catch (error) {
     await transaction.rollback();
-    if (!keepsLevel && stateOf(error) === "25001") return await aside(database, statement, values2, { keepsLevel: true });
+    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(database, statement, values2, { keepsLevel: true });
     throw error;
   }
 }
-__name(aside, "aside");
+__name(runAlone, "runAlone");
 
 // src/receipts/marks.js
 var PAUSE_MS2 = 100;
 var WAITING_MAX = 1e3;
 var busy = /* @__PURE__ */ new WeakMap();
-var write = /* @__PURE__ */ __name(async (database, marks) => marks.length > 0 && await aside(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {
+var write = /* @__PURE__ */ __name(async (database, marks) => marks.length > 0 && await runAlone(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {
 }), "write");
 var markOf = /* @__PURE__ */ __name((names, unsent, left) => ({ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }), "markOf");
 async function markSent(database, mark) {
@@ -2327,7 +2327,7 @@ async function sweep(nodes, database, isStopped = () => false) {
   checkDatabase(database);
   const swept = { published: 0, refused: 0, deleted: 0 };
   await flushMarks(database);
-  const run3 = /* @__PURE__ */ __name((statement, values2) => aside(database, statement, values2), "run");
+  const run3 = /* @__PURE__ */ __name((statement, values2) => runAlone(database, statement, values2), "run");
   for (let names = ["", "", ""], rows; !isStopped() && (rows = await run3(UNSENT, names)).length > 0; ) {
     for (const { scope, account, key, unsent } of rows) {
       if (isStopped()) return swept;
@@ -2346,9 +2346,9 @@ async function sweep(nodes, database, isStopped = () => false) {
 }
 __name(sweep, "sweep");
 async function publish(nodes, account, message) {
-  const answer2 = await nodes.ask(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
-  if (answer2.status === 202 || answer2.status === 409 && String(answer2.json.detail).includes("eventId")) return true;
-  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(answer2).message}`);
+  const response = await nodes.request(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
+  if (response.status === 202 || response.status === 409 && String(response.json.detail).includes("eventId")) return true;
+  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(response).message}`);
   return false;
 }
 __name(publish, "publish");
@@ -2401,7 +2401,7 @@ async function run(name, job) {
   job.isRunning = true;
   try {
     if (table !== void 0) return void await sweep(nodes, database, isStopped);
-    const [{ location }] = await aside(database, LOCATE);
+    const [{ location }] = await runAlone(database, LOCATE);
     if (isStopped()) return;
     jobs.delete(name);
     keepSwept(nodes, database, location);
@@ -2435,23 +2435,23 @@ var Receipt = class {
   #nodes;
   #database;
   #held;
-  #terms;
+  #options;
   #names;
   #row;
   /**
    * @param {Nodes} nodes
    * @param {Source} database
-   * @param {Held} held
+   * @param {HeldKey} held
    * @param {string} scope
-   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
+   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} options
    */
-  constructor(nodes, database, held, scope, terms) {
+  constructor(nodes, database, held, scope, options) {
     this.#nodes = nodes;
     this.#database = database;
     this.#held = held;
-    this.#terms = terms;
+    this.#options = options;
     this.#names = [scope, held.names.account, bare(held.names.key)];
-    this.#row = [...this.#names, terms.fingerprint, Math.ceil(terms.ttl_ms / 1e3)];
+    this.#row = [...this.#names, options.fingerprint, Math.ceil(options.ttl_ms / 1e3)];
   }
   /** An ORM doesn't report its queries, so its transaction counts as used once the work has asked for it. */
   get isUsed() {
@@ -2467,7 +2467,7 @@ var Receipt = class {
    * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
    */
   async open(ageMs) {
-    const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#terms];
+    const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#options];
     let found;
     try {
       await transaction.begin(this.#database);
@@ -2500,7 +2500,7 @@ var Receipt = class {
   async commit(response, messages) {
     const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: import_node_crypto2.webcrypto.randomUUID() }))) : null;
     try {
-      await this.transaction.takeBack();
+      await this.transaction.unbind();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
       this.#isCommitting = true;
       await this.transaction.commit();
@@ -2511,9 +2511,9 @@ var Receipt = class {
     }
     return await this.#complete(response, unsent);
   }
-  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't tell. Nor does a function that hides errors. */
+  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't report that. So this checks the transaction's status. */
   async #confirmCommit() {
-    const [outcome] = await aside(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
+    const [outcome] = await runAlone(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
     if (outcome?.status !== "aborted") return;
     this.#isCommitting = false;
     throw new Error("the transaction was rolled back: await all queries before you answer, and let database pass its errors on");
@@ -2595,7 +2595,7 @@ function leaseCall(limits, requestId, extensionMs) {
 }
 __name(leaseCall, "leaseCall");
 function call(operation, checks, requestId, leaseMs) {
-  const about = `${checks[0]?.policy}
+  const routingKey = `${checks[0]?.policy}
 ${checks[0]?.key}`;
   let rates = 0;
   for (const check of checks) {
@@ -2605,24 +2605,24 @@ ${checks[0]?.key}`;
     check.policy = void 0;
     rates++;
   }
-  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, routingKey);
   made.namesPolicy = rates < checks.length;
   return made;
 }
 __name(call, "call");
-function decide(answer2) {
-  const decision2 = decisionOf(answer2);
-  if (decision2 === void 0) throw refusal(answer2);
+function decide(response) {
+  const decision2 = decisionOf(response);
+  if (decision2 === void 0) throw refusal(response);
   return decision2;
 }
 __name(decide, "decide");
-function decisionOf(answer2) {
-  const results = (answer2.json.results ?? []).map(resultOf);
+function decisionOf(response) {
+  const results = (response.json.results ?? []).map(resultOf);
   if (results.length === 0) return void 0;
   const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs: retryAfterMs2, remaining, limit, shadow }) => allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs2 ?? Infinity), "rank");
-  const told = results.reduce((best, result) => rank(result) < rank(best) ? result : best);
+  const reported = results.reduce((best, result) => rank(result) < rank(best) ? result : best);
   const verdict = results.find(({ wouldRefuse }) => wouldRefuse) ?? results.find(({ wouldRefuse }) => wouldRefuse === false);
-  return { ...told, ...verdict && { wouldRefuse: verdict.wouldRefuse }, headers: limitHeaders(answer2), results };
+  return { ...reported, ...verdict && { wouldRefuse: verdict.wouldRefuse }, headers: limitHeaders(response), results };
 }
 __name(decisionOf, "decisionOf");
 function limitHeaders({ fields }) {
@@ -2634,16 +2634,16 @@ __name(limitHeaders, "limitHeaders");
 function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs2, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
   const { plan, used, reserved, debt, period, denied_by: deniedBy, reason, shadow, would_refuse: wouldRefuse } = more;
   const optional = { plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason, shadow, wouldRefuse };
-  const told = Object.entries(optional).filter(([, value]) => value !== void 0);
-  return { allowed, remaining, retryAfterMs: retryAfterMs2, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
+  const reported = Object.entries(optional).filter(([, value]) => value !== void 0);
+  return { allowed, remaining, retryAfterMs: retryAfterMs2, limit, resetAfterMs, degraded, ...Object.fromEntries(reported) };
 }
 __name(resultOf, "resultOf");
 var periodOf = /* @__PURE__ */ __name(({ start, end }) => ({ start: new Date(start), end: new Date(end) }), "periodOf");
 
 // src/settlements.js
-var DOUBTS_MAX = 1e3;
+var PENDING_REFUNDS_MAX = 1e3;
 async function sendSettlements(nodes, calls, deadlineMs) {
-  const send3 = /* @__PURE__ */ __name((call2) => nodes.ask(call2, BACKGROUND_MAX_MS).then(expectDone).catch((error) => {
+  const send3 = /* @__PURE__ */ __name((call2) => nodes.request(call2, BACKGROUND_MAX_MS).then(expectDone).catch((error) => {
     console.error(`onceward: ${call2.path.endsWith("refund") ? "a quota was not refunded" : "the lease of a limit was not settled"}: ${error}`);
   }), "send");
   const waiting = new AbortController();
@@ -2651,60 +2651,60 @@ async function sendSettlements(nodes, calls, deadlineMs) {
   waiting.abort();
 }
 __name(sendSettlements, "sendSettlements");
-async function sendInDoubt(nodes, call2, closings) {
-  if (nodes.doubts.size >= DOUBTS_MAX) return;
-  const doubt = new AbortController();
-  nodes.doubts.add(doubt);
+async function sendPendingRefund(nodes, call2, closeCount) {
+  if (nodes.pendingRefunds.size >= PENDING_REFUNDS_MAX) return;
+  const refund = new AbortController();
+  nodes.pendingRefunds.add(refund);
   try {
-    const first = nodes.ask(call2, BACKGROUND_MAX_MS, doubt.signal);
-    if (closings < nodes.closings) doubt.abort();
+    const first = nodes.request(call2, BACKGROUND_MAX_MS, refund.signal);
+    if (closeCount < nodes.closeCount) refund.abort();
     if ((await first).status !== 404) return;
-    await sleep(TRY_MAX_MS, doubt.signal);
-    await nodes.ask(call2, BACKGROUND_MAX_MS, doubt.signal);
+    await sleep(TRY_MAX_MS, refund.signal);
+    await nodes.request(call2, BACKGROUND_MAX_MS, refund.signal);
   } catch {
   } finally {
-    nodes.doubts.delete(doubt);
+    nodes.pendingRefunds.delete(refund);
   }
 }
-__name(sendInDoubt, "sendInDoubt");
-function expectDone(answer2) {
-  if (answer2.status !== 200) throw refusal(answer2);
+__name(sendPendingRefund, "sendPendingRefund");
+function expectDone(response) {
+  if (response.status !== 200) throw refusal(response);
 }
 __name(expectDone, "expectDone");
 
 // src/refunds.js
 var mayBeCharged = /* @__PURE__ */ __name(({ period, degraded }) => period || degraded, "mayBeCharged");
-function refundOf(nodes, limits, { call: call2, outcome, closings }) {
+function refundOf(nodes, limits, { call: call2, outcome, closeCount }) {
   if (call2.checkId === void 0) return void 0;
-  const answer2 = outcome instanceof Answer ? outcome : void 0;
-  const isAdmitted = answer2?.status === 200;
-  if (isAdmitted && !answer2.json.results?.some(mayBeCharged)) return void 0;
+  const response = outcome instanceof NodeResponse ? outcome : void 0;
+  const isAdmitted = response?.status === 200;
+  if (isAdmitted && !response.json.results?.some(mayBeCharged)) return void 0;
   const charged = [];
-  const doubtful = [];
+  const unconfirmed = [];
   for (let at = 0; at < limits.length; at++) {
-    const result = answer2?.json.results?.[at];
+    const result = response?.json.results?.[at];
     if (limits[at].reserve) continue;
     if (isAdmitted && result?.period) charged.push(limits[at]);
-    else if ((result?.degraded || call2.unclear && !isAdmitted) && nodes.policies.mayBeQuota(limits[at].policy)) doubtful.push(limits[at]);
+    else if ((result?.degraded || call2.mayHaveApplied && !isAdmitted) && nodes.policies.mayBeQuota(limits[at].policy)) unconfirmed.push(limits[at]);
   }
-  if (charged.length + doubtful.length === 0) return void 0;
+  if (charged.length + unconfirmed.length === 0) return void 0;
   const callOf = /* @__PURE__ */ __name(({ policy, key, cost }) => new Call("POST", "/v1/limits/refund", { policy, key: asName(key), cost, request_id: call2.checkId }, `${policy}
 ${key}`), "callOf");
   return async (deadlineMs) => {
-    for (const item of itemsOf(doubtful)) void sendInDoubt(nodes, callOf(item), closings);
+    for (const item of itemsOf(unconfirmed)) void sendPendingRefund(nodes, callOf(item), closeCount);
     if (charged.length > 0) await sendSettlements(nodes, itemsOf(charged).map(callOf), deadlineMs);
   };
 }
 __name(refundOf, "refundOf");
 async function checkOrRefund(nodes, limits) {
-  const { closings } = nodes;
+  const { closeCount } = nodes;
   const copies = limits.map((limit) => ({ ...limit }));
   const call2 = withRetryId(checkCall(copies));
   let outcome;
   try {
-    return outcome = await nodes.askCheck(call2);
+    return outcome = await nodes.requestCheck(call2);
   } finally {
-    if (outcome?.status !== 200) void refundOf(nodes, copies, { call: call2, outcome, closings })?.(0);
+    if (outcome?.status !== 200) void refundOf(nodes, copies, { call: call2, outcome, closeCount })?.(0);
   }
 }
 __name(checkOrRefund, "checkOrRefund");
@@ -2750,14 +2750,14 @@ var Lease = class {
     __name(this, "Lease");
   }
   #nodes;
-  #closings;
+  #closeCount;
   #limits;
   #leaseMs;
   #requestId = newCheckId();
   /** @type {Item[]} */
   #held = [];
-  /** @type {Item[]} No shard has confirmed these, but one may have taken them and answered too late. */
-  #doubtful = [];
+  /** @type {Item[]} No shard has confirmed these, but one may have reserved them and responded too late. */
+  #unconfirmed = [];
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #renewal;
   /**
@@ -2767,7 +2767,7 @@ var Lease = class {
    */
   constructor(nodes, limits, leaseMs) {
     this.#nodes = nodes;
-    this.#closings = nodes.closings;
+    this.#closeCount = nodes.closeCount;
     this.#limits = limits;
     this.#leaseMs = leaseMs;
     this.call = checkCall(limits, this.#requestId, leaseMs);
@@ -2775,19 +2775,19 @@ var Lease = class {
   }
   /**
    * Notes what the check has taken, or may have. An admission is renewed. Whatever the outcome, `settle` must follow.
-   * @param {Answer | Undecided | undefined} outcome
+   * @param {NodeResponse | Undecided | undefined} outcome
    * @param {number} [renewForMs]
    */
   begin(outcome, renewForMs = Infinity) {
-    const answer2 = outcome instanceof Answer ? outcome : void 0;
-    const degraded = ((answer2 && decisionOf(answer2)?.results) ?? []).map((result) => result.degraded !== null);
+    const response = outcome instanceof NodeResponse ? outcome : void 0;
+    const degraded = ((response && decisionOf(response)?.results) ?? []).map((result) => result.degraded !== null);
     const reserved = /* @__PURE__ */ __name((isChosen) => itemsOf(this.#limits.filter(({ reserve: reserve2 }, at) => reserve2 && isChosen(at))), "reserved");
-    if (answer2?.status === 200) {
+    if (response?.status === 200) {
       this.#held = reserved((at) => degraded[at] === false);
-      this.#doubtful = reserved((at) => degraded[at]);
+      this.#unconfirmed = reserved((at) => degraded[at]);
       if (this.#held.length > 0) this.#renew(performance.now() + renewForMs);
-    } else if (this.call.unclear || degraded.includes(true)) {
-      this.#doubtful = reserved(() => true);
+    } else if (this.call.mayHaveApplied || degraded.includes(true)) {
+      this.#unconfirmed = reserved(() => true);
     }
   }
   /**
@@ -2799,10 +2799,10 @@ var Lease = class {
    */
   async settle(costOf4, deadlineMs, policies) {
     const stays = /* @__PURE__ */ __name(({ policy }) => policies?.includes(policy) === false, "stays");
-    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf4(item) })));
-    [this.#held, this.#doubtful] = [this.#held.filter(stays), this.#doubtful.filter(stays)];
+    const [held, unconfirmed] = [this.#held, this.#unconfirmed].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf4(item) })));
+    [this.#held, this.#unconfirmed] = [this.#held.filter(stays), this.#unconfirmed.filter(stays)];
     if (this.#held.length === 0) clearInterval(this.#renewal);
-    if (doubtful.length > 0) void sendInDoubt(this.#nodes, leaseCall(doubtful, this.#requestId), this.#closings);
+    if (unconfirmed.length > 0) void sendPendingRefund(this.#nodes, leaseCall(unconfirmed, this.#requestId), this.#closeCount);
     if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
   }
   /**
@@ -2814,7 +2814,7 @@ var Lease = class {
       if (performance.now() > end) return clearInterval(this.#renewal);
       const held = this.#held;
       try {
-        expectDone(await this.#nodes.ask(leaseCall(held, this.#requestId, this.#leaseMs)));
+        expectDone(await this.#nodes.request(leaseCall(held, this.#requestId, this.#leaseMs)));
       } catch (error) {
         if (this.#held === held) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
       }
@@ -2829,20 +2829,20 @@ async function reserve(nodes, limits, work, leaseMs) {
   const cost = new RealCost();
   for (const { policy, reserve: reserve2 } of copies) if (reserve2) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
-  const [lease, { closings }] = [new Lease(nodes, copies, leaseMs), nodes];
-  let answer2;
+  const [lease, { closeCount }] = [new Lease(nodes, copies, leaseMs), nodes];
+  let response;
   try {
-    answer2 = await nodes.askCheck(lease.call);
+    response = await nodes.requestCheck(lease.call);
   } finally {
-    lease.begin(answer2);
-    if (answer2?.status !== 200) {
+    lease.begin(response);
+    if (response?.status !== 200) {
       void lease.settle(() => 0, 0);
-      void refundOf(nodes, copies, { call: lease.call, outcome: answer2, closings })?.(0);
+      void refundOf(nodes, copies, { call: lease.call, outcome: response, closeCount })?.(0);
     }
   }
-  const decision2 = decisionOf(answer2);
-  if (decision2 === void 0) throw refusal(answer2);
-  if (!decision2.allowed) throw new RateLimited({ ...answer2.json, status: answer2.status }, decision2);
+  const decision2 = decisionOf(response);
+  if (decision2 === void 0) throw refusal(response);
+  if (!decision2.allowed) throw new RateLimited({ ...response.json, status: response.status }, decision2);
   try {
     return await work({ decision: decision2, cost });
   } finally {
@@ -2908,24 +2908,24 @@ var Admission = class {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
-  /** Whether a waiver would refund a quota. */
+  /** Whether `waive` would refund a quota. */
   isRefundable = false;
   #request;
-  #terms;
+  #options;
   #policies;
   /** @type {{ status: number | undefined, until: number, timer?: ReturnType<typeof setTimeout> } | undefined} */
   #hangUp;
   #hasEnded = false;
   /**
    * @param {object} request
-   * @param {Terms} terms
+   * @param {LeaseOptions} options
    * @param {KnownPolicies} policies
    */
-  constructor(request, terms, policies) {
+  constructor(request, options, policies) {
     this.#request = originOf(request);
-    this.#terms = terms;
+    this.#options = options;
     this.#policies = policies;
-    for (const policy of terms.reserves) {
+    for (const policy of options.reserves) {
       const cost = costs.get(this.#request) ?? new RealCost();
       costs.set(this.#request, cost);
       cost.policies.add(policy);
@@ -2938,7 +2938,7 @@ var Admission = class {
   /** @param {Refund} refund It runs if the request is waived. */
   onWaiver(refund) {
     this.isRefundable = true;
-    refunds.set(this.#request, [...refunds.get(this.#request) ?? [], () => refund(this.#terms.timeoutMs)]);
+    refunds.set(this.#request, [...refunds.get(this.#request) ?? [], () => refund(this.#options.timeoutMs)]);
   }
   /**
    * Notes that the client has left. The slots are freed at once, but the estimates wait for `end`, or for a timeout.
@@ -2946,7 +2946,7 @@ var Admission = class {
    */
   leave(status) {
     if (this.#hangUp || this.#hasEnded) return;
-    const { slots, reserves, timeoutMs } = this.#terms;
+    const { slots, reserves, timeoutMs } = this.#options;
     this.#hangUp = { status, until: import_node_perf_hooks.performance.now() + HANDLER_WAIT_MAX_MS };
     if (reserves.length === 0 || waived.has(this.#request)) return void this.end(status);
     void this.lease?.settle(() => 0, timeoutMs, slots);
@@ -2964,7 +2964,7 @@ var Admission = class {
   endOnceCostIsSet() {
     const cost = costs.get(this.#request);
     const look = /* @__PURE__ */ __name(() => {
-      if (this.#terms.reserves.every((policy) => cost?.of(policy) !== void 0)) void this.end(void 0);
+      if (this.#options.reserves.every((policy) => cost?.of(policy) !== void 0)) void this.end(void 0);
     }, "look");
     cost?.listeners.add(look);
     look();
@@ -2979,8 +2979,8 @@ var Admission = class {
     this.#hasEnded = true;
     clearTimeout2(this.#hangUp?.timer);
     const status = this.#hangUp ? this.#hangUp.status : sent;
-    await (status !== void 0 && this.#terms.resets?.includes(status) && this.reset?.());
-    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#terms.timeoutMs);
+    await (status !== void 0 && this.#options.resets?.includes(status) && this.reset?.());
+    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);
   }
   /**
    * @param {Item} estimate
@@ -2988,7 +2988,7 @@ var Admission = class {
    * @returns {number}
    */
   #costOf({ policy, cost: estimate }, status) {
-    const { slots, reserves, counts } = this.#terms;
+    const { slots, reserves, counts } = this.#options;
     const isWaived = waived.has(this.#request);
     if (slots.includes(policy) || status !== void 0 && counts?.includes(status) === false) return 0;
     if (!reserves.includes(policy)) return isWaived && this.#policies.mayBeQuota(policy) ? 0 : estimate;
@@ -3146,7 +3146,7 @@ var RunningAttempt = class {
   #hasEnded = false;
   /** @type {any} The constructor makes it a getter. */
   transaction;
-  /** @type {unknown} What the handler has thrown, if the framework tells. */
+  /** @type {unknown} What the handler has thrown, if the framework reports it. */
   error;
   #onEnd = /* @__PURE__ */ __name(() => {
   }, "#onEnd");
@@ -3154,7 +3154,7 @@ var RunningAttempt = class {
   ended = new Promise((resolve) => this.#onEnd = resolve);
   /**
    * @param {object} request
-   * @param {Held} held
+   * @param {HeldKey} held
    * @param {Options} options
    * @param {string} route The method and the path.
    * @param {Receipt} [receipt] It is open.
@@ -3179,7 +3179,7 @@ var RunningAttempt = class {
   }
   #requestTransaction() {
     if (this.#receipt) this.#receipt.isRequested = true;
-    return this.#receipt?.transaction.lent;
+    return this.#receipt?.transaction.binding;
   }
   /** @type {Attempt["publish"]} */
   publish(eventType, payload) {
@@ -3480,9 +3480,9 @@ var REFUSALS = {
   indeterminate: problem(409, "indeterminate", "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, and a person must decide"),
   fingerprint_mismatch: problem(422, "fingerprint_mismatch", "Idempotency-Key is already used: it belongs to a request with another method, path or body")
 };
-var Keeper = class {
+var KeyHandler = class {
   static {
-    __name(this, "Keeper");
+    __name(this, "KeyHandler");
   }
   #nodes;
   #options;
@@ -3586,14 +3586,14 @@ var Keeper = class {
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
     const fingerprint = await this.#fingerprinter.of(request, incoming, body);
-    const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
+    const begin2 = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
-    const answer2 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
-    if (answer2 instanceof Reply) return answer2;
-    if (answer2.status === 200) return replay(answer2.json.response, incoming.header("origin"));
-    if (answer2.status !== 201) return refused(answer2) ?? this.#notBegun(refusal(answer2));
-    const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
-    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), terms);
+    const response = await acquire(this.#nodes, begin2, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
+    if (response instanceof Reply) return response;
+    if (response.status === 200) return replay(response.json.response, incoming.header("origin"));
+    if (response.status !== 201) return refused(response) ?? this.#notBegun(refusal(response));
+    const held = new HeldKey(this.#nodes, names, response.json.token, deadlineMs);
+    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), begin2);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
     if (found === void 0) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
@@ -3622,11 +3622,11 @@ var Keeper = class {
     return unavailable("the Idempotency-Key can't be checked now");
   }
 };
-function refused(answer2) {
-  if (answer2.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
+function refused(response) {
+  if (response.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
     return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters");
   }
-  return REFUSALS[answer2.json.code ?? ""];
+  return REFUSALS[response.json.code ?? ""];
 }
 __name(refused, "refused");
 
@@ -3745,10 +3745,10 @@ __name(bytesOfUpload, "bytesOfUpload");
 
 // src/middleware/node-request.js
 var PARSED = ["body", "rawBody", "fields", "file", "files"];
-async function begin(keeper, request, raw) {
+async function begin(keyHandler, request, raw) {
   const hasBody = Number(raw.headers["content-length"]) > 0 || raw.headers["transfer-encoding"] !== void 0 || raw.httpVersionMajor > 1;
   let isUnread = false;
-  const begun = await keeper.begin(request, {
+  const begun = await keyHandler.begin(request, {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: /* @__PURE__ */ __name((name) => raw.headers[name]?.toString(), "header"),
@@ -4021,26 +4021,26 @@ var Refusals = class {
   static {
     __name(this, "Refusals");
   }
-  /** @type {Map<string, { count: number, since: number, until: number, answer: Answer }>} By the body of the check. */
+  /** @type {Map<string, { count: number, since: number, until: number, response: NodeResponse }>} By the body of the check. */
   #streaks = /* @__PURE__ */ new Map();
   /**
    * Returns the refusal that still holds for a check.
    * @param {string} body
    * @param {number} now
-   * @returns {Answer | undefined}
+   * @returns {NodeResponse | undefined}
    */
   recall(body, now) {
     const streak = this.#streaks.size > 0 ? this.#streaks.get(body) : void 0;
-    return streak && now < streak.until ? streak.answer : void 0;
+    return streak && now < streak.until ? streak.response : void 0;
   }
   /**
    * @param {string} body
-   * @param {number} askedAt The wait that a node names has begun no earlier than this.
-   * @param {Answer | undefined} answer
+   * @param {number} sentAt When the check was sent. The node's `retry_after_ms` counts from no earlier than this.
+   * @param {NodeResponse | undefined} response
    */
-  note(body, askedAt, answer2) {
-    const results = answer2?.status === 429 && answer2.isFromNode ? answer2.json.results : void 0;
-    if (answer2 === void 0 || results === void 0 || results.some(({ degraded }) => degraded)) {
+  note(body, sentAt, response) {
+    const results = response?.status === 429 && response.isFromNode ? response.json.results : void 0;
+    if (response === void 0 || results === void 0 || results.some(({ degraded }) => degraded)) {
       if (this.#streaks.size > 0) this.#streaks.delete(body);
       return;
     }
@@ -4048,12 +4048,12 @@ var Refusals = class {
     let streak = this.#streaks.get(body);
     if (streak === void 0 || now - streak.since > STREAK_MS) {
       if (this.#streaks.size >= CHECKS_MAX) this.#streaks.clear();
-      this.#streaks.set(body, streak = { count: 0, since: now, until: 0, answer: answer2 });
+      this.#streaks.set(body, streak = { count: 0, since: now, until: 0, response });
     }
     if (++streak.count < STREAK_MIN) return;
     const waitMs = Math.max(...results.map(({ allowed, retry_after_ms: ms }) => allowed ? 0 : ms ?? Infinity));
-    streak.until = Math.min(now + REFUSE_MS, askedAt + waitMs);
-    streak.answer = answer2;
+    streak.until = Math.min(now + REFUSE_MS, sentAt + waitMs);
+    streak.response = response;
   }
 };
 
@@ -4213,7 +4213,7 @@ var Limiter = class {
   }
   #nodes;
   #options;
-  #terms;
+  #sendOptions;
   #onUse;
   #refusals = new Refusals();
   #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
@@ -4228,7 +4228,7 @@ var Limiter = class {
     this.#options = limitOptions(limit, options);
     this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
-    this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
+    this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
   /**
    * An admission must be ended. A refusal frees the request's idempotency key.
@@ -4239,27 +4239,27 @@ var Limiter = class {
   async admit(request, address) {
     this.#onUse();
     const nodes = this.#nodes;
-    const { closings } = nodes;
+    const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve: reserve2 }) => reserve2) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : void 0;
     const call2 = lease?.call ?? checkCall(limits);
-    const outcome = await (lease ? nodes.check(call2, this.#terms) : this.#check(call2));
+    const outcome = await (lease ? nodes.check(call2, this.#sendOptions) : this.#check(call2));
     lease?.begin(outcome, RENEW_MAX_MS2);
     admission.lease = lease;
-    const refund = refundOf(nodes, limits, { call: call2, outcome, closings });
+    const refund = refundOf(nodes, limits, { call: call2, outcome, closeCount });
     if (refund) admission.onWaiver(refund);
-    if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
+    if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       return admission;
     }
     admission.reset = void 0;
-    if (!(outcome instanceof Answer) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    if (!(outcome instanceof NodeResponse) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
     void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
     await waive(request);
-    return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
+    return outcome instanceof NodeResponse ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
   /**
    * Decides about a request while all nodes are down, and reports the decision.
@@ -4322,15 +4322,15 @@ var Limiter = class {
   }
   /**
    * @param {Call} call It has no id yet, so equal checks have equal bodies.
-   * @returns {Promise<Answer | Undecided>}
+   * @returns {Promise<NodeResponse | Undecided>}
    */
   async #check(call2) {
     const { body } = call2;
     const now = performance.now();
     const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(withRetryId(call2), this.#terms);
-    this.#refusals.note(body, now, outcome instanceof Answer ? outcome : void 0);
+    const outcome = await this.#nodes.check(withRetryId(call2), this.#sendOptions);
+    this.#refusals.note(body, now, outcome instanceof NodeResponse ? outcome : void 0);
     return outcome;
   }
   /**
@@ -4340,29 +4340,29 @@ var Limiter = class {
    */
   async #reset(policy, key) {
     try {
-      const answer2 = await this.#nodes.ask(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
-      if (!answer2.ok) throw refusal(answer2);
+      const response = await this.#nodes.request(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
+      if (!response.ok) throw refusal(response);
     } catch (error) {
       console.warn(`onceward: a limit was not reset: ${error}`);
     }
   }
   /**
    * @param {R} request
-   * @param {Answer} answer
+   * @param {NodeResponse} response
    * @returns {Promise<Reply>}
    */
-  async #refuse(request, answer2) {
-    const decision2 = decisionOf(answer2);
+  async #refuse(request, response) {
+    const decision2 = decisionOf(response);
     if (decision2?.allowed === false) return await tooMany(decision2, await this.#options.refusal?.(request, decision2));
-    this.#logs.mistake(`a limit can't be checked: ${refusal(answer2).message}`);
+    this.#logs.mistake(`a limit can't be checked: ${refusal(response).message}`);
     return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
   }
   /**
    * @param {Undecided} undecided
    * @returns {Reply}
    */
-  #unavailable({ isOutage: isOutage2, reason, answer: answer2 }) {
-    if (answer2?.json.results) return unavailable("a policy denies while its shard is unavailable");
+  #unavailable({ isOutage: isOutage2, reason, response }) {
+    if (response?.json.results) return unavailable("a policy denies while its shard is unavailable");
     if (!isOutage2) this.#logs.overload(`no node decides about a limit, and that is no outage, so requests get 503: ${reason}`);
     return unavailable("the limit can't be checked now");
   }
@@ -4389,9 +4389,9 @@ function rateLimit(onceward, limit, options) {
 }
 __name(rateLimit, "rateLimit");
 function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (request, response, next) => {
-    const begun = begin(keeper, request, request).then((attempt) => {
+    const begun = begin(keyHandler, request, request).then((attempt) => {
       if (attempt instanceof Reply) return send(response, attempt);
       if (attempt) hold(response, attempt, response.getHeaders());
       next();
@@ -4425,9 +4425,9 @@ function rateLimit2(onceward, limit, options) {
 }
 __name(rateLimit2, "rateLimit");
 function idempotency2(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return async (request, reply) => {
-    const attempt = await begin(keeper, request, request.raw);
+    const attempt = await begin(keyHandler, request, request.raw);
     if (attempt instanceof Reply) send2(reply, attempt);
     else if (attempt) hold(reply.raw, attempt, reply.getHeaders());
   };
@@ -4599,21 +4599,21 @@ function rateLimit3(onceward, limit, options) {
 }
 __name(rateLimit3, "rateLimit");
 function idempotency3(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (handler) => (request, ...rest) => {
-    const answered = once(keeper, recognize(request), () => handler(request, ...rest));
+    const responded = once(keyHandler, recognize(request), () => handler(request, ...rest));
     const context = (
       /** @type {any[]} */
       rest.find((argument) => typeof argument?.waitUntil === "function")
     );
-    context?.waitUntil(answered.catch(() => {
+    context?.waitUntil(responded.catch(() => {
     }));
-    return answered;
+    return responded;
   };
 }
 __name(idempotency3, "idempotency");
-async function once(keeper, request, handle) {
-  const attempt = await keeper.begin(request, incomingOf(request));
+async function once(keyHandler, request, handle) {
+  const attempt = await keyHandler.begin(request, incomingOf(request));
   if (attempt === void 0) return await handle();
   const outcome = attempt instanceof Reply ? attempt : await run2(attempt, request, handle);
   return outcome instanceof Reply ? outcome.toResponse() : outcome;
@@ -4635,35 +4635,35 @@ function rateLimit4(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit4);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
-    if (verdict instanceof Reply) answer(context, verdict.toResponse(context.res.headers));
-    else answer(context, await watch2(context.req.raw, verdict, () => responseAfter(context, next)));
+    if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
+    else setResponse(context, await watch2(context.req.raw, verdict, () => responseAfter(context, next)));
   };
 }
 __name(rateLimit4, "rateLimit");
 function idempotency4(onceward, options) {
-  const keeper = new Keeper(onceward, options);
+  const keyHandler = new KeyHandler(onceward, options);
   return (context, next) => {
-    const answered = once2(keeper, recognizeContext(context), next);
+    const responded = once2(keyHandler, recognizeContext(context), next);
     try {
-      if (context.req.header(keeper.keyHeader) !== void 0) context.executionCtx.waitUntil(answered.catch(() => {
+      if (context.req.header(keyHandler.keyHeader) !== void 0) context.executionCtx.waitUntil(responded.catch(() => {
       }));
     } catch {
     }
-    return answered;
+    return responded;
   };
 }
 __name(idempotency4, "idempotency");
-async function once2(keeper, context, next) {
+async function once2(keyHandler, context, next) {
   const incoming = incomingOf(context.req.raw);
   const { body } = incoming;
   incoming.body = (bytesMax) => context.req.raw.bodyUsed ? cachedBody(context) : body(bytesMax);
   incoming.watchUnparsed = (onRead) => watchValidated(context, onRead);
-  const attempt = await keeper.begin(context, incoming);
+  const attempt = await keyHandler.begin(context, incoming);
   if (attempt === void 0) return await next();
   const earlier = new Headers(context.res.headers);
-  if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
+  if (attempt instanceof Reply) return setResponse(context, attempt.toResponse(earlier));
   const outcome = await run2(attempt, context.req.raw, () => responseAfter(context, next).finally(() => attempt.error = context.error), earlier);
-  answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
+  setResponse(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
 }
 __name(once2, "once");
 function watchValidated({ req: request }, onRead) {
@@ -4691,11 +4691,11 @@ async function responseAfter(context, next) {
   return context.res;
 }
 __name(responseAfter, "responseAfter");
-function answer(context, response) {
+function setResponse(context, response) {
   context.res = void 0;
   context.res = response;
 }
-__name(answer, "answer");
+__name(setResponse, "setResponse");
 var addressOf = /* @__PURE__ */ __name((context) => context.env?.incoming?.socket?.remoteAddress, "addressOf");
 
 // index.js
@@ -4720,18 +4720,18 @@ async function addCredits(nodes, policy, key, { amount, purchaseId, expiresAt })
   if (expiresAt instanceof Date && Number.isNaN(expiresAt.getTime())) throw new RangeError("expiresAt is an invalid date");
   if (purchaseId === void 0) throw new TypeError("credits need a purchaseId, like the id of their payment");
   const body = { id: asName(purchaseId), amount, expires_at: expiresAt };
-  const answer2 = await nodes.ask(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}
+  const response = await nodes.request(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}
 ${key}`));
-  if (answer2.status !== 200 && answer2.status !== 201) throw refusal(answer2);
-  return answer2.json.credits;
+  if (response.status !== 200 && response.status !== 201) throw refusal(response);
+  return response.json.credits;
 }
 __name(addCredits, "addCredits");
 async function history(nodes, policy, key) {
-  const answer2 = await nodes.ask(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, void 0, `${policy}
+  const response = await nodes.request(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, void 0, `${policy}
 ${key}`));
-  if (answer2.status !== 200) throw refusal(answer2);
+  if (response.status !== 200) throw refusal(response);
   const read2 = /* @__PURE__ */ __name(({ plan, limit, charged, prepaid, overage, final, ...bounds }) => ({ ...periodOf(bounds), plan, limit, charged, prepaid, overage, final }), "read");
-  return answer2.json.data.map(read2);
+  return response.json.data.map(read2);
 }
 __name(history, "history");
 
@@ -4745,14 +4745,14 @@ var input = new DataView(bytes.buffer);
 var encoder2 = new TextEncoder();
 var lastCall = {};
 var lastPolicy = { hashed: [] };
-function groupOf(about) {
-  const end = about?.indexOf("\n") ?? -1;
-  if (about === void 0 || end < 0) return void 0;
-  if (about === lastCall.about) return lastCall.group;
-  const policy = about.slice(0, end);
+function groupOf(routingKey) {
+  const end = routingKey?.indexOf("\n") ?? -1;
+  if (routingKey === void 0 || end < 0) return void 0;
+  if (routingKey === lastCall.routingKey) return lastCall.group;
+  const policy = routingKey.slice(0, end);
   if (policy !== lastPolicy.policy) lastPolicy = { policy, hashed: isRate(policy) ? [nameOfRate(policy)] : [] };
-  const hash = hashOf([...lastPolicy.hashed, about.slice(end + 1)]);
-  lastCall = { about, group: hash === void 0 ? void 0 : `${hash % GROUPS} ${policy}` };
+  const hash = hashOf([...lastPolicy.hashed, routingKey.slice(end + 1)]);
+  lastCall = { routingKey, group: hash === void 0 ? void 0 : `${hash % GROUPS} ${policy}` };
   return lastCall.group;
 }
 __name(groupOf, "groupOf");
@@ -4803,14 +4803,14 @@ async function once3(nodes, given, work, options) {
   if (serializer && !(typeof serializer.stringify === "function" && typeof serializer.parse === "function")) {
     throw new TypeError("a serializer has the functions stringify and parse");
   }
-  const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: leaseExpiryOf(options) };
+  const begin2 = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: leaseExpiryOf(options) };
   const ageMs = stopwatch();
-  const answer2 = await acquire(nodes, terms, deadlineMs + leaseMs, deadlineMs);
-  if (answer2.status === 200) return replay2(answer2.json.response, serializer);
-  if (answer2.json.code === "in_progress") throw new Unavailable(STILL_HELD);
-  if (answer2.status !== 201) throw refusal(answer2);
-  const held = new Held(nodes, names, answer2.json.token, deadlineMs);
-  const receipt = database && new Receipt(nodes, database, held, "", terms);
+  const response = await acquire(nodes, begin2, deadlineMs + leaseMs, deadlineMs);
+  if (response.status === 200) return replay2(response.json.response, serializer);
+  if (response.json.code === "in_progress") throw new Unavailable(STILL_HELD);
+  if (response.status !== 201) throw refusal(response);
+  const held = new HeldKey(nodes, names, response.json.token, deadlineMs);
+  const receipt = database && new Receipt(nodes, database, held, "", begin2);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
@@ -4820,12 +4820,12 @@ async function once3(nodes, given, work, options) {
     if (receipt) receipt.isRequested = hasParameter(work);
     let result;
     try {
-      result = await (receipt ? work(receipt.transaction.lent) : work());
+      result = await (receipt ? work(receipt.transaction.binding) : work());
     } catch (error) {
       stopRenewing();
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
-      else if (terms.on_lease_expiry === "takeover") await held.endLease();
+      else if (begin2.on_lease_expiry === "takeover") await held.endLease();
       throw error;
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
@@ -4862,7 +4862,7 @@ var hasParameter = /* @__PURE__ */ __name((work) => work.length > 0 || !/^[^(=]*
 
 // src/once/webhooks.js
 var TOLERANCE_S = 300;
-var TERMS = (
+var ONCE_OPTIONS = (
   /** @type {const} */
   { ttlMs: 30 * 864e5, onLeaseExpiry: "takeover" }
 );
@@ -4875,7 +4875,7 @@ async function handleWebhook(nodes, sender, { secret: secret2, headers, body, le
   const key = await verifiedId(await Promise.all([secret2].flat().map(keyOf)), headers, bytes2);
   const event = JSON.parse(new TextDecoder().decode(bytes2));
   const work = /* @__PURE__ */ __name(async () => void await handler(event), "work");
-  return !(await once3(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: /* @__PURE__ */ __name(() => true, "notDone"), ...TERMS })).replayed;
+  return !(await once3(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: /* @__PURE__ */ __name(() => true, "notDone"), ...ONCE_OPTIONS })).replayed;
 }
 __name(handleWebhook, "handleWebhook");
 function decoded(text) {
@@ -4914,25 +4914,25 @@ __name(verifiedId, "verifiedId");
 // src/plans.js
 async function usage(nodes, policy, key, named) {
   const query = named === void 0 ? "" : `?plan=${encodeURIComponent(named)}`;
-  const answer2 = await nodes.ask(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
+  const response = await nodes.request(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
 ${key}`));
-  if (answer2.status !== 200) throw refusal(answer2);
-  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer2.json;
+  if (response.status !== 200) throw refusal(response);
+  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = response.json;
   const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
-  const billing = answer2.json.billing ?? null;
+  const billing = response.json.billing ?? null;
   return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
 }
 __name(usage, "usage");
 async function assign(nodes, policy, assignments) {
   if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
   const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
-  const answer2 = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
-  if (answer2.status !== 200) throw refusal(answer2);
+  const response = await nodes.request(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
+  if (response.status !== 200) throw refusal(response);
 }
 __name(assign, "assign");
 
 // src/fetch-once.js
-var ANSWER_MAX_MS = 3e4;
+var RESPONSE_MAX_MS = 3e4;
 var BACKOFF_MAX_MS2 = 3e4;
 async function fetchOnce(url, init = {}, options = {}) {
   const { key, deadlineMs = 6e4, alsoFinal = [], fetch = globalThis.fetch } = options;
@@ -4946,12 +4946,12 @@ async function fetchOnce(url, init = {}, options = {}) {
   const exchange = /* @__PURE__ */ __name(async (timeout) => {
     const own = current = new AbortController();
     timeout.addEventListener("abort", () => own.abort(timeout.reason));
-    const answer2 = await fetch(url, { ...init, headers, body, signal: own.signal });
-    const isFinal = alsoFinal.includes(answer2.status) || await isFinalResponse(answer2);
-    if (!isFinal) await answer2.body?.cancel();
-    return { answer: answer2, isFinal };
+    const response = await fetch(url, { ...init, headers, body, signal: own.signal });
+    const isFinal = alsoFinal.includes(response.status) || await isFinalResponse(response);
+    if (!isFinal) await response.body?.cancel();
+    return { response, isFinal };
   }, "exchange");
-  const tryMaxMs = init.signal ? Infinity : ANSWER_MAX_MS;
+  const tryMaxMs = init.signal ? Infinity : RESPONSE_MAX_MS;
   const send3 = /* @__PURE__ */ __name((_, leftMs) => within(Math.min(leftMs, tryMaxMs), exchange), "send");
   return await retry(send3, { deadlineMs, backoffMaxMs: BACKOFF_MAX_MS2, signal, clock: globalThis });
 }
@@ -4969,10 +4969,10 @@ async function buffered(body, headers, isOfRequest) {
   return fixed;
 }
 __name(buffered, "buffered");
-async function isFinalResponse(answer2) {
-  if ((answer2.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
-  if (answer2.status !== 409) return answer2.status < 500 && ![425, 429].includes(answer2.status);
-  const problem3 = await answer2.clone().json().catch(() => void 0);
+async function isFinalResponse(response) {
+  if ((response.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
+  if (response.status !== 409) return response.status < 500 && ![425, 429].includes(response.status);
+  const problem3 = await response.clone().json().catch(() => void 0);
   return ["indeterminate", "answer_not_kept"].includes(problem3?.code);
 }
 __name(isFinalResponse, "isFinalResponse");
@@ -5030,17 +5030,17 @@ var Onceward = class {
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: void 0, leaseMs: void 0 });
     if ((requestId ?? leaseMs) === void 0) return decide(await checkOrRefund(this.#nodes, limits));
-    return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.requestCheck(checkCall(limits, requestId, leaseMs)));
   }
   async reserve(limits, work, options) {
     return await reserve(this.#nodes, limits, work, withDefaults(options, { leaseMs: LEASE_DEFAULT_MS }).leaseMs);
   }
   async extendLease(limits, requestId, leaseMs) {
     checkLength(leaseMs);
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId, leaseMs)));
   }
   async settleLease(limits, requestId) {
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId)));
   }
   async usage(policy, key, options) {
     return await usage(this.#nodes, policy, key, withDefaults(options, { plan: void 0 }).plan);
@@ -5071,16 +5071,16 @@ var Onceward = class {
   }
   async publish(app, eventType, payload, eventId = import_node_crypto2.webcrypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer2 = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
-    if (answer2.status !== 202) throw refusal(answer2);
-    return answer2.json.id;
+    const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    if (answer.status !== 202) throw refusal(answer);
+    return answer.json.id;
   }
   async putPolicy(name, policy) {
-    const answer2 = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
-    if (!answer2.ok) throw refusal(answer2);
+    const answer = await this.#nodes.request(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
+    if (!answer.ok) throw refusal(answer);
   }
   async request(method, path, body) {
-    return (await this.#nodes.ask(new Call(method, path, body))).toResponse(path);
+    return (await this.#nodes.request(new Call(method, path, body))).toResponse(path);
   }
 };
 
@@ -5178,30 +5178,30 @@ var Limits = class {
   check(body) {
     const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
     const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : void 0;
-    const [status, answer2] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
-    const withChoice = /* @__PURE__ */ __name((result, place) => buckets[place].failsClosed ? { ...result, on_unavailable: "deny" } : result, "withChoice");
-    return [status, { ...answer2, results: answer2.results?.map(withChoice) }];
+    const [status, outcome] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
+    const withChoice = /* @__PURE__ */ __name((result, index) => buckets[index].failsClosed ? { ...result, on_unavailable: "deny" } : result, "withChoice");
+    return [status, { ...outcome, results: outcome.results?.map(withChoice) }];
   }
   /** @type {(body: Json, settles: boolean) => Reply} */
   lease(body, settles) {
     return this.#besideShadows(body, (part) => this.#lease(part, settles), false);
   }
   /**
-   * Asks about each shadow alone, and adds its result to the answer about the other limits.
-   * @type {(body: Json, ask: (part: Json) => Reply, hasVerdict: boolean) => Reply}
+   * Decides each shadow policy alone, and adds its result to those of the other limits.
+   * @type {(body: Json, decide: (part: Json) => Reply, hasVerdict: boolean) => Reply}
    */
-  #besideShadows(body, ask, hasVerdict) {
+  #besideShadows(body, decide2, hasVerdict) {
     const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
     const names = buckets.map(({ name, isShadow }) => isShadow ? name : "");
-    const askAbout = /* @__PURE__ */ __name((name) => ask({ ...body, checks: [...body.checks].filter((_, place) => names[place] === name) }), "askAbout");
-    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, askAbout(name)[1].results?.[0]]));
-    const reply = askAbout("");
-    for (const [place, bucket] of buckets.entries()) {
+    const decideFor = /* @__PURE__ */ __name((name) => decide2({ ...body, checks: [...body.checks].filter((_, index) => names[index] === name) }), "decideFor");
+    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, decideFor(name)[1].results?.[0]]));
+    const reply = decideFor("");
+    for (const [index, bucket] of buckets.entries()) {
       if (!bucket.isShadow) continue;
-      const told = shadows.get(bucket.name);
+      const reported = shadows.get(bucket.name);
       const passed = { allowed: true, retry_after_ms: 0, reason: void 0, denied_by: void 0, shadow: true };
-      const verdict = told && hasVerdict ? { would_refuse: !told.allowed } : {};
-      reply[1].results?.splice(place, 0, { ...told ?? this.#result(bucket, false), ...passed, ...verdict });
+      const verdict = reported && hasVerdict ? { would_refuse: !reported.allowed } : {};
+      reply[1].results?.splice(index, 0, { ...reported ?? this.#result(bucket, false), ...passed, ...verdict });
     }
     return reply;
   }
@@ -5218,9 +5218,9 @@ var Limits = class {
       if (found?.isLeased && found.ended !== void 0) return ENDED;
     }
     const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
-    const [status, answer2] = decide2();
-    if (mode === "peek") return [status, answer2];
-    if (status !== 200) return decision(items.map(({ bucket }, place) => this.#ban(bucket, total(bucket), answer2.results[place])));
+    const [status, outcome] = decide2();
+    if (mode === "peek") return [status, outcome];
+    if (status !== 200) return decision(items.map(({ bucket }, index) => this.#ban(bucket, total(bucket), outcome.results[index])));
     for (const { bucket, isLeased } of items) {
       if (known.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
@@ -5333,8 +5333,8 @@ ${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
     const [assignment = null, own] = [this.assignments.get(name), entryOf(spec.overrides, key)];
     const named = item.plan ?? assignment?.plan;
     const plan = !own && entryOf(spec.plans, named) ? named : null;
-    const terms = own ?? (plan ? spec.plans[plan] : spec);
-    const limit = terms.burst ?? terms.limit ?? rateOf(terms.rate)?.tokens ?? ([terms, terms.default].includes("deny") ? void 0 : 1e12);
+    const options = own ?? (plan ? spec.plans[plan] : spec);
+    const limit = options.burst ?? options.limit ?? rateOf(options.rate)?.tokens ?? ([options, options.default].includes("deny") ? void 0 : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
     const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
     const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
@@ -5391,7 +5391,7 @@ var ofPolicy = /* @__PURE__ */ __name((name, spec) => [
   [Object.keys(spec).every((field) => FIELDS.includes(field)), "a policy has no such field"],
   [!spec.algorithm || ALGORITHMS.includes(spec.algorithm), `the algorithm is one of ${ALGORITHMS.join(", ")}`],
   [
-    [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
+    [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((options) => options === "deny" || (spec.algorithm === "concurrency" ? options?.limit : rateOf(options?.rate))),
     "a policy, a plan and an override need a rate, or for slots a limit"
   ],
   [!(["calendar", "concurrency"].includes(spec.algorithm) && (spec.shadow || spec.ban_ms)), "shadow and ban_ms are only for rates"],
@@ -5428,17 +5428,17 @@ var FakeNode = class {
     [this.#limits, this.#keys] = [new Limits(this.policies), new Keys()];
   }
   /** @type {(call: string, body: Json) => { status: number, body: Json, headers: Record<string, string> }} `call` is a method and a path. */
-  answer(call2, asked) {
-    const [[status, body], rules = []] = this.#reply(call2, asked);
+  respond(call2, requestBody) {
+    const [[status, body], rules = []] = this.#reply(call2, requestBody);
     const headers = {};
     const broken = rules.find(([holds]) => !holds);
     if (broken) {
       console.warn(`onceward: a real node would refuse ${call2}: ${broken[1]}`);
       headers["onceward-warning"] = "1";
     }
-    const [told] = [...body.results ?? []].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
-    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` });
-    if (told?.retry_after_ms) headers["retry-after"] = `${Math.ceil(told.retry_after_ms / 1e3)}`;
+    const [reported] = [...body.results ?? []].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
+    if (reported) Object.assign(headers, { "ratelimit-limit": `${reported.limit}`, "ratelimit-remaining": `${reported.remaining}` });
+    if (reported?.retry_after_ms) headers["retry-after"] = `${Math.ceil(reported.retry_after_ms / 1e3)}`;
     return { status, body, headers };
   }
   /** @type {(call: string, body: Json) => [Reply, Rules?]} */
@@ -5511,13 +5511,13 @@ var FakeCluster = class {
     const asked = body ? JSON.parse(body) : Object.fromEntries(searchParams);
     if (pathname === "/v1/limits/batch") return this.#batch("limits", asked.requests.map((check) => ({ check })));
     if (pathname === "/v1/idempotency-batch") return this.#batch("idempotency", asked.requests);
-    const answer2 = this.#node.answer(`${method.toUpperCase()} ${pathname}`, asked);
-    return new Response(answer2.status === 204 ? null : JSON.stringify(answer2.body), answer2);
+    const answer = this.#node.respond(`${method.toUpperCase()} ${pathname}`, asked);
+    return new Response(answer.status === 204 ? null : JSON.stringify(answer.body), answer);
   }, "fetch");
   #batch(area, requests) {
     const lines = requests.map((request, index) => {
       const [[operation, asked]] = Object.entries(request);
-      const { status, body, headers } = this.#node.answer(`POST /v1/${area}/${operation}`, asked);
+      const { status, body, headers } = this.#node.respond(`POST /v1/${area}/${operation}`, asked);
       return `${JSON.stringify({ index, status, ...body, headers })}
 `;
     });

@@ -12,7 +12,7 @@ import { callOnKey, refusal } from "./nodes.js";
 import { sleep } from "./retries.js";
 import { hasTracing } from "./transport/tracing.js";
 
-/** @import { Answer } from "./answer.js" */
+/** @import { NodeResponse } from "./response.js" */
 /** @import { Message } from "./messages.js" */
 /** @import { Call, Nodes } from "./nodes.js" */
 
@@ -21,10 +21,10 @@ import { hasTracing } from "./transport/tracing.js";
  * @typedef {{ status: number, headers: Record<string, string | string[]>, body?: string, body_encoding?: string }} Stored
  */
 
-/** @typedef {{ account: string, key: string, [term: string]: unknown }} Begin */
+/** @typedef {{ account: string, key: string, [field: string]: unknown }} Begin */
 
 /**
- * What a completion had to leave out: the response unless it `isKept`, and the `refused` messages.
+ * The outcome of a completion: whether the response was stored, and which messages the node has refused.
  * @typedef {{ isKept: boolean, refused: Message[] }} Completed
  */
 
@@ -40,10 +40,10 @@ const LEASE_MIN_MS = 100;
 const WAIT_STEP_MS = 1_000;
 /** The shortest time between two of them, for a node that doesn't wait. */
 const POLL_MIN_MS = 20;
-/** This many calls of a process wait on their nodes, each with a connection. Further ones ask every `POLL_CROWDED_MS`. */
+/** This many calls of a process wait on their nodes, each with a connection. Further ones poll every `POLL_CROWDED_MS`. */
 const WAITERS_MAX = 64;
 const POLL_CROWDED_MS = 500;
-/** A longer completion travels alone, and a longer text is sent raw. */
+/** A longer completion is not batched, and a longer text is sent raw. */
 const BATCHED_CHARS_MAX = 16_384;
 /** After this time, nodes that have refused a raw body are offered one again. */
 const RETRY_RAW_AFTER_MS = 60_000;
@@ -64,40 +64,40 @@ const beginCall = (begin, waitMs) => callOnKey("/v1/idempotency/begin", { ...beg
 /**
  * Begins a key, and waits up to `waitMs` for another attempt to end. Each call to the nodes has `deadlineMs`.
  * @param {Nodes} nodes
- * @param {Begin} terms
+ * @param {Begin} fields
  * @param {number} waitMs
  * @param {number} deadlineMs
- * @returns {Promise<Answer>}
+ * @returns {Promise<NodeResponse>}
  */
-export async function acquire(nodes, terms, waitMs, deadlineMs) {
-  const begin = { ...terms, attempt_id: crypto.randomUUID() };
+export async function acquire(nodes, fields, waitMs, deadlineMs) {
+  const begin = { ...fields, attempt_id: crypto.randomUUID() };
   const end = performance.now() + waitMs;
-  for (let stepMs = 0, isUnclear = false; ; ) {
+  for (let stepMs = 0, mayHaveApplied = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call = beginCall(begin, isCrowded ? 0 : stepMs);
     if (call.waitMs > 0) waiters.add(call);
     else call.batchRoute = BEGINS;
-    const answer = await nodes.ask(call, deadlineMs).finally(() => waiters.delete(call)).catch((error) => {
-      if (isUnclear || call.unclear) abandonById(nodes, begin, BACKGROUND_MAX_MS).catch(logOpenKey);
+    const response = await nodes.request(call, deadlineMs).finally(() => waiters.delete(call)).catch((error) => {
+      if (mayHaveApplied || call.mayHaveApplied) abandonById(nodes, begin, BACKGROUND_MAX_MS).catch(logOpenKey);
       throw error;
     });
-    isUnclear ||= call.unclear;
+    mayHaveApplied ||= call.mayHaveApplied;
     stepMs = Math.floor(Math.min(end - performance.now(), WAIT_STEP_MS));
-    if (answer.json.code === "in_progress" && stepMs > 0) {
+    if (response.json.code === "in_progress" && stepMs > 0) {
       await sleep(POLL_MIN_MS);
       continue;
     }
-    if (answer.ok || !isUnclear) return answer;
+    if (response.ok || !mayHaveApplied) return response;
     await persist((ms) => abandonById(nodes, begin, ms), deadlineMs).catch(() => {});
     // The key may have been indeterminate because of this attempt alone. Then a retry finds it free.
-    if (answer.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
-    return answer;
+    if (response.json.code === "indeterminate") throw new Unavailable("the lease of the key may have ended before a node confirmed it");
+    return response;
   }
 }
 
-/** @type {(nodes: Nodes, begin: Begin, deadlineMs: number) => Promise<Answer>} Frees the key if this attempt has it, and keeps a late `begin` from taking it. */
-const abandonById = (nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.ask(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs);
+/** @type {(nodes: Nodes, begin: Begin, deadlineMs: number) => Promise<NodeResponse>} Frees the key if this attempt has it, and keeps a late `begin` from taking it. */
+const abandonById = (nodes, { account, key, attempt_id: id }, deadlineMs) => nodes.request(callOnKey("/v1/idempotency/abandon", { account, key, attempt_id: id }, account), deadlineMs);
 
 /**
  * Runs a step. If no node confirms it in time, this throws, and the step goes on in the background.
@@ -116,10 +116,10 @@ async function persist(step, deadlineMs) {
 }
 
 /** A key that an attempt holds. */
-export class Held {
+export class HeldKey {
   #nodes;
   #deadlineMs;
-  /** @type {Set<Promise<Answer>>} The calls of `extend` that are in flight. */
+  /** @type {Set<Promise<NodeResponse>>} The calls of `extend` that are in flight. */
   #extensions = new Set();
 
   /**
@@ -180,7 +180,7 @@ export class Held {
 
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    const extension = this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
+    const extension = this.#nodes.request(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
     this.#extensions.add(extension);
     return extension.finally(() => this.#extensions.delete(extension));
   }
@@ -188,40 +188,40 @@ export class Held {
   /** Frees the key. It retires the attempt's id, so that a `begin` that is still on its way can't take the key again. */
   async abandon() {
     // A key that isn't freed follows `on_lease_expiry`, which is safe.
-    await persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {});
+    await persist((deadlineMs) => this.#nodes.request(this.#call("abandon", { retire: true }), deadlineMs), this.#deadlineMs).catch(() => {});
   }
 
   /**
    * Stores the response, and publishes the messages.
-   * @param {Stored} response
+   * @param {Stored} stored
    * @param {Message[]} messages
    * @returns {Promise<Completed>}
    */
-  complete(response, messages) {
-    return persist((deadlineMs) => this.#tryComplete(response, messages, deadlineMs), this.#deadlineMs);
+  complete(stored, messages) {
+    return persist((deadlineMs) => this.#tryComplete(stored, messages, deadlineMs), this.#deadlineMs);
   }
 
   /**
    * Leaves out the messages that a node's error names, and a response that the node can't store. Any other refusal is thrown.
-   * @param {Stored} response
+   * @param {Stored} stored
    * @param {Message[]} all
    * @param {number} deadlineMs
    * @returns {Promise<Completed>}
    */
-  async #tryComplete(response, all, deadlineMs) {
+  async #tryComplete(stored, all, deadlineMs) {
     const [{ account }, key] = [this.names, JSON.stringify(this.names.key)];
     for (let isKept = true, messages = all; ; ) {
-      const answer = await this.#askToComplete({ response, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
-      if (answer.status === 200) return { isKept, refused: all.filter((message) => !messages.includes(message)) };
-      const error = refusal(answer);
-      const fields = Array.isArray(answer.json.errors) ? answer.json.errors.map(({ field }) => String(field)) : [];
+      const response = await this.#sendCompletion({ response: stored, messages: messages.map((message) => withApplication(message, account)) }, deadlineMs);
+      if (response.status === 200) return { isKept, refused: all.filter((message) => !messages.includes(message)) };
+      const error = refusal(response);
+      const fields = Array.isArray(response.json.errors) ? response.json.errors.map(({ field }) => String(field)) : [];
       const named = messages.filter((_, at) => fields.some((field) => field.startsWith(`messages[${at}]`)));
       if (named.length > 0) {
         for (const { eventType } of named) console.error(`onceward: the event ${eventType} of the idempotency key ${key} is not published: ${error.message}`);
         messages = messages.filter((message) => !named.includes(message));
-      } else if (isKept && [400, 413].includes(answer.status) && answer.isFromNode) {
+      } else if (isKept && [400, 413].includes(response.status) && response.isFromNode) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
-        response = notKept(response.status);
+        stored = notKept(stored.status);
         isKept = false;
       } else {
         throw error;
@@ -232,22 +232,22 @@ export class Held {
   /**
    * @param {{ response: Stored, messages: unknown[] }} completion
    * @param {number} deadlineMs
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async #askToComplete(completion, deadlineMs) {
+  async #sendCompletion(completion, deadlineMs) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
-    // Half of a surrogate pair is left for the node to refuse.
+    // A raw body would replace a lone surrogate. In JSON, the node sees it and refuses it.
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !/\p{Surrogate}/u.test(body);
     if (isLongText && performance.now() >= nodes.rawRefusedUntil) {
-      const answer = await nodes.ask(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
-      if (answer.status < 400 || (answer.isFromNode && answer.status !== 415)) return answer;
+      const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      if (response.status < 400 || (response.isFromNode && response.status !== 415)) return response;
       nodes.rawRefusedUntil = performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call = this.#call("complete", completion);
     // The deliveries of its messages belong to the trace of the call, and a batch has only one.
     const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
     if (call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
-    return await nodes.ask(call, deadlineMs);
+    return await nodes.request(call, deadlineMs);
   }
 
   /**

@@ -24,9 +24,9 @@ export async function addCredits(nodes, policy, key, { amount, purchaseId, expir
   if (expiresAt instanceof Date && Number.isNaN(expiresAt.getTime())) throw new RangeError("expiresAt is an invalid date");
   if (purchaseId === undefined) throw new TypeError("credits need a purchaseId, like the id of their payment");
   const body = { id: asName(purchaseId), amount, expires_at: expiresAt };
-  const answer = await nodes.ask(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}\n${key}`));
-  if (answer.status !== 200 && answer.status !== 201) throw refusal(answer);
-  return answer.json.credits;
+  const response = await nodes.request(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}\n${key}`));
+  if (response.status !== 200 && response.status !== 201) throw refusal(response);
+  return response.json.credits;
 }
 
 /**
@@ -36,9 +36,9 @@ export async function addCredits(nodes, policy, key, { amount, purchaseId, expir
  * @returns {Promise<ChargedPeriod[]>}
  */
 export async function history(nodes, policy, key) {
-  const answer = await nodes.ask(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, undefined, `${policy}\n${key}`));
-  if (answer.status !== 200) throw refusal(answer);
+  const response = await nodes.request(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, undefined, `${policy}\n${key}`));
+  if (response.status !== 200) throw refusal(response);
   /** @type {(period: any) => ChargedPeriod} */
   const read = ({ plan, limit, charged, prepaid, overage, final, ...bounds }) => ({ ...periodOf(bounds), plan, limit, charged, prepaid, overage, final });
-  return answer.json.data.map(read);
+  return response.json.data.map(read);
 }

@@ -4,8 +4,8 @@ import { crypto } from "#crypto";
 import { withFixedBoundary } from "./multipart.js";
 import { retry, within } from "./retries.js";
 
-/** How long an API may take to answer once, unless the caller has a signal of its own. */
-const ANSWER_MAX_MS = 30_000;
+/** How long an API may take for one try, unless the caller has a signal of its own. */
+const RESPONSE_MAX_MS = 30_000;
 const BACKOFF_MAX_MS = 30_000;
 
 /** @type {typeof import("../index.js").fetchOnce} */
@@ -24,13 +24,13 @@ export async function fetchOnce(url, init = {}, options = {}) {
   const exchange = async (timeout) => {
     const own = (current = new AbortController());
     timeout.addEventListener("abort", () => own.abort(timeout.reason));
-    const answer = await fetch(url, { ...init, headers, body, signal: own.signal });
-    const isFinal = alsoFinal.includes(answer.status) || (await isFinalResponse(answer));
+    const response = await fetch(url, { ...init, headers, body, signal: own.signal });
+    const isFinal = alsoFinal.includes(response.status) || (await isFinalResponse(response));
     // A response that nobody reads keeps its connection.
-    if (!isFinal) await answer.body?.cancel();
-    return { answer, isFinal };
+    if (!isFinal) await response.body?.cancel();
+    return { response, isFinal };
   };
-  const tryMaxMs = init.signal ? Infinity : ANSWER_MAX_MS;
+  const tryMaxMs = init.signal ? Infinity : RESPONSE_MAX_MS;
   /** @type {(tries: number, leftMs: number) => ReturnType<typeof exchange>} */
   const send = (_, leftMs) => within(Math.min(leftMs, tryMaxMs), exchange);
   // Tests skip these long pauses with fake timers.
@@ -58,12 +58,12 @@ async function buffered(body, headers, isOfRequest) {
 }
 
 /**
- * @param {Response} answer
+ * @param {Response} response
  * @returns {Promise<boolean>}
  */
-async function isFinalResponse(answer) {
-  if ((answer.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
-  if (answer.status !== 409) return answer.status < 500 && ![425, 429].includes(answer.status);
-  const problem = await answer.clone().json().catch(() => undefined);
+async function isFinalResponse(response) {
+  if ((response.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
+  if (response.status !== 409) return response.status < 500 && ![425, 429].includes(response.status);
+  const problem = await response.clone().json().catch(() => undefined);
   return ["indeterminate", "answer_not_kept"].includes(problem?.code);
 }

@@ -1,11 +1,11 @@
 // The lease of one check, from the check to its settlement, for `reserve` and the middleware.
 
-import { Answer } from "./answer.js";
+import { NodeResponse } from "./response.js";
 import { RateLimited } from "./errors.js";
 import { checkCall, decisionOf, itemsOf, leaseCall, newCheckId } from "./limits.js";
 import { refusal } from "./nodes.js";
 import { refundOf } from "./refunds.js";
-import { expectDone, sendInDoubt, sendSettlements } from "./settlements.js";
+import { expectDone, sendPendingRefund, sendSettlements } from "./settlements.js";
 
 /** @import { Cost, Limit, Reservation } from "../index.js" */
 /** @import { Undecided } from "./batches/queue.js" */
@@ -53,14 +53,14 @@ export function checkLength(leaseMs) {
 
 export class Lease {
   #nodes;
-  #closings;
+  #closeCount;
   #limits;
   #leaseMs;
   #requestId = newCheckId();
   /** @type {Item[]} */
   #held = [];
-  /** @type {Item[]} No shard has confirmed these, but one may have taken them and answered too late. */
-  #doubtful = [];
+  /** @type {Item[]} No shard has confirmed these, but one may have reserved them and responded too late. */
+  #unconfirmed = [];
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #renewal;
 
@@ -71,7 +71,7 @@ export class Lease {
    */
   constructor(nodes, limits, leaseMs) {
     this.#nodes = nodes;
-    this.#closings = nodes.closings;
+    this.#closeCount = nodes.closeCount;
     this.#limits = limits;
     this.#leaseMs = leaseMs;
     /** The check that takes the lease. */
@@ -81,20 +81,20 @@ export class Lease {
 
   /**
    * Notes what the check has taken, or may have. An admission is renewed. Whatever the outcome, `settle` must follow.
-   * @param {Answer | Undecided | undefined} outcome
+   * @param {NodeResponse | Undecided | undefined} outcome
    * @param {number} [renewForMs]
    */
   begin(outcome, renewForMs = Infinity) {
-    const answer = outcome instanceof Answer ? outcome : undefined;
-    const degraded = ((answer && decisionOf(answer)?.results) ?? []).map((result) => result.degraded !== null);
+    const response = outcome instanceof NodeResponse ? outcome : undefined;
+    const degraded = ((response && decisionOf(response)?.results) ?? []).map((result) => result.degraded !== null);
     /** @type {(isChosen: (at: number) => boolean) => Item[]} */
     const reserved = (isChosen) => itemsOf(this.#limits.filter(({ reserve }, at) => reserve && isChosen(at)));
-    if (answer?.status === 200) {
+    if (response?.status === 200) {
       this.#held = reserved((at) => degraded[at] === false);
-      this.#doubtful = reserved((at) => degraded[at]);
+      this.#unconfirmed = reserved((at) => degraded[at]);
       if (this.#held.length > 0) this.#renew(performance.now() + renewForMs);
-    } else if (this.call.unclear || degraded.includes(true)) {
-      this.#doubtful = reserved(() => true);
+    } else if (this.call.mayHaveApplied || degraded.includes(true)) {
+      this.#unconfirmed = reserved(() => true);
     }
   }
 
@@ -108,10 +108,10 @@ export class Lease {
   async settle(costOf, deadlineMs, policies) {
     /** @type {(item: Item) => boolean} */
     const stays = ({ policy }) => policies?.includes(policy) === false;
-    const [held, doubtful] = [this.#held, this.#doubtful].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf(item) })));
-    [this.#held, this.#doubtful] = [this.#held.filter(stays), this.#doubtful.filter(stays)];
+    const [held, unconfirmed] = [this.#held, this.#unconfirmed].map((items) => items.filter((item) => !stays(item)).map((item) => ({ ...item, cost: costOf(item) })));
+    [this.#held, this.#unconfirmed] = [this.#held.filter(stays), this.#unconfirmed.filter(stays)];
     if (this.#held.length === 0) clearInterval(this.#renewal);
-    if (doubtful.length > 0) void sendInDoubt(this.#nodes, leaseCall(doubtful, this.#requestId), this.#closings);
+    if (unconfirmed.length > 0) void sendPendingRefund(this.#nodes, leaseCall(unconfirmed, this.#requestId), this.#closeCount);
     if (held.length > 0) await sendSettlements(this.#nodes, [leaseCall(held, this.#requestId)], deadlineMs);
   }
 
@@ -124,7 +124,7 @@ export class Lease {
       if (performance.now() > end) return clearInterval(this.#renewal);
       const held = this.#held;
       try {
-        expectDone(await this.#nodes.ask(leaseCall(held, this.#requestId, this.#leaseMs)));
+        expectDone(await this.#nodes.request(leaseCall(held, this.#requestId, this.#leaseMs)));
       } catch (error) {
         // A renewal may be overtaken by the settlement.
         if (this.#held === held) console.warn(`onceward: the lease of a limit was not renewed: ${error}`);
@@ -149,21 +149,21 @@ export async function reserve(nodes, limits, work, leaseMs) {
   const cost = new RealCost();
   for (const { policy, reserve } of copies) if (reserve) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
-  const [lease, { closings }] = [new Lease(nodes, copies, leaseMs), nodes];
-  /** @type {Answer | undefined} */
-  let answer;
+  const [lease, { closeCount }] = [new Lease(nodes, copies, leaseMs), nodes];
+  /** @type {NodeResponse | undefined} */
+  let response;
   try {
-    answer = await nodes.askCheck(lease.call);
+    response = await nodes.requestCheck(lease.call);
   } finally {
-    lease.begin(answer);
-    if (answer?.status !== 200) {
+    lease.begin(response);
+    if (response?.status !== 200) {
       void lease.settle(() => 0, 0);
-      void refundOf(nodes, copies, { call: lease.call, outcome: answer, closings })?.(0);
+      void refundOf(nodes, copies, { call: lease.call, outcome: response, closeCount })?.(0);
     }
   }
-  const decision = decisionOf(answer);
-  if (decision === undefined) throw refusal(answer);
-  if (!decision.allowed) throw new RateLimited({ ...answer.json, status: answer.status }, decision);
+  const decision = decisionOf(response);
+  if (decision === undefined) throw refusal(response);
+  if (!decision.allowed) throw new RateLimited({ ...response.json, status: response.status }, decision);
   try {
     return await work({ decision, cost });
   } finally {

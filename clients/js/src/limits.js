@@ -5,7 +5,7 @@ import { asName, Call, refusal } from "./nodes.js";
 import { isRate } from "./rates.js";
 
 /** @import { Decision, Limit, LimitResult, Period } from "../index.js" */
-/** @import { Answer } from "./answer.js" */
+/** @import { NodeResponse } from "./response.js" */
 
 /** @typedef {{ policy: string, key: string, cost: number }} Item Limits on the same policy and key are one item. */
 
@@ -88,7 +88,7 @@ export function leaseCall(limits, requestId, extensionMs) {
  * @returns {Call}
  */
 function call(operation, checks, requestId, leaseMs) {
-  const about = `${checks[0]?.policy}\n${checks[0]?.key}`;
+  const routingKey = `${checks[0]?.policy}\n${checks[0]?.key}`;
   let rates = 0;
   for (const check of checks) {
     check.key = asName(check.key);
@@ -97,41 +97,41 @@ function call(operation, checks, requestId, leaseMs) {
     check.policy = undefined;
     rates++;
   }
-  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
+  const made = new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, routingKey);
   made.namesPolicy = rates < checks.length;
   return made;
 }
 
 /**
- * @param {Answer} answer
+ * @param {NodeResponse} response
  * @returns {Decision}
  */
-export function decide(answer) {
-  const decision = decisionOf(answer);
-  if (decision === undefined) throw refusal(answer);
+export function decide(response) {
+  const decision = decisionOf(response);
+  if (decision === undefined) throw refusal(response);
   return decision;
 }
 
 /**
  * Returns `undefined` if the node has not decided.
- * @param {Answer} answer
+ * @param {NodeResponse} response
  * @returns {Decision | undefined}
  */
-export function decisionOf(answer) {
+export function decisionOf(response) {
   /** @type {LimitResult[]} */
-  const results = (answer.json.results ?? []).map(resultOf);
+  const results = (response.json.results ?? []).map(resultOf);
   if (results.length === 0) return undefined;
   // The limit that refuses longest comes first, and then the one with the smallest share left. Shadows come last.
   /** @type {(result: LimitResult) => number} */
   const rank = ({ allowed, retryAfterMs, remaining, limit, shadow }) => (allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs ?? Infinity));
-  const told = results.reduce((best, result) => (rank(result) < rank(best) ? result : best));
+  const reported = results.reduce((best, result) => (rank(result) < rank(best) ? result : best));
   const verdict = results.find(({ wouldRefuse }) => wouldRefuse) ?? results.find(({ wouldRefuse }) => wouldRefuse === false);
-  return { ...told, ...(verdict && { wouldRefuse: verdict.wouldRefuse }), headers: limitHeaders(answer), results };
+  return { ...reported, ...(verdict && { wouldRefuse: verdict.wouldRefuse }), headers: limitHeaders(response), results };
 }
 
 /**
- * The headers that tell a caller of its limit.
- * @param {Answer} answer
+ * Returns the `RateLimit` headers and `Retry-After`.
+ * @param {NodeResponse} response
  * @returns {Record<string, string>}
  */
 export function limitHeaders({ fields }) {
@@ -148,8 +148,8 @@ export function limitHeaders({ fields }) {
 function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
   const { plan, used, reserved, debt, period, denied_by: deniedBy, reason, shadow, would_refuse: wouldRefuse } = more;
   const optional = { plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason, shadow, wouldRefuse };
-  const told = Object.entries(optional).filter(([, value]) => value !== undefined);
-  return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
+  const reported = Object.entries(optional).filter(([, value]) => value !== undefined);
+  return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(reported) };
 }
 
 /** @type {(period: { start: string, end: string }) => Period} */

@@ -1,4 +1,4 @@
-// Log lines about a state that hits every request, such as an outage.
+// Rate-limited logging, for a condition that affects every request, such as an outage.
 
 const QUIET_MS = 10_000;
 

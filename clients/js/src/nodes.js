@@ -2,7 +2,7 @@
 
 import { performance } from "#clock";
 import { sharesIo } from "#runtime";
-import { Answer } from "./answer.js";
+import { NodeResponse } from "./response.js";
 import { CallQueue } from "./batches/queue.js";
 import { CHECKS } from "./batches/routes.js";
 import { KnownPolicies } from "./checks/policies.js";
@@ -14,14 +14,14 @@ import { Node } from "./transport/node.js";
 import { currentTrace } from "./transport/tracing.js";
 
 /** @import { Options } from "../index.js" */
-/** @import { Terms, Undecided } from "./batches/queue.js" */
+/** @import { SendOptions, Undecided } from "./batches/queue.js" */
 /** @import { BatchRoute } from "./batches/routes.js" */
 
 /**
- * Which node leads what. Nodes are named by their index.
+ * A cache of the leader for each routing key. Nodes are named by their index.
  * @typedef {object} Leaders
- * @property {(about: string | undefined, nodes: number) => number} first
- * @property {(about: string | undefined, index: number, headers: Record<string, string>) => void} learn
+ * @property {(routingKey: string | undefined, nodes: number) => number} first
+ * @property {(routingKey: string | undefined, index: number, headers: Record<string, string>) => void} learn
  */
 
 /** How long to wait for one node, which may be frozen or cut off. */
@@ -34,15 +34,15 @@ export const nodesOfClients = shared("nodesOfClients", new WeakMap());
 
 export class Call {
   /** Whether any try may have taken effect without a final response. */
-  unclear = false;
+  mayHaveApplied = false;
   /** Whether 408 and 429 mean that a proxy has shed the call. For a check, 429 is the decision. */
   canBeShed = false;
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
-  /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
+  /** @type {BatchRoute | undefined} With it, the first try may be sent in a batch. */
   batchRoute;
-  /** @type {string | undefined} It is missing for JSON. */
+  /** @type {string | undefined} The default is JSON. */
   contentType;
   /** @type {string | undefined} The id under which a check can be refunded, if the client has chosen it. */
   checkId;
@@ -53,15 +53,15 @@ export class Call {
    * @param {string} method
    * @param {string} path
    * @param {unknown} body
-   * @param {string} [about] Calls about the same thing go to the node that leads it.
-   * @param {number} [waitMs] How long the node is asked to wait for another attempt. Each try may take that much longer.
+   * @param {string} [routingKey] Calls with the same routing key go to the leader of its shard.
+   * @param {number} [waitMs] How long the node may long-poll for the end of another attempt. Each try may take that much longer.
    */
-  constructor(method, path, body, about, waitMs = 0) {
+  constructor(method, path, body, routingKey, waitMs = 0) {
     this.method = method;
     this.path = path;
     // Every try sends the same bytes, even if the caller changes its objects meanwhile.
     this.body = JSON.stringify(body);
-    this.about = about;
+    this.routingKey = routingKey;
     this.waitMs = waitMs;
   }
 
@@ -70,7 +70,7 @@ export class Call {
    * @param {number | undefined} status
    * @returns {boolean}
    */
-  isTurnedAway(status) {
+  isRejected(status) {
     return status === 503 || (this.canBeShed && (status === 408 || status === 429));
   }
 
@@ -79,10 +79,10 @@ export class Call {
    * @returns {boolean}
    */
   isFinal(status) {
-    return status < 500 && !this.isTurnedAway(status);
+    return status < 500 && !this.isRejected(status);
   }
 
-  /** @param {string} raw It follows the JSON as it is. */
+  /** @param {string} raw A text that is appended to the JSON without escaping. */
   append(raw) {
     this.body += `\n${raw}`;
     this.contentType = "application/octet-stream";
@@ -94,10 +94,10 @@ export class Call {
 export const callOnKey = (path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true });
 
 export class Nodes {
-  /** @type {Set<AbortController>} The checks with an unknown outcome that are being settled or refunded. `close` gives them up. */
-  doubts = new Set();
+  /** @type {Set<AbortController>} The running settlements and refunds of checks whose outcome is unknown. `close` cancels them. */
+  pendingRefunds = new Set();
   /** How often `close` was called. */
-  closings = 0;
+  closeCount = 0;
   /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
@@ -131,23 +131,23 @@ export class Nodes {
    * @param {Call} call
    * @param {number} [deadlineMs]
    * @param {AbortSignal} [signal] It ends the retries.
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async ask(call, deadlineMs = this.deadlineMs, signal = undefined) {
+  async request(call, deadlineMs = this.deadlineMs, signal = undefined) {
     /** @type {Node[]} */
     const tried = [];
-    /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
+    /** @type {(tries: number, leftMs: number) => Promise<{ response: NodeResponse, isFinal: boolean }>} */
     const send = async (tries, leftMs) => {
       if (tries === 0 && call.batchRoute) {
-        const answer = await this.#tryInQueue(call, call.batchRoute, deadlineMs, tried);
-        // A line has no room for a large replay.
-        if (answer.status !== 413 || answer.json.index === undefined) return { answer, isFinal: call.isFinal(answer.status) };
+        const response = await this.#tryInQueue(call, call.batchRoute, deadlineMs, tried);
+        // A replay that is too large for a batch's response is fetched with a call of its own.
+        if (response.status !== 413 || response.json.index === undefined) return { response, isFinal: call.isFinal(response.status) };
       }
       if (tried.length === this.all.length) tried.length = 0;
-      const node = this.choose(call.about, tried);
+      const node = this.choose(call.routingKey, tried);
       tried.push(node);
-      const answer = await this.#tryNode(node, call, leftMs);
-      return { answer, isFinal: call.isFinal(answer.status) };
+      const response = await this.#tryNode(node, call, leftMs);
+      return { response, isFinal: call.isFinal(response.status) };
     };
     // A key's lease may end before the pause that a proxy asks for.
     const waitMaxMs = call.canBeShed ? BACKOFF_MAX_MS : Infinity;
@@ -155,41 +155,41 @@ export class Nodes {
   }
 
   /**
-   * Like `ask`, for a check. It travels with the other checks of this client.
+   * Like `request`, for a check. It is batched with the other checks of this client.
    * @param {Call} call
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
-  async askCheck(call) {
-    /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
+  async requestCheck(call) {
+    /** @type {(tries: number, leftMs: number) => Promise<{ response: NodeResponse, isFinal: boolean }>} */
     const send = async (_, leftMs) => {
       // Only checks with the same timeout share a batch, so it is rounded.
       const timeoutMs = Math.min(Math.ceil(leftMs / 100) * 100, TRY_MAX_MS);
-      const outcome = await this.check(call, { timeoutMs, queueMs: leftMs, asksAll: false });
-      if (outcome instanceof Answer) return { answer: outcome, isFinal: true };
-      if (outcome.answer === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
-      return { answer: outcome.answer, isFinal: false };
+      const outcome = await this.check(call, { timeoutMs, queueMs: leftMs, triesAllNodes: false });
+      if (outcome instanceof NodeResponse) return { response: outcome, isFinal: true };
+      if (outcome.response === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
+      return { response: outcome.response, isFinal: false };
     };
     return await retry(send, { deadlineMs: this.deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
   }
 
   /**
-   * Queues a check. It never rejects, and an answer has a status below 500.
+   * Queues a check. It never rejects, and a response has a status below 500.
    * @param {Call} call
-   * @param {Terms} terms
-   * @returns {Promise<Answer | Undecided>}
+   * @param {SendOptions} options
+   * @returns {Promise<NodeResponse | Undecided>}
    */
-  check(call, terms) {
-    return this.#queueOf(CHECKS).add(call, terms);
+  check(call, options) {
+    return this.#queueOf(CHECKS).add(call, options);
   }
 
   /**
    * Chooses among the nodes that were not tried: the leader, unless another node has a better rank.
-   * @param {string | undefined} about
+   * @param {string | undefined} routingKey
    * @param {Node[]} tried
    * @returns {Node}
    */
-  choose(about, tried) {
-    const first = this.#leaders.first(about, this.all.length);
+  choose(routingKey, tried) {
+    const first = this.#leaders.first(routingKey, this.all.length);
     let [best, bestRank] = [this.all[first], Infinity];
     for (let step = 0; step < this.all.length && bestRank > 0; step++) {
       const node = this.all[(first + step) % this.all.length];
@@ -200,16 +200,16 @@ export class Nodes {
   }
 
   /**
-   * @param {string | undefined} about
+   * @param {string | undefined} routingKey
    * @param {Exchange} exchange
    */
-  learn(about, { node, headers }) {
-    this.#leaders.learn(about, node.index, headers);
+  learn(routingKey, { node, headers }) {
+    this.#leaders.learn(routingKey, node.index, headers);
   }
 
   close() {
-    this.closings++;
-    for (const doubt of this.doubts) doubt.abort();
+    this.closeCount++;
+    for (const refund of this.pendingRefunds) refund.abort();
     for (const { transport, health } of this.all) {
       health.endWatch();
       transport.close();
@@ -230,16 +230,16 @@ export class Nodes {
    * @param {Call} call
    * @param {BatchRoute} route
    * @param {number} deadlineMs
-   * @param {Node[]} tried It gets the node that has failed.
-   * @returns {Promise<Answer>}
+   * @param {Node[]} tried The node that fails is added to it.
+   * @returns {Promise<NodeResponse>}
    */
   async #tryInQueue(call, route, deadlineMs, tried) {
     const ms = Math.max(deadlineMs, 1);
-    const outcome = await this.#queueOf(route).add(call, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
-    if (outcome instanceof Answer) return outcome;
+    const outcome = await this.#queueOf(route).add(call, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, triesAllNodes: false });
+    if (outcome instanceof NodeResponse) return outcome;
     tried.push(...(outcome.tried ?? []));
-    if (outcome.answer === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
-    return outcome.answer;
+    if (outcome.response === undefined) throw new Unavailable(outcome.reason, { cause: outcome.cause });
+    return outcome.response;
   }
 
   /**
@@ -248,17 +248,17 @@ export class Nodes {
    * @param {number} leftMs
    * @returns {Promise<Exchange>}
    */
-  async #sendInTurn(node, call, leftMs) {
-    const [lane, end, { silences }] = [node.lanes.of(call), performance.now() + leftMs, node.health];
+  async #sendQueued(node, call, leftMs) {
+    const [queue, end, { silences }] = [node.queues.of(call), performance.now() + leftMs, node.health];
     const notSent = `${node.url}: the calls before this one got no answer in time`;
-    if (!(await lane.enter(leftMs))) throw new Unavailable(notSent);
+    if (!(await queue.acquire(leftMs))) throw new Unavailable(notSent);
     try {
       if (node.health.silences !== silences) throw new Unavailable(notSent);
       call.tries++;
       const timeoutMs = Math.min(Math.max(end - performance.now() - call.waitMs, 1), TRY_MAX_MS);
       return await new Promise((onEnd) => new Exchange(node, call, timeoutMs, { onEnd }));
     } finally {
-      lane.leave();
+      queue.release();
     }
   }
 
@@ -266,29 +266,29 @@ export class Nodes {
    * @param {Node} node
    * @param {Call} call
    * @param {number} leftMs
-   * @returns {Promise<Answer>}
+   * @returns {Promise<NodeResponse>}
    */
   async #tryNode(node, call, leftMs) {
-    const exchange = await this.#sendInTurn(node, call, leftMs);
+    const exchange = await this.#sendQueued(node, call, leftMs);
     const { failure, status } = exchange;
     if (failure || !call.isFinal(status)) node.health.noteFailure();
-    else this.learn(call.about, exchange);
+    else this.learn(call.routingKey, exchange);
     if (failure) {
-      call.unclear ||= failure.kind !== "unreachable";
+      call.mayHaveApplied ||= failure.kind !== "unreachable";
       throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
-    call.unclear ||= status >= 500 && !call.isTurnedAway(status);
-    return new Answer(exchange);
+    call.mayHaveApplied ||= status >= 500 && !call.isRejected(status);
+    return new NodeResponse(exchange);
   }
 }
 
 /**
- * @param {Answer} answer
+ * @param {NodeResponse} response
  * @returns {Refused}
  */
 export function refusal({ json, status }) {
   return new Refused({ ...json, status });
 }
 
-/** @type {(value: any) => string} An integer stands for its digits. The node judges everything else. */
+/** @type {(value: any) => string} Converts an integer to a string. The node validates all other values. */
 export const asName = (value) => (Number.isSafeInteger(value) || typeof value === "bigint" ? String(value) : value);

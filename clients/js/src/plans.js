@@ -16,11 +16,11 @@ import { asName, Call, refusal } from "./nodes.js";
  */
 export async function usage(nodes, policy, key, named) {
   const query = named === undefined ? "" : `?plan=${encodeURIComponent(named)}`;
-  const answer = await nodes.ask(new Call("GET", keyPath(policy, key) + query, undefined, `${policy}\n${key}`));
-  if (answer.status !== 200) throw refusal(answer);
-  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer.json;
+  const response = await nodes.request(new Call("GET", keyPath(policy, key) + query, undefined, `${policy}\n${key}`));
+  if (response.status !== 200) throw refusal(response);
+  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = response.json;
   const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
-  const billing = answer.json.billing ?? null;
+  const billing = response.json.billing ?? null;
   return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
 }
 
@@ -34,6 +34,6 @@ export async function assign(nodes, policy, assignments) {
   // JSON has null for such a date, which would remove the anchor.
   if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
   const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
-  const answer = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
-  if (answer.status !== 200) throw refusal(answer);
+  const response = await nodes.request(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
+  if (response.status !== 200) throw refusal(response);
 }

@@ -57,7 +57,7 @@ const retryAfterMs = (header) => Math.max((Number.isNaN(Number(header)) ? Date.p
  * is tried once before the first backoff: one that fails says nothing about the next. No wait is longer than
  * `waitMaxMs`, whatever `Retry-After` says.
  * @template {{ url: string, status: number, headers: Headers }} T
- * @param {(tries: number, leftMs: number) => Promise<{ answer: T, isFinal: boolean }>} send
+ * @param {(tries: number, leftMs: number) => Promise<{ response: T, isFinal: boolean }>} send
  * @param {{ deadlineMs: number, backoffMaxMs: number, waitMaxMs?: number, servers?: number, signal?: AbortSignal | null, clock?: Clock }} options
  * @returns {Promise<T>}
  */
@@ -69,11 +69,11 @@ export async function retry(send, { deadlineMs, backoffMaxMs, waitMaxMs = Infini
     let failure;
     signal?.throwIfAborted();
     try {
-      const { answer, isFinal } = await send(tries, Math.max(end - performance.now(), 1));
-      if (isFinal) return answer;
+      const { response, isFinal } = await send(tries, Math.max(end - performance.now(), 1));
+      if (isFinal) return response;
       // The other half is left for the jitter.
-      waitMs = Math.min(retryAfterMs(answer.headers.get("retry-after") ?? ""), waitMaxMs / 2);
-      failure = new Unavailable(`${answer.url}: status ${answer.status}`);
+      waitMs = Math.min(retryAfterMs(response.headers.get("retry-after") ?? ""), waitMaxMs / 2);
+      failure = new Unavailable(`${response.url}: status ${response.status}`);
     } catch (error) {
       signal?.throwIfAborted();
       // The error of `fetch` only says "fetch failed", and its cause says why.

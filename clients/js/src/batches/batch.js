@@ -1,6 +1,6 @@
-// Calls that travel together, from one node to the next, until each has its outcome.
+// One batch of calls. It fails over from node to node until each call has its outcome.
 
-import { Answer, objectOf } from "../answer.js";
+import { NodeResponse, objectOf } from "../response.js";
 import { Exchange } from "../transport/exchange.js";
 import { isOutage, signsOf } from "../transport/health.js";
 import { isSampled } from "../transport/tracing.js";
@@ -10,7 +10,7 @@ import { isSampled } from "../transport/tracing.js";
 /** @import { Entry, CallQueue } from "./queue.js" */
 /** @import { BatchRoute } from "./routes.js" */
 
-/** How often a node is asked again after a connection broke. `fetch` doesn't tell whether that was a kept one. */
+/** How often a batch is resent to the same node after a connection broke. The node may just have closed an idle one. */
 const RECONNECTS_MAX = 2;
 /** How often the checks of middleware are sent to each URL. */
 const ROUNDS_MAX = 3;
@@ -18,36 +18,36 @@ const ROUNDS_MAX = 3;
 export class Batch {
   #nodes;
   #queue;
-  /** The calls that the current node is asked about. */
+  /** The calls of the current try. */
   #entries;
   /** @type {Node[]} */
   #tried = [];
   /** @type {string[]} What went wrong at each of them. */
   #reasons = [];
-  /** Whether each try was lost on its way, so that another connection may work. */
+  /** Whether no try has got a response from a node. Only then can it be an outage, and another round may help. */
   #isLost = true;
   #roundsLeft = ROUNDS_MAX;
   #signs;
   #reconnects = 0;
-  /** @type {TextDecoder | undefined} It exists once a response in lines has begun. */
+  /** @type {TextDecoder | undefined} Set once an NDJSON response has begun. */
   #decoder;
   #partialLine = "";
 
   /**
    * @param {Nodes} nodes
    * @param {CallQueue} queue
-   * @param {Entry[]} entries They have the same terms.
+   * @param {Entry[]} entries They have the same options.
    */
   constructor(nodes, queue, entries) {
     this.#nodes = nodes;
     this.#queue = queue;
     this.#entries = entries;
     this.#signs = signsOf(nodes.all);
-    this.#askNext();
+    this.#sendToNext();
   }
 
   /**
-   * Hands out the lines of a batch's response as they arrive. Returns false for any other response.
+   * Resolves each call as soon as its line of the response arrives. Returns false for any other response.
    * @param {Uint8Array} chunk
    * @param {Exchange} exchange
    * @returns {boolean}
@@ -62,7 +62,7 @@ export class Batch {
     for (const text of lines) {
       const line = objectOf(text);
       const entry = this.#entries[Number(line.index)];
-      if (entry !== undefined) this.#take(entry, new Answer(exchange, line));
+      if (entry !== undefined) this.#take(entry, new NodeResponse(exchange, line));
     }
     return true;
   }
@@ -76,61 +76,61 @@ export class Batch {
       return this.#queue.onEnd(this);
     }
     if (!failure && (isSingle || !hasLines(exchange))) {
-      const answer = new Answer(exchange);
-      for (const entry of this.#entries) this.#take(entry, answer);
+      const response = new NodeResponse(exchange);
+      for (const entry of this.#entries) this.#take(entry, response);
     }
-    const about = this.#about();
+    const routingKey = this.#routingKey();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== undefined);
-    if (failure?.kind !== "unreachable") for (const { call, turnedAwayAt } of this.#entries) call.unclear ||= turnedAwayAt !== call.tries;
+    if (failure?.kind !== "unreachable") for (const { call, rejectedTry } of this.#entries) call.mayHaveApplied ||= rejectedTry !== call.tries;
     if (this.#entries.length === 0) {
-      this.#nodes.learn(about, exchange);
+      this.#nodes.learn(routingKey, exchange);
       this.#queue.onEnd(this);
     } else if (failure?.kind === "broken" && exchange.status === 0 && this.#reconnects++ < RECONNECTS_MAX) {
-      this.#ask(node);
+      this.#send(node);
     } else {
-      this.#leave(exchange);
+      this.#failOver(exchange);
     }
   }
 
   /** @returns {string | undefined} Only a lone call has a leader. */
-  #about() {
-    return this.#entries.length === 1 ? this.#entries[0].call.about : undefined;
+  #routingKey() {
+    return this.#entries.length === 1 ? this.#entries[0].call.routingKey : undefined;
   }
 
-  #askNext() {
-    const node = this.#nodes.choose(this.#about(), this.#tried);
+  #sendToNext() {
+    const node = this.#nodes.choose(this.#routingKey(), this.#tried);
     this.#tried.push(node);
     this.#reconnects = 0;
-    const [{ terms }] = this.#entries;
-    if (terms.asksAll && node.health.isKnownSilent(terms.timeoutMs)) void this.#goOn(`${node.url}: no answer in ${terms.timeoutMs} ms`);
-    else this.#ask(node);
+    const [{ options }] = this.#entries;
+    if (options.triesAllNodes && node.health.isKnownSilent(options.timeoutMs)) void this.#continue(`${node.url}: no answer in ${options.timeoutMs} ms`);
+    else this.#send(node);
   }
 
   /** @param {Node} node */
-  #ask(node) {
-    const [{ call, terms }] = this.#entries;
+  #send(node) {
+    const [{ call, options }] = this.#entries;
     for (const entry of this.#entries) entry.call.tries++;
     this.#decoder = undefined;
     this.#partialLine = "";
-    new Exchange(node, this.#entries.length === 1 ? call : requestOf(this.#queue.route, this.#entries), terms.timeoutMs, this);
+    new Exchange(node, this.#entries.length === 1 ? call : requestOf(this.#queue.route, this.#entries), options.timeoutMs, this);
   }
 
   /**
    * @param {Entry} entry
-   * @param {Answer} answer
+   * @param {NodeResponse} response
    */
-  #take(entry, answer) {
+  #take(entry, response) {
     const { call } = entry;
-    const { results } = answer.json;
+    const { results } = response.json;
     if (results) this.#nodes.policies.note(results);
-    if (call.isFinal(answer.status)) return this.#queue.settle(entry, answer);
-    // With results, a policy denies without a quorum. Its shard may still apply the check, and another node may reach it.
-    if (call.isTurnedAway(answer.status) && !results) entry.turnedAwayAt = call.tries;
-    if (entry.answer?.json.results === undefined) entry.answer = answer;
+    if (call.isFinal(response.status)) return this.#queue.settle(entry, response);
+    // A 503 with results is the denial of a policy whose shard has no quorum. Its shard may still apply the check, and another node may reach it.
+    if (call.isRejected(response.status) && !results) entry.rejectedTry = call.tries;
+    if (entry.response?.json.results === undefined) entry.response = response;
   }
 
   /**
-   * Returns whether the calls have to be sent in another way, and arranges that.
+   * Returns whether the batch as a whole was refused. Its calls are then set to go in smaller batches, or alone.
    * @param {Exchange} exchange
    * @returns {boolean}
    */
@@ -147,38 +147,38 @@ export class Batch {
   }
 
   /**
-   * Goes on without the node that has left calls undecided.
+   * Records that a node has left calls undecided, and moves on to the next.
    * @param {Exchange} exchange
    */
-  #leave({ node, failure, status, headers, isSignOfLife }) {
-    const [{ terms, answer }] = this.#entries;
+  #failOver({ node, failure, status, headers, isSignOfLife }) {
+    const [{ options, response }] = this.#entries;
     node.health.noteFailure();
-    if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
+    if (options.triesAllNodes && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
     this.#isLost &&= failure ? failure.kind !== "own" : !isSignOfLife;
-    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer?.status ?? status}`}`, failure?.cause);
+    void this.#continue(`${node.url}: ${failure?.reason ?? `status ${response?.status ?? status}`}`, failure?.cause);
   }
 
   /**
    * @param {string} reason What went wrong at the last node.
    * @param {unknown} [cause]
    */
-  async #goOn(reason, cause) {
-    const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
+  async #continue(reason, cause) {
+    const [{ all }, { triesAllNodes }] = [this.#nodes, this.#entries[0].options];
     this.#reasons.push(reason);
-    if (asksAll && this.#tried.length < all.length) return this.#askNext();
+    if (triesAllNodes && this.#tried.length < all.length) return this.#sendToNext();
     // The node may have forwarded the check to a leader that then failed. With one URL, the same URL reaches the new leader.
-    if (asksAll && this.#reasons.length === 1 && this.#entries.some(({ call, answer }) => call.checkId && call.unclear && answer?.isFromNode)) {
+    if (triesAllNodes && this.#reasons.length === 1 && this.#entries.some(({ call, response }) => call.checkId && call.mayHaveApplied && response?.isFromNode)) {
       this.#tried.length = 0;
-      return this.#askNext();
+      return this.#sendToNext();
     }
-    const isLost = asksAll && this.#isLost;
+    const isLost = triesAllNodes && this.#isLost;
     const outcome = { isOutage: isLost && (await isOutage(all, this.#signs)), reason: this.#reasons.join("; "), cause };
     if (isLost && !outcome.isOutage && --this.#roundsLeft > 0) {
       this.#tried.length = this.#reasons.length = 0;
-      return this.#askNext();
+      return this.#sendToNext();
     }
-    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, response: entry.response, tried: this.#tried });
     this.#queue.onEnd(this);
   }
 }

@@ -1,34 +1,34 @@
-// A queue of a client's calls of one kind. A lone call is sent at once, and those that arrive meanwhile ride in the next batch.
+// A queue of a client's calls of one kind. A lone call is sent at once, and those that arrive meanwhile form the next batch.
 
 import { clearTimeout, performance, setTimeout } from "#clock";
 import { Batch } from "./batch.js";
 
-/** @import { Answer } from "../answer.js" */
+/** @import { NodeResponse } from "../response.js" */
 /** @import { Call, Nodes } from "../nodes.js" */
 /** @import { Node } from "../transport/node.js" */
 /** @import { BatchRoute } from "./routes.js" */
 
 /**
- * @typedef {object} Terms
+ * @typedef {object} SendOptions
  * @property {number} timeoutMs How long to wait for each node.
  * @property {number} queueMs A call that has waited longer is not sent any more.
- * @property {boolean} asksAll Whether one node is asked after the other. Otherwise the caller retries.
+ * @property {boolean} triesAllNodes Whether a failed call fails over to the other nodes. Otherwise the caller retries.
  */
 
 /**
- * No node has decided a call. It is an outage only if none of them answers at all. `answer` is not final.
- * @typedef {{ isOutage: boolean, reason: string, cause?: unknown, answer?: Answer, tried?: Node[] }} Undecided
+ * The outcome of a call without a final response. It is an outage only if no node responds at all.
+ * @typedef {{ isOutage: boolean, reason: string, cause?: unknown, response?: NodeResponse, tried?: Node[] }} Undecided
  */
 
 /**
  * @typedef {object} Entry
  * @property {Call} call
- * @property {Terms} terms
+ * @property {SendOptions} options
  * @property {number} expiresAt
  * @property {boolean} isAlone Whether it must not be part of a batch.
- * @property {Answer | undefined} answer Of the responses that are not final, the one that tells most.
- * @property {number} turnedAwayAt The number of the last try that certainly had no effect.
- * @property {((outcome: Answer | Undecided) => void) | undefined} resolve It is missing once the call has its outcome.
+ * @property {NodeResponse | undefined} response The latest response that is not final. One with results takes precedence.
+ * @property {number} rejectedTry The number of the last try that certainly had no effect.
+ * @property {((outcome: NodeResponse | Undecided) => void) | undefined} resolve It is missing once the call has its outcome.
  */
 
 /** How many calls may be without an outcome. Further ones are refused. */
@@ -38,15 +38,15 @@ const BATCH_CALLS_MAX = 1_000;
 const BATCH_BYTES_MAX = (1 << 20) - 100;
 /** What a batch adds to the body of each call. */
 const WRAPPING_BYTES_MAX = 16;
-/** How long calls wait for the response to the latest batch, for each batch in flight. */
+/** New calls wait for the response to the latest batch, but at most this long times the number of batches in flight. */
 const HOLD_MS = 3;
 /** How long batches stay small after a node or a proxy has refused one. */
 const SHRUNK_MS = 60_000;
 
 export class CallQueue {
   #nodes;
-  /** @type {Map<number, Entry[]>} The waiting calls. Those of one lane have the same terms, and can share a batch. */
-  #lanes = new Map();
+  /** @type {Map<number, Entry[]>} The waiting calls, in one queue for each set of options. Only calls of the same queue can share a batch. */
+  #queues = new Map();
   #open = 0;
   #inFlight = 0;
   /** @type {Batch | undefined} The latest batch, while new calls wait for it. */
@@ -67,16 +67,16 @@ export class CallQueue {
   /**
    * Each call has a promise of its own, so its caller goes on in its own asynchronous context.
    * @param {Call} call
-   * @param {Terms} terms
-   * @returns {Promise<Answer | Undecided>}
+   * @param {SendOptions} options
+   * @returns {Promise<NodeResponse | Undecided>}
    */
-  add(call, terms) {
+  add(call, options) {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} calls are waiting already` });
       this.#open++;
       // The flush gets the same time, so that a call which waits for no other is sent even if the process stalls here.
       const now = performance.now();
-      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: undefined, turnedAwayAt: 0, resolve });
+      this.#queueFor(options).push({ call, options, expiresAt: now + options.queueMs, isAlone: false, response: undefined, rejectedTry: 0, resolve });
       if (this.#holding === undefined) this.#flush(now);
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
@@ -84,7 +84,7 @@ export class CallQueue {
 
   /**
    * @param {Entry} entry
-   * @param {Answer | Undecided} outcome
+   * @param {NodeResponse | Undecided} outcome
    */
   settle(entry, outcome) {
     if (entry.resolve === undefined) return;
@@ -94,11 +94,11 @@ export class CallQueue {
   }
 
   /**
-   * Puts calls of one lane back at its front.
+   * Puts the calls of a batch back at the front of their queue.
    * @param {Entry[]} entries
    */
   putBack(entries) {
-    this.#laneOf(entries[0].terms).unshift(...entries);
+    this.#queueFor(entries[0].options).unshift(...entries);
     this.#flush();
   }
 
@@ -107,7 +107,7 @@ export class CallQueue {
     this.#shrunk = { callsMax: Math.min(callsMax, this.#callsMax()), until: performance.now() + SHRUNK_MS };
   }
 
-  /** @param {Batch | undefined} batch New calls wait for it no longer. */
+  /** @param {Batch | undefined} batch The batch that has got its response. Calls that have waited for it are sent. */
   release(batch) {
     if (this.#holding !== undefined && this.#holding !== batch) return;
     this.#flush();
@@ -120,14 +120,14 @@ export class CallQueue {
   }
 
   /**
-   * @param {Terms} terms
+   * @param {SendOptions} options
    * @returns {Entry[]}
    */
-  #laneOf({ timeoutMs, asksAll }) {
-    const name = asksAll ? timeoutMs : -timeoutMs;
-    let lane = this.#lanes.get(name);
-    if (lane === undefined) this.#lanes.set(name, (lane = []));
-    return lane;
+  #queueFor({ timeoutMs, triesAllNodes }) {
+    const name = triesAllNodes ? timeoutMs : -timeoutMs;
+    let queue = this.#queues.get(name);
+    if (queue === undefined) this.#queues.set(name, (queue = []));
+    return queue;
   }
 
   /** @returns {number} */
@@ -139,15 +139,15 @@ export class CallQueue {
   #flush(now = performance.now()) {
     clearTimeout(this.#holdTimer);
     this.#holding = this.#holdTimer = undefined;
-    if (this.#lanes.size === 0) return;
+    if (this.#queues.size === 0) return;
     const callsMax = this.#callsMax();
     let latest;
-    // A lane that isn't empty yet goes to the end of the map, so the lanes take turns.
-    for (const [name, lane] of this.#lanes) {
+    // A queue that isn't empty yet goes to the end of the map, so the queues take turns.
+    for (const [name, queue] of this.#queues) {
       if (this.#inFlight >= this.route.inFlightMax) return;
-      const entries = this.#take(lane, callsMax, now);
-      this.#lanes.delete(name);
-      if (lane.length > 0) this.#lanes.set(name, lane);
+      const entries = this.#take(queue, callsMax, now);
+      this.#queues.delete(name);
+      if (queue.length > 0) this.#queues.set(name, queue);
       if (entries.length > 0) {
         this.#inFlight++;
         latest = new Batch(this.#nodes, this, entries);
@@ -158,17 +158,17 @@ export class CallQueue {
   }
 
   /**
-   * Takes the calls of one batch from the front of a lane.
-   * @param {Entry[]} lane
+   * Takes the calls of one batch from the front of a queue.
+   * @param {Entry[]} queue
    * @param {number} callsMax
    * @param {number} now
    * @returns {Entry[]}
    */
-  #take(lane, callsMax, now) {
+  #take(queue, callsMax, now) {
     /** @type {Entry[]} */
     const entries = [];
     let [taken, bytes] = [0, 0];
-    for (const entry of lane) {
+    for (const entry of queue) {
       // A character of a string has at most three bytes in UTF-8.
       bytes += 3 * entry.call.body.length + WRAPPING_BYTES_MAX;
       if (entries.length > 0 && (entries.length >= callsMax || bytes > BATCH_BYTES_MAX || entry.isAlone || entries[0].isAlone)) break;
@@ -176,7 +176,7 @@ export class CallQueue {
       if (entry.expiresAt > now) entries.push(entry);
       else this.settle(entry, { isOutage: false, reason: "the call has waited too long behind others" });
     }
-    lane.splice(0, taken);
+    queue.splice(0, taken);
     return entries;
   }
 }

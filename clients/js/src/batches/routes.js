@@ -1,4 +1,4 @@
-// The kinds of calls that can travel in batches.
+// The kinds of calls that can be sent in batches.
 
 /**
  * @typedef {object} BatchRoute

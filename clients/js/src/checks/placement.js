@@ -1,5 +1,5 @@
 // Guesses which keys of a policy share a shard (crates/core/src/placement.rs), so that the first check of a key can go to
-// its leader. A wrong guess only costs the detour that there would be without one.
+// its leader. A wrong guess only costs the forwarding between nodes that no guess would cost too.
 
 import { isRate, nameOfRate } from "../rates.js";
 
@@ -16,24 +16,24 @@ const secret = new DataView(Uint8Array.from(SECRET_HEX.match(/../g) ?? [], (byte
 const bytes = new Uint8Array(2 * INPUT_BYTES_MAX);
 const input = new DataView(bytes.buffer);
 const encoder = new TextEncoder();
-/** @type {{ about?: string, group?: string }} A call asks when it is sent, and again when it is answered. */
+/** @type {{ routingKey?: string, group?: string }} A cache of one entry, because each call needs its group twice. */
 let lastCall = {};
 /** @type {{ policy?: string, hashed: string[] }} */
 let lastPolicy = { hashed: [] };
 
 /**
  * Returns a name that keys on the same shard share.
- * @param {string | undefined} about Only a policy with a key on the next line has a group.
+ * @param {string | undefined} routingKey Only a policy with a key on the next line has a group.
  * @returns {string | undefined}
  */
-export function groupOf(about) {
-  const end = about?.indexOf("\n") ?? -1;
-  if (about === undefined || end < 0) return undefined;
-  if (about === lastCall.about) return lastCall.group;
-  const policy = about.slice(0, end);
+export function groupOf(routingKey) {
+  const end = routingKey?.indexOf("\n") ?? -1;
+  if (routingKey === undefined || end < 0) return undefined;
+  if (routingKey === lastCall.routingKey) return lastCall.group;
+  const policy = routingKey.slice(0, end);
   if (policy !== lastPolicy.policy) lastPolicy = { policy, hashed: isRate(policy) ? [nameOfRate(policy)] : [] };
-  const hash = hashOf([...lastPolicy.hashed, about.slice(end + 1)]);
-  lastCall = { about, group: hash === undefined ? undefined : `${hash % GROUPS} ${policy}` };
+  const hash = hashOf([...lastPolicy.hashed, routingKey.slice(end + 1)]);
+  lastCall = { routingKey, group: hash === undefined ? undefined : `${hash % GROUPS} ${policy}` };
   return lastCall.group;
 }
 

@@ -1,4 +1,5 @@
-// What results have said about stored policies. The client needs it when a check gets no result.
+// Remembers whether each stored policy fails closed, and whether it is a quota. The client needs both when a check gets
+// no result.
 
 import { shared } from "../copies.js";
 import { isRate } from "../rates.js";
@@ -7,7 +8,7 @@ import { isRate } from "../rates.js";
 const KNOWN_MAX = 10_000;
 
 /** @type {Map<string, KnownPolicies>} */
-const ofClusters = shared("policies", new Map());
+const byCluster = shared("policies", new Map());
 
 export class KnownPolicies {
   /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
@@ -20,7 +21,7 @@ export class KnownPolicies {
    */
   static of(urls) {
     const cluster = [...urls].sort().join(" ");
-    return ofClusters.get(cluster) ?? remember(ofClusters, cluster, new KnownPolicies());
+    return byCluster.get(cluster) ?? remember(byCluster, cluster, new KnownPolicies());
   }
 
   /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */

@@ -33,10 +33,10 @@ export class Limits {
   check(body) {
     const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
     const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : undefined;
-    const [status, answer] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
-    /** @type {(result: Json, place: number) => Json} */
-    const withChoice = (result, place) => (buckets[place].failsClosed ? { ...result, on_unavailable: "deny" } : result);
-    return [status, { ...answer, results: answer.results?.map(withChoice) }];
+    const [status, outcome] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
+    /** @type {(result: Json, index: number) => Json} */
+    const withChoice = (result, index) => (buckets[index].failsClosed ? { ...result, on_unavailable: "deny" } : result);
+    return [status, { ...outcome, results: outcome.results?.map(withChoice) }];
   }
 
   /** @type {(body: Json, settles: boolean) => Reply} */
@@ -45,22 +45,22 @@ export class Limits {
   }
 
   /**
-   * Asks about each shadow alone, and adds its result to the answer about the other limits.
-   * @type {(body: Json, ask: (part: Json) => Reply, hasVerdict: boolean) => Reply}
+   * Decides each shadow policy alone, and adds its result to those of the other limits.
+   * @type {(body: Json, decide: (part: Json) => Reply, hasVerdict: boolean) => Reply}
    */
-  #besideShadows(body, ask, hasVerdict) {
+  #besideShadows(body, decide, hasVerdict) {
     const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
     const names = buckets.map(({ name, isShadow }) => (isShadow ? name : ""));
     /** @type {(name: string) => Reply} */
-    const askAbout = (name) => ask({ ...body, checks: [...body.checks].filter((_, place) => names[place] === name) });
-    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, askAbout(name)[1].results?.[0]]));
-    const reply = askAbout("");
-    for (const [place, bucket] of buckets.entries()) {
+    const decideFor = (name) => decide({ ...body, checks: [...body.checks].filter((_, index) => names[index] === name) });
+    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, decideFor(name)[1].results?.[0]]));
+    const reply = decideFor("");
+    for (const [index, bucket] of buckets.entries()) {
       if (!bucket.isShadow) continue;
-      const told = shadows.get(bucket.name);
+      const reported = shadows.get(bucket.name);
       const passed = { allowed: true, retry_after_ms: 0, reason: undefined, denied_by: undefined, shadow: true };
-      const verdict = told && hasVerdict ? { would_refuse: !told.allowed } : {};
-      reply[1].results?.splice(place, 0, { ...(told ?? this.#result(bucket, false)), ...passed, ...verdict });
+      const verdict = reported && hasVerdict ? { would_refuse: !reported.allowed } : {};
+      reply[1].results?.splice(index, 0, { ...(reported ?? this.#result(bucket, false)), ...passed, ...verdict });
     }
     return reply;
   }
@@ -80,9 +80,9 @@ export class Limits {
       if (found?.isLeased && found.ended !== undefined) return ENDED;
     }
     const decide = () => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket))));
-    const [status, answer] = decide();
-    if (mode === "peek") return [status, answer];
-    if (status !== 200) return decision(items.map(({ bucket }, place) => this.#ban(bucket, total(bucket), answer.results[place])));
+    const [status, outcome] = decide();
+    if (mode === "peek") return [status, outcome];
+    if (status !== 200) return decision(items.map(({ bucket }, index) => this.#ban(bucket, total(bucket), outcome.results[index])));
     for (const { bucket, isLeased } of items) {
       if (known.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];

@@ -48,7 +48,7 @@ export const ofPolicy = (name, spec) => [
   [Object.keys(spec).every((field) => FIELDS.includes(field)), "a policy has no such field"],
   [!spec.algorithm || ALGORITHMS.includes(spec.algorithm), `the algorithm is one of ${ALGORITHMS.join(", ")}`],
   [
-    [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
+    [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((options) => options === "deny" || (spec.algorithm === "concurrency" ? options?.limit : rateOf(options?.rate))),
     "a policy, a plan and an override need a rate, or for slots a limit",
   ],
   [!(["calendar", "concurrency"].includes(spec.algorithm) && (spec.shadow || spec.ban_ms)), "shadow and ban_ms are only for rates"],

@@ -25,8 +25,8 @@ export class FakeNode {
   }
 
   /** @type {(call: string, body: Json) => { status: number, body: Json, headers: Record<string, string> }} `call` is a method and a path. */
-  answer(call, asked) {
-    const [[status, body], rules = []] = this.#reply(call, asked);
+  respond(call, requestBody) {
+    const [[status, body], rules = []] = this.#reply(call, requestBody);
     /** @type {Record<string, string>} */
     const headers = {};
     const broken = rules.find(([holds]) => !holds);
@@ -34,9 +34,9 @@ export class FakeNode {
       console.warn(`onceward: a real node would refuse ${call}: ${broken[1]}`);
       headers["onceward-warning"] = "1";
     }
-    const [told] = [...(body.results ?? [])].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
-    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` });
-    if (told?.retry_after_ms) headers["retry-after"] = `${Math.ceil(told.retry_after_ms / 1_000)}`;
+    const [reported] = [...(body.results ?? [])].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
+    if (reported) Object.assign(headers, { "ratelimit-limit": `${reported.limit}`, "ratelimit-remaining": `${reported.remaining}` });
+    if (reported?.retry_after_ms) headers["retry-after"] = `${Math.ceil(reported.retry_after_ms / 1_000)}`;
     return { status, body, headers };
   }
 

@@ -22,9 +22,9 @@ export class Policies {
     const [assignment = null, own] = [this.assignments.get(name), entryOf(spec.overrides, key)];
     const named = item.plan ?? assignment?.plan;
     const plan = !own && entryOf(spec.plans, named) ? named : null;
-    const terms = own ?? (plan ? spec.plans[plan] : spec);
+    const options = own ?? (plan ? spec.plans[plan] : spec);
     /** @type {number | undefined} */
-    const limit = terms.burst ?? terms.limit ?? rateOf(terms.rate)?.tokens ?? ([terms, terms.default].includes("deny") ? undefined : 1e12);
+    const limit = options.burst ?? options.limit ?? rateOf(options.rate)?.tokens ?? ([options, options.default].includes("deny") ? undefined : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => (one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one));
     // Without plans and billing, a cost above the limit is a mistake of the caller.
     const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);

@@ -1,4 +1,4 @@
-// What the parts of the fake cluster answer.
+// The responses of the fake cluster.
 
 /** @typedef {Record<string, any>} Json */
 /** @typedef {[status: number, body: Json]} Reply */

@@ -1,4 +1,4 @@
-// The key of a client that has none but its address.
+// The default key of a limit: the client's IP address.
 
 /** @type {(text: string) => string} A URL has one spelling for each IPv6 address. */
 const plain = (text) => new URL(`http://[${text}]`).hostname.slice(1, -1);

@@ -15,8 +15,8 @@ import { originOf } from "./origins.js";
 /** @import { Refund } from "../refunds.js" */
 
 /**
- * What a limit does with its lease.
- * @typedef {{ slots: string[], reserves: string[], counts?: number[], resets?: number[], timeoutMs: number }} Terms
+ * The options of `rateLimit` that decide how its lease is settled.
+ * @typedef {{ slots: string[], reserves: string[], counts?: number[], resets?: number[], timeoutMs: number }} LeaseOptions
  */
 
 /** After a hang-up, a reservation waits this long for its handler, which may still set the cost. */
@@ -51,7 +51,7 @@ export async function waive(request) {
 }
 
 /**
- * Returns the bytes after which a client has the whole response, or `Infinity` if only its end tells.
+ * Returns the length of the response's body, or `Infinity` if it is unknown.
  * @param {string | undefined} method
  * @param {number} status
  * @param {unknown} contentLength
@@ -72,10 +72,10 @@ export class Admission {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
-  /** Whether a waiver would refund a quota. */
+  /** Whether `waive` would refund a quota. */
   isRefundable = false;
   #request;
-  #terms;
+  #options;
   #policies;
   /** @type {{ status: number | undefined, until: number, timer?: ReturnType<typeof setTimeout> } | undefined} */
   #hangUp;
@@ -83,14 +83,14 @@ export class Admission {
 
   /**
    * @param {object} request
-   * @param {Terms} terms
+   * @param {LeaseOptions} options
    * @param {KnownPolicies} policies
    */
-  constructor(request, terms, policies) {
+  constructor(request, options, policies) {
     this.#request = originOf(request);
-    this.#terms = terms;
+    this.#options = options;
     this.#policies = policies;
-    for (const policy of terms.reserves) {
+    for (const policy of options.reserves) {
       const cost = costs.get(this.#request) ?? new RealCost();
       costs.set(this.#request, cost);
       cost.policies.add(policy);
@@ -105,7 +105,7 @@ export class Admission {
   /** @param {Refund} refund It runs if the request is waived. */
   onWaiver(refund) {
     this.isRefundable = true;
-    refunds.set(this.#request, [...(refunds.get(this.#request) ?? []), () => refund(this.#terms.timeoutMs)]);
+    refunds.set(this.#request, [...(refunds.get(this.#request) ?? []), () => refund(this.#options.timeoutMs)]);
   }
 
   /**
@@ -114,7 +114,7 @@ export class Admission {
    */
   leave(status) {
     if (this.#hangUp || this.#hasEnded) return;
-    const { slots, reserves, timeoutMs } = this.#terms;
+    const { slots, reserves, timeoutMs } = this.#options;
     this.#hangUp = { status, until: performance.now() + HANDLER_WAIT_MAX_MS };
     if (reserves.length === 0 || waived.has(this.#request)) return void this.end(status);
     void this.lease?.settle(() => 0, timeoutMs, slots);
@@ -134,7 +134,7 @@ export class Admission {
   endOnceCostIsSet() {
     const cost = costs.get(this.#request);
     const look = () => {
-      if (this.#terms.reserves.every((policy) => cost?.of(policy) !== undefined)) void this.end(undefined);
+      if (this.#options.reserves.every((policy) => cost?.of(policy) !== undefined)) void this.end(undefined);
     };
     cost?.listeners.add(look);
     look();
@@ -151,8 +151,8 @@ export class Admission {
     clearTimeout(this.#hangUp?.timer);
     const status = this.#hangUp ? this.#hangUp.status : sent;
     // This always yields, so a handler may set the cost right after it has ended the response.
-    await (status !== undefined && this.#terms.resets?.includes(status) && this.reset?.());
-    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#terms.timeoutMs);
+    await (status !== undefined && this.#options.resets?.includes(status) && this.reset?.());
+    await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);
   }
 
   /**
@@ -161,7 +161,7 @@ export class Admission {
    * @returns {number}
    */
   #costOf({ policy, cost: estimate }, status) {
-    const { slots, reserves, counts } = this.#terms;
+    const { slots, reserves, counts } = this.#options;
     const isWaived = waived.has(this.#request);
     if (slots.includes(policy) || (status !== undefined && counts?.includes(status) === false)) return 0;
     if (!reserves.includes(policy)) return isWaived && this.#policies.mayBeQuota(policy) ? 0 : estimate;

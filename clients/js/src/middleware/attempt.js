@@ -9,7 +9,7 @@ import { HANDLER_FAILED, IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
 
 /** @import { Attempt } from "../../index.js" */
-/** @import { Held, Stored } from "../attempts.js" */
+/** @import { HeldKey, Stored } from "../attempts.js" */
 /** @import { Receipt } from "../receipts/receipt.js" */
 /** @import { Options } from "./idempotency.js" */
 /** @import { HeaderList, Reply } from "./replies.js" */
@@ -20,7 +20,7 @@ const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but
 const CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1_000);
 const COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
 
-/** @returns {Reply} It stands for a response that would pass for a success, although its work is rolled back. */
+/** @returns {Reply} A 500 that replaces a thrown redirect or success, because its work is rolled back. */
 export function thrownSuccess() {
   console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
   return HANDLER_FAILED;
@@ -50,7 +50,7 @@ export class RunningAttempt {
   #hasEnded = false;
   /** @type {any} The constructor makes it a getter. */
   transaction;
-  /** @type {unknown} What the handler has thrown, if the framework tells. */
+  /** @type {unknown} What the handler has thrown, if the framework reports it. */
   error;
   #onEnd = () => {};
   /** @type {Promise<void>} */
@@ -58,7 +58,7 @@ export class RunningAttempt {
 
   /**
    * @param {object} request
-   * @param {Held} held
+   * @param {HeldKey} held
    * @param {Options} options
    * @param {string} route The method and the path.
    * @param {Receipt} [receipt] It is open.
@@ -75,7 +75,7 @@ export class RunningAttempt {
     this.#stopRenewing = held.renew(options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== undefined;
-    // A handler that never answers must not keep its connection and its locks.
+    // A handler that never responds must not keep its connection and its locks.
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], undefined), RENEW_MAX_MS);
     this.#timeout?.unref?.();
     attempts.set(originOf(request), this);
@@ -87,7 +87,7 @@ export class RunningAttempt {
 
   #requestTransaction() {
     if (this.#receipt) this.#receipt.isRequested = true;
-    return this.#receipt?.transaction.lent;
+    return this.#receipt?.transaction.binding;
   }
 
   /** @type {Attempt["publish"]} */
@@ -123,7 +123,7 @@ export class RunningAttempt {
     // Frameworks turn exceptions into responses, and half of the work may be done by then.
     const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
     const didNothing = this.#isReleased || REDIRECTS.includes(status) || (this.#options.frees.includes(status) && !this.#isKept);
-    // Most handlers that answer 4xx have refused the request before their first query.
+    // Most handlers that respond with 4xx have refused the request before their first query.
     if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#route} has not used attempt.transaction`);
     const frees = hasFailed || didNothing;
     if (this.#outbox.messages.length > 0 && (frees || status >= 500)) {

@@ -1,6 +1,6 @@
 // Decides whether a request with an `Idempotency-Key` reaches its handler. This file knows no framework.
 
-import { acquire, Held } from "../attempts.js";
+import { acquire, HeldKey } from "../attempts.js";
 import { fromLatin1, textOf } from "../bytes.js";
 import { rareLog } from "../log.js";
 import { refusal } from "../nodes.js";
@@ -17,10 +17,10 @@ import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js"
 import { replay } from "./stored.js";
 
 /** @import { IdempotencyOptions, ReceiptOptions, Onceward } from "../../index.js" */
-/** @import { Answer } from "../answer.js" */
+/** @import { NodeResponse } from "../response.js" */
 
 /**
- * What an adapter tells about a request. `body` may stop reading once there are more bytes than `bytesMax`.
+ * A request, independent of its framework. `body` may stop reading once there are more bytes than `bytesMax`.
  * @typedef {object} Incoming
  * @property {string} method
  * @property {string} target The path and the query.
@@ -51,7 +51,7 @@ const DEFAULTS = {
   database: undefined,
 };
 
-/** @type {(options: Options) => Record<string, unknown>} What two layers on one request must agree on, in a form for `===`. */
+/** @type {(options: Options) => Record<string, unknown>} Returns the options that two layers on one request must agree on, as values that `===` can compare. */
 const comparable = (options) => ({
   ...options,
   account: undefined,
@@ -73,7 +73,7 @@ const REFUSALS = {
 };
 
 /** @template {object} R The framework's request. */
-export class Keeper {
+export class KeyHandler {
   #nodes;
   #options;
   #fingerprinter;
@@ -182,14 +182,14 @@ export class Keeper {
     if (body.length > maxBodyBytes) return tooLarge();
 
     const fingerprint = await this.#fingerprinter.of(request, incoming, body);
-    const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
+    const begin = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
-    const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
-    if (answer instanceof Reply) return answer;
-    if (answer.status === 200) return replay(answer.json.response, incoming.header("origin"));
-    if (answer.status !== 201) return refused(answer) ?? this.#notBegun(refusal(answer));
-    const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
-    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), terms);
+    const response = await acquire(this.#nodes, begin, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
+    if (response instanceof Reply) return response;
+    if (response.status === 200) return replay(response.json.response, incoming.header("origin"));
+    if (response.status !== 201) return refused(response) ?? this.#notBegun(refusal(response));
+    const held = new HeldKey(this.#nodes, names, response.json.token, deadlineMs);
+    const receipt = database && new Receipt(this.#nodes, database, held, String(scope ?? ""), begin);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
     if (found === undefined) return new RunningAttempt(request, held, this.#options, routeOf(incoming), receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
@@ -222,13 +222,13 @@ export class Keeper {
 }
 
 /**
- * Why a `begin` did not get the key, if the request is the reason.
- * @param {Answer} answer
+ * Returns the reply for a `begin` that was refused because of the request itself.
+ * @param {NodeResponse} response
  * @returns {Reply | undefined}
  */
-function refused(answer) {
-  if (answer.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
+function refused(response) {
+  if (response.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
     return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters");
   }
-  return REFUSALS[answer.json.code ?? ""];
+  return REFUSALS[response.json.code ?? ""];
 }

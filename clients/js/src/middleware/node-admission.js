@@ -35,7 +35,7 @@ export function watch(request, response, admission) {
   return true;
 }
 
-/** @type {(response: ServerResponse) => boolean} A response of HTTP/2 has only its stream to tell. */
+/** @type {(response: ServerResponse) => boolean} With HTTP/2, only the stream shows that. */
 const isClosed = (response) => response.destroyed || Boolean(Reflect.get(response, "stream")?.destroyed);
 
 /**
@@ -59,7 +59,7 @@ function watchBreak(response) {
  * The call that completes the response, and all that follow it, wait until the admission has ended.
  * @param {ServerResponse} response
  * @param {Admission} admission
- * @returns {() => number} It tells how many bytes `write` has got.
+ * @returns {() => number} Returns the number of bytes that were passed to `write`.
  */
 function delayLastBytes(response, admission) {
   /** @type {Record<string, Function>} */
@@ -94,7 +94,7 @@ function delayLastBytes(response, admission) {
     },
     end(...args) {
       delay(() => original.end.apply(response, args));
-      // Frameworks read this to decide whether they still have to answer.
+      // Frameworks read this to decide whether they still have to respond.
       Object.defineProperty(response, "writableEnded", { configurable: true, get: () => true });
       return response;
     },

@@ -9,7 +9,7 @@ import { INCOMPLETE } from "./replies.js";
 import { bytesOfUpload } from "./uploads.js";
 
 /** @import { IncomingMessage } from "node:http" */
-/** @import { Keeper } from "./idempotency.js" */
+/** @import { KeyHandler } from "./idempotency.js" */
 /** @import { Reply } from "./replies.js" */
 
 /** Where the usual parsers put a body. */
@@ -17,15 +17,15 @@ const PARSED = ["body", "rawBody", "fields", "file", "files"];
 
 /**
  * @template {{ body?: unknown, originalUrl: string }} R
- * @param {Keeper<R>} keeper
+ * @param {KeyHandler<R>} keyHandler
  * @param {R} request The framework's request.
  * @param {IncomingMessage} raw
  * @returns {Promise<RunningAttempt | Reply | undefined>}
  */
-export async function begin(keeper, request, raw) {
+export async function begin(keyHandler, request, raw) {
   const hasBody = Number(raw.headers["content-length"]) > 0 || raw.headers["transfer-encoding"] !== undefined || raw.httpVersionMajor > 1;
   let isUnread = false;
-  const begun = await keeper.begin(request, {
+  const begun = await keyHandler.begin(request, {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: (name) => raw.headers[name]?.toString(),

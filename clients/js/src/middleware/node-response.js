@@ -75,7 +75,7 @@ export function hold(response, attempt, earlier) {
     reveal();
     for (const name of ["headersSent", "writableEnded"]) Reflect.deleteProperty(response, name);
     if (head === undefined) return;
-    // A second answer, such as an error handler's, changes nothing of the first.
+    // A second response, such as an error handler's, changes nothing of the first.
     response.statusCode = head.status;
     for (const name of response.getHeaderNames()) if (!(name in head.headers)) response.removeHeader(name);
     for (const [name, value] of Object.entries(head.headers)) if (response.getHeader(name) !== value) response.setHeader(name, value ?? "");
@@ -96,7 +96,7 @@ export function hold(response, attempt, earlier) {
   function watchSilence() {
     clearTimeout(silence);
     if (state !== "collecting" || !hasLeft) return;
-    // Nobody knows the outcome of a handler that never answers, so its key follows `onLeaseExpiry`.
+    // Nobody knows the outcome of a handler that never responds, so its key follows `onLeaseExpiry`.
     silence = (head ? setTimeout(finish, SILENCE_MAX_MS, false) : setTimeout(reveal, RENEW_MAX_MS)).unref();
   }
 
@@ -138,7 +138,7 @@ export function hold(response, attempt, earlier) {
   for (const name of Object.keys(held)) {
     Reflect.set(response, name, (/** @type {unknown[]} */ ...args) => (state === "released" ? original : held)[name].apply(response, args));
   }
-  // Frameworks read these to decide whether they still have to answer.
+  // Frameworks read these to decide whether they still have to respond.
   Object.defineProperty(response, "headersSent", { configurable: true, get: () => head !== undefined });
   Object.defineProperty(response, "writableEnded", { configurable: true, get: () => hasEnded });
 }

@@ -1,5 +1,5 @@
-// Which objects stand for the same request: Hono's context, and the copies that middleware such as `bodyLimit` makes of
-// a Request.
+// Maps the objects that stand for one request to the original: Hono's context, and the copies that middleware such as
+// `bodyLimit` makes of a Request.
 
 import { currentRequest } from "#runtime";
 import { shared } from "../copies.js";

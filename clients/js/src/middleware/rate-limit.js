@@ -1,6 +1,6 @@
 // Checks limits before a request reaches its handler. This file knows no framework.
 
-import { Answer } from "../answer.js";
+import { NodeResponse } from "../response.js";
 import { digest, textOf, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
@@ -35,7 +35,7 @@ const NOT_RESET = "resets has cleared nothing, because key has returned nothing:
 export class Limiter {
   #nodes;
   #options;
-  #terms;
+  #sendOptions;
   #onUse;
   #refusals = new Refusals();
   #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
@@ -51,7 +51,7 @@ export class Limiter {
     this.#options = limitOptions(limit, options);
     this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
-    this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
+    this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
 
   /**
@@ -63,27 +63,27 @@ export class Limiter {
   async admit(request, address) {
     this.#onUse();
     const nodes = this.#nodes;
-    const { closings } = nodes;
+    const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
     const call = lease?.call ?? checkCall(limits);
-    const outcome = await (lease ? nodes.check(call, this.#terms) : this.#check(call));
+    const outcome = await (lease ? nodes.check(call, this.#sendOptions) : this.#check(call));
     lease?.begin(outcome, RENEW_MAX_MS);
     admission.lease = lease;
-    const refund = refundOf(nodes, limits, { call, outcome, closings });
+    const refund = refundOf(nodes, limits, { call, outcome, closeCount });
     if (refund) admission.onWaiver(refund);
-    if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
+    if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       return admission;
     }
     admission.reset = undefined;
-    if (!(outcome instanceof Answer) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    if (!(outcome instanceof NodeResponse) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
     void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
     await waive(request);
-    return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
+    return outcome instanceof NodeResponse ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
 
   /**
@@ -154,15 +154,15 @@ export class Limiter {
 
   /**
    * @param {Call} call It has no id yet, so equal checks have equal bodies.
-   * @returns {Promise<Answer | Undecided>}
+   * @returns {Promise<NodeResponse | Undecided>}
    */
   async #check(call) {
     const { body } = call;
     const now = performance.now();
     const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(withRetryId(call), this.#terms);
-    this.#refusals.note(body, now, outcome instanceof Answer ? outcome : undefined);
+    const outcome = await this.#nodes.check(withRetryId(call), this.#sendOptions);
+    this.#refusals.note(body, now, outcome instanceof NodeResponse ? outcome : undefined);
     return outcome;
   }
 
@@ -173,8 +173,8 @@ export class Limiter {
    */
   async #reset(policy, key) {
     try {
-      const answer = await this.#nodes.ask(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
-      if (!answer.ok) throw refusal(answer);
+      const response = await this.#nodes.request(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
+      if (!response.ok) throw refusal(response);
     } catch (error) {
       console.warn(`onceward: a limit was not reset: ${error}`);
     }
@@ -182,14 +182,14 @@ export class Limiter {
 
   /**
    * @param {R} request
-   * @param {Answer} answer
+   * @param {NodeResponse} response
    * @returns {Promise<Reply>}
    */
-  async #refuse(request, answer) {
-    const decision = decisionOf(answer);
+  async #refuse(request, response) {
+    const decision = decisionOf(response);
     if (decision?.allowed === false) return await tooMany(decision, await this.#options.refusal?.(request, decision));
     // A limit that can never be checked must not let everything pass.
-    this.#logs.mistake(`a limit can't be checked: ${refusal(answer).message}`);
+    this.#logs.mistake(`a limit can't be checked: ${refusal(response).message}`);
     return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
   }
 
@@ -197,8 +197,8 @@ export class Limiter {
    * @param {Undecided} undecided
    * @returns {Reply}
    */
-  #unavailable({ isOutage, reason, answer }) {
-    if (answer?.json.results) return unavailable("a policy denies while its shard is unavailable");
+  #unavailable({ isOutage, reason, response }) {
+    if (response?.json.results) return unavailable("a policy denies while its shard is unavailable");
     if (!isOutage) this.#logs.overload(`no node decides about a limit, and that is no outage, so requests get 503: ${reason}`);
     return unavailable("the limit can't be checked now");
   }

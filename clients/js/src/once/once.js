@@ -1,6 +1,6 @@
-// Work that runs once for a key, with the same result for everybody who asks.
+// Work that runs once for a key, with the same result for every caller.
 
-import { acquire, BODY_BYTES_MAX, Held, NOT_KEPT, notKept } from "../attempts.js";
+import { acquire, BODY_BYTES_MAX, HeldKey, NOT_KEPT, notKept } from "../attempts.js";
 import { CompletionPending, Refused, ResultNotKept, Unavailable } from "../errors.js";
 import { asName, refusal } from "../nodes.js";
 import { leaseExpiryOf } from "../receipts/options.js";
@@ -28,15 +28,15 @@ export async function once(nodes, given, work, options) {
   if (serializer && !(typeof serializer.stringify === "function" && typeof serializer.parse === "function")) {
     throw new TypeError("a serializer has the functions stringify and parse");
   }
-  const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: leaseExpiryOf(options) };
+  const begin = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: leaseExpiryOf(options) };
   const ageMs = stopwatch();
-  const answer = await acquire(nodes, terms, deadlineMs + leaseMs, deadlineMs);
-  if (answer.status === 200) return replay(answer.json.response, serializer);
-  if (answer.json.code === "in_progress") throw new Unavailable(STILL_HELD);
-  if (answer.status !== 201) throw refusal(answer);
+  const response = await acquire(nodes, begin, deadlineMs + leaseMs, deadlineMs);
+  if (response.status === 200) return replay(response.json.response, serializer);
+  if (response.json.code === "in_progress") throw new Unavailable(STILL_HELD);
+  if (response.status !== 201) throw refusal(response);
 
-  const held = new Held(nodes, names, answer.json.token, deadlineMs);
-  const receipt = database && new Receipt(nodes, database, held, "", terms);
+  const held = new HeldKey(nodes, names, response.json.token, deadlineMs);
+  const receipt = database && new Receipt(nodes, database, held, "", begin);
   const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
@@ -46,12 +46,12 @@ export async function once(nodes, given, work, options) {
     if (receipt) receipt.isRequested = hasParameter(work);
     let result;
     try {
-      result = await (receipt ? work(receipt.transaction.lent) : work());
+      result = await (receipt ? work(receipt.transaction.binding) : work());
     } catch (error) {
       stopRenewing();
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
-      else if (terms.on_lease_expiry === "takeover") await held.endLease();
+      else if (begin.on_lease_expiry === "takeover") await held.endLease();
       throw error;
     } finally {
       receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);

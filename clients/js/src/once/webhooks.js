@@ -12,7 +12,7 @@ import { once } from "./once.js";
 /** The specification recommends five minutes. */
 const TOLERANCE_S = 300;
 /** People can make senders repeat a webhook for weeks. If a process dies in its handler, the sender's retry runs it again. */
-const TERMS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpiry: "takeover" });
+const ONCE_OPTIONS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpiry: "takeover" });
 
 /**
  * @param {Nodes} nodes
@@ -30,7 +30,7 @@ export async function handleWebhook(nodes, sender, { secret, headers, body, leas
   const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), headers, bytes);
   const event = JSON.parse(new TextDecoder().decode(bytes));
   const work = async () => void (await handler(event));
-  return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...TERMS })).replayed;
+  return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...ONCE_OPTIONS })).replayed;
 }
 
 /** @param {string} text */

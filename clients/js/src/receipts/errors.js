@@ -5,7 +5,7 @@ const OF_PRISMA = new Map([["P2034", "40001"], ["TransactionWriteConflict", "400
 
 /**
  * @param {any} error
- * @returns {string | undefined} The SQLSTATE. There is none if the database has not answered.
+ * @returns {string | undefined} The SQLSTATE. There is none if the database has not responded.
  */
 export function stateOf(error, depth = 5) {
   if (!error || depth === 0) return undefined;

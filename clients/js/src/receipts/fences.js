@@ -10,8 +10,8 @@ import { checkOpen, checkStatement, checkWithin } from "./pool.js";
 /** @typedef {{ isOpen: boolean, rollback(): unknown }} State */
 
 /**
- * `lent` is what the work gets. The transaction must not end before `drain` is done.
- * @typedef {{ lent: any, drain?: () => Promise<unknown> }} Fenced
+ * `binding` is what the work gets. The transaction must not end before `drain` is done.
+ * @typedef {{ binding: any, drain?: () => Promise<unknown> }} Fenced
  */
 
 /**
@@ -21,13 +21,13 @@ import { checkOpen, checkStatement, checkWithin } from "./pool.js";
  */
 export function fence(tx, state) {
   if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
-  if (typeof tx?.session?.client?.query === "function") return { lent: fenceDrizzle(tx, state) };
+  if (typeof tx?.session?.client?.query === "function") return { binding: fenceDrizzle(tx, state) };
   if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
   else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
   else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
   // Knex reports a statement just before it sends it. Its own COMMIT and ROLLBACK have no method.
   else if (tx?.isTransaction) tx.client?.on("query", (/** @type {{ method?: string, sql: string }} */ { method, sql }) => method && checkWithin(sql));
-  return { lent: tx };
+  return { binding: tx };
 }
 
 /**
@@ -65,7 +65,7 @@ function fencePrisma(tx, state) {
       };
     },
   });
-  return { lent: watched(tx), drain: () => Promise.allSettled(running) };
+  return { binding: watched(tx), drain: () => Promise.allSettled(running) };
 }
 
 /** @type {WeakMap<object, State>} The last transaction on each of Drizzle's connections. */
@@ -174,8 +174,8 @@ function fenceTypeOrm(runner, state) {
  */
 function fenceSequelize(tx, state) {
   const { connection } = tx;
-  const lent = checked(connection, ["query"], checkWithin);
-  Object.defineProperty(tx, "connection", { get: () => (state.isOpen && !tx.finished ? lent : connection) });
+  const binding = checked(connection, ["query"], checkWithin);
+  Object.defineProperty(tx, "connection", { get: () => (state.isOpen && !tx.finished ? binding : connection) });
   fenceSavepoints(tx);
 }
 

@@ -3,7 +3,7 @@
 import { setTimeout } from "#clock";
 import { sharesIo } from "#runtime";
 import { MARK_SENT } from "./table.js";
-import { aside } from "./transaction.js";
+import { runAlone } from "./transaction.js";
 
 /** @import { Source } from "./transaction.js" */
 
@@ -18,7 +18,7 @@ const WAITING_MAX = 1_000;
 const busy = new WeakMap();
 
 /** @type {(database: Source, marks: Mark[]) => Promise<unknown>} */
-const write = async (database, marks) => marks.length > 0 && (await aside(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {}));
+const write = async (database, marks) => marks.length > 0 && (await runAlone(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {}));
 
 /** @type {(names: string[], unsent: string, left: unknown[]) => Mark} */
 export const markOf = (names, unsent, left) => ({ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null });

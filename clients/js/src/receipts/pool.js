@@ -15,9 +15,9 @@ export function checkOpen(isOpen) {
   if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
 }
 
-/** @type {(statement: string | { text: string }, isLent: boolean) => void} */
-export function checkStatement(statement, isLent) {
-  checkOpen(isLent);
+/** @type {(statement: string | { text: string }, isBound: boolean) => void} */
+export function checkStatement(statement, isBound) {
+  checkOpen(isBound);
   checkWithin(statement);
 }
 
@@ -28,14 +28,14 @@ export function checkWithin(statement) {
   }
 }
 
-/** The work can neither end this transaction, nor use its connection once another request has that. */
+/** A transaction on a pool. The work can neither end it, nor use its connection after that is back in the pool. */
 export class Pooled {
   /** Whether a statement of the work has met another transaction. */
   hasConflict = false;
   isUsed = false;
-  isLent = true;
+  isBound = true;
   /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
-  holdsBack = false;
+  defersStatements = false;
   #pool;
 
   /** @param {Database} pool */
@@ -51,19 +51,19 @@ export class Pooled {
     /** @type {(...query: Parameters<Sql>) => Promise<unknown>} */
     const sql = async (parts, ...values) => {
       held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values });
-      return this.holdsBack ? [] : await pipeline(client, held.splice(0));
+      return this.defersStatements ? [] : await pipeline(client, held.splice(0));
     };
-    let isSound = true;
+    let isReusable = true;
     try {
-      await work(this.#lend(client), sql);
+      await work(this.#bind(client), sql);
       await pipeline(client, [...held, { text: "COMMIT" }]);
     } catch (error) {
-      await client.query("ROLLBACK").catch(() => (isSound = false));
+      await client.query("ROLLBACK").catch(() => (isReusable = false));
       throw error;
     } finally {
-      if (isSound) client.off("error", ignore);
+      if (isReusable) client.off("error", ignore);
       // Closing the connection also rolls back.
-      client.release(!isSound);
+      client.release(!isReusable);
     }
   };
 
@@ -71,10 +71,10 @@ export class Pooled {
    * @param {any} client
    * @returns {Transaction}
    */
-  #lend(client) {
+  #bind(client) {
     /** @type {Transaction["query"]} */
     const query = async (statement, values) => {
-      checkStatement(statement, this.isLent);
+      checkStatement(statement, this.isBound);
       this.isUsed = true;
       try {
         return await client.query(statement, values);

@@ -10,9 +10,9 @@ import { isConflict, stateOf, withAdvice } from "./errors.js";
 import { markOf, markSent } from "./marks.js";
 import { keepSwept } from "./sweeper.js";
 import { OUTCOME, READ, STORE, TAKE } from "./table.js";
-import { aside, OpenTransaction } from "./transaction.js";
+import { runAlone, OpenTransaction } from "./transaction.js";
 
-/** @import { Held, Stored } from "../attempts.js" */
+/** @import { HeldKey, Stored } from "../attempts.js" */
 /** @import { Message } from "../messages.js" */
 /** @import { Nodes } from "../nodes.js" */
 /** @import { Source } from "./transaction.js" */
@@ -39,24 +39,24 @@ export class Receipt {
   #nodes;
   #database;
   #held;
-  #terms;
+  #options;
   #names;
   #row;
 
   /**
    * @param {Nodes} nodes
    * @param {Source} database
-   * @param {Held} held
+   * @param {HeldKey} held
    * @param {string} scope
-   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
+   * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} options
    */
-  constructor(nodes, database, held, scope, terms) {
+  constructor(nodes, database, held, scope, options) {
     this.#nodes = nodes;
     this.#database = database;
     this.#held = held;
-    this.#terms = terms;
+    this.#options = options;
     this.#names = [scope, held.names.account, bare(held.names.key)];
-    this.#row = [...this.#names, terms.fingerprint, Math.ceil(terms.ttl_ms / 1_000)];
+    this.#row = [...this.#names, options.fingerprint, Math.ceil(options.ttl_ms / 1_000)];
   }
 
   /** An ORM doesn't report its queries, so its transaction counts as used once the work has asked for it. */
@@ -75,7 +75,7 @@ export class Receipt {
    * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
    */
   async open(ageMs) {
-    const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#terms];
+    const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#options];
     let found;
     try {
       await transaction.begin(this.#database);
@@ -112,7 +112,7 @@ export class Receipt {
     // The ids are random, because a key may be used again after its expiry.
     const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: crypto.randomUUID() }))) : null;
     try {
-      await this.transaction.takeBack();
+      await this.transaction.unbind();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
       this.#isCommitting = true;
       await this.transaction.commit();
@@ -124,10 +124,10 @@ export class Receipt {
     return await this.#complete(response, unsent);
   }
 
-  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't tell. Nor does a function that hides errors. */
+  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't report that. So this checks the transaction's status. */
   async #confirmCommit() {
-    // If the database can't be asked, the ORM's word counts.
-    const [outcome] = await aside(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
+    // If this query fails, the ORM's report of a commit is trusted.
+    const [outcome] = await runAlone(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
     if (outcome?.status !== "aborted") return;
     this.#isCommitting = false;
     throw new Error("the transaction was rolled back: await all queries before you answer, and let database pass its errors on");

@@ -5,7 +5,7 @@ import { callOnKey, refusal } from "../nodes.js";
 import { flushMarks, markOf } from "./marks.js";
 import { checkDatabase } from "./options.js";
 import { DELETE, MARK_SENT, UNSENT } from "./table.js";
-import { aside } from "./transaction.js";
+import { runAlone } from "./transaction.js";
 
 /** @import { Swept } from "../../index.js" */
 /** @import { Message } from "../messages.js" */
@@ -23,7 +23,7 @@ export async function sweep(nodes, database, isStopped = () => false) {
   const swept = { published: 0, refused: 0, deleted: 0 };
   await flushMarks(database);
   /** @type {(statement: string, values?: unknown[]) => Promise<any[]>} */
-  const run = (statement, values) => aside(database, statement, values);
+  const run = (statement, values) => runAlone(database, statement, values);
   for (let names = ["", "", ""], rows; !isStopped() && (rows = await run(UNSENT, names)).length > 0; ) {
     for (const { scope, account, key, unsent } of rows) {
       if (isStopped()) return swept;
@@ -48,9 +48,9 @@ export async function sweep(nodes, database, isStopped = () => false) {
  * @returns {Promise<boolean>}
  */
 async function publish(nodes, account, message) {
-  const answer = await nodes.ask(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
+  const response = await nodes.request(callOnKey(`/api/v1/app/${encodeURIComponent(account)}/msg`, withApplication(message, account), account));
   // Only this event has its id. A client in another language may have written its numbers differently.
-  if (answer.status === 202 || (answer.status === 409 && String(answer.json.detail).includes("eventId"))) return true;
-  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(answer).message}`);
+  if (response.status === 202 || (response.status === 409 && String(response.json.detail).includes("eventId"))) return true;
+  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(response).message}`);
   return false;
 }

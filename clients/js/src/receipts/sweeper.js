@@ -9,7 +9,7 @@ import { shared } from "../copies.js";
 import { rareLog } from "../log.js";
 import { sweep } from "./sweep.js";
 import { LOCATE } from "./table.js";
-import { aside } from "./transaction.js";
+import { runAlone } from "./transaction.js";
 
 /** @import { Nodes } from "../nodes.js" */
 /** @import { Source } from "./transaction.js" */
@@ -83,7 +83,7 @@ async function run(name, job) {
   job.isRunning = true;
   try {
     if (table !== undefined) return void (await sweep(nodes, database, isStopped));
-    const [{ location }] = await aside(database, LOCATE);
+    const [{ location }] = await runAlone(database, LOCATE);
     if (isStopped()) return;
     jobs.delete(name);
     keepSwept(nodes, database, location);

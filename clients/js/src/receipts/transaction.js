@@ -13,8 +13,8 @@ const ADVICE = "database must return the promise of one transaction, and sql the
 const GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
 
 export class OpenTransaction {
-  /** @type {any} What the work gets. */
-  lent;
+  /** @type {any} The ORM's transaction, or the pool's, as the work gets it. */
+  binding;
   /** @type {Pooled | undefined} */
   pooled;
   /** @type {Sql | undefined} It is missing unless the transaction is open. */
@@ -40,8 +40,8 @@ export class OpenTransaction {
       const work = async (tx, sql) => {
         // The handler can't run again for an ORM that retries.
         if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE);
-        const { lent, drain } = fence(tx, this);
-        [isSpent, this.lent, this.#sql] = [true, lent, sql];
+        const { binding, drain } = fence(tx, this);
+        [isSpent, this.binding, this.#sql] = [true, binding, sql];
         begun();
         const commits = await new Promise((end) => (this.#end = end));
         await drain?.();
@@ -70,14 +70,14 @@ export class OpenTransaction {
     return rows;
   }
 
-  /** Until `takeBack`, nobody can commit. */
+  /** Until `unbind`, nobody can commit. */
   async guard() {
     if (!this.pooled) await this.rows(GUARD);
   }
 
-  /** With a pool, the statements that follow travel with the COMMIT. */
-  async takeBack() {
-    if (this.pooled) [this.pooled.isLent, this.pooled.holdsBack] = [false, true];
+  /** With a pool, the statements that follow are sent together with the COMMIT. */
+  async unbind() {
+    if (this.pooled) [this.pooled.isBound, this.pooled.defersStatements] = [false, true];
     else await this.rows("CLOSE onceward");
   }
 
@@ -94,7 +94,7 @@ export class OpenTransaction {
 
   /** @param {boolean} commits */
   #close(commits) {
-    if (this.pooled) this.pooled.isLent = false;
+    if (this.pooled) this.pooled.isBound = false;
     this.#sql = undefined;
     this.#end(commits);
   }
@@ -108,7 +108,7 @@ export class OpenTransaction {
  * @param {{ keepsLevel?: boolean }} [options]
  * @returns {Promise<any[]>}
  */
-export async function aside(database, statement, values, { keepsLevel } = {}) {
+export async function runAlone(database, statement, values, { keepsLevel } = {}) {
   const transaction = new OpenTransaction();
   try {
     await transaction.begin(database);
@@ -119,7 +119,7 @@ export async function aside(database, statement, values, { keepsLevel } = {}) {
   } catch (error) {
     await transaction.rollback();
     // The application's function has run a query, which settles the level.
-    if (!keepsLevel && stateOf(error) === "25001") return await aside(database, statement, values, { keepsLevel: true });
+    if (!keepsLevel && stateOf(error) === "25001") return await runAlone(database, statement, values, { keepsLevel: true });
     throw error;
   }
 }

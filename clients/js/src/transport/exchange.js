@@ -1,4 +1,4 @@
-// One request to one node and its response, under a timeout that runs only while this process listens.
+// One request to one node and its response, under a timeout that pauses while the event loop is blocked.
 //
 // The timeout is a number of ticks of a timer, not a time on the clock. The event loop reads its sockets between any
 // two ticks, and a stall of any length is one tick. So a response that has arrived is never taken for silence.
@@ -15,7 +15,7 @@ import { failureOf } from "./failures.js";
 /** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: Trace }} Outgoing */
 
 /**
- * `send` tells the exchange what follows, and returns a function that aborts the request. `close` ends the idle connections.
+ * `send` reports the response or the error to the exchange, and returns a function that aborts the request. `close` ends the idle connections.
  * @typedef {{ send: (request: Outgoing, headers: Record<string, string>, exchange: Exchange) => () => void, close: () => void }} Transport
  */
 
@@ -27,17 +27,17 @@ import { failureOf } from "./failures.js";
  * @property {(chunk: Uint8Array, exchange: Exchange) => boolean} [onData]
  */
 
-/** The ticks of a timeout. They are also enough turns of a busy event loop to connect, shake hands and read. */
+/** The ticks of a timeout. Even a busy event loop connects, completes a TLS handshake and reads in this many turns. */
 const TICKS = 20;
-/** After this many ticks without a response, other nodes are asked first. */
+/** After this many ticks without a response, other nodes are tried first. */
 const OVERDUE_TICKS = 2;
 
 export class Exchange {
-  /** It is 0 until the head of the response has come. */
+  /** The HTTP status, or 0 until the headers have arrived. */
   status = 0;
   /** @type {Record<string, string>} */
   headers = {};
-  /** @type {Failure | undefined} It is set if the exchange has ended without a whole response. */
+  /** @type {Failure | undefined} Why the exchange has ended without a whole response. */
   failure;
   /** While the lookup of the name waits for a thread of this process, a timeout says nothing about the node. */
   waitsForThread = false;
@@ -48,7 +48,7 @@ export class Exchange {
   #lookupTicks = 0;
   #hasEnded = false;
   #abort = () => {};
-  #heardBefore;
+  #signsBefore;
   #listener;
   #timer;
 
@@ -61,7 +61,7 @@ export class Exchange {
   constructor(node, request, timeoutMs, listener) {
     this.node = node;
     this.#listener = listener;
-    this.#heardBefore = node.health.heard;
+    this.#signsBefore = node.health.signsOfLife;
     /** A probe gets a new connection, and doesn't keep the process alive. */
     this.isProbe = request.isProbe === true;
     const { waitMs = 0 } = request;
@@ -75,19 +75,19 @@ export class Exchange {
     }
   }
 
-  /** Whether a node has made the response, and not a proxy before it. */
+  /** Whether a node has made the response, and not a proxy in front of it. */
   get isFromNode() {
     return this.headers["onceward-node"] !== undefined;
   }
 
-  /** Whether a response has begun that is not the error of a proxy. */
+  /** Whether the response shows that a node is alive. A proxy's 5xx doesn't. */
   get isSignOfLife() {
     return this.status > 0 && (this.status < 500 || this.isFromNode);
   }
 
   /** Whether the node has sent anything since this exchange began, on any connection. */
   get isNodeAlive() {
-    return this.node.health.heard !== this.#heardBefore;
+    return this.node.health.signsOfLife !== this.#signsBefore;
   }
 
   /** @returns {Uint8Array} */
@@ -102,13 +102,13 @@ export class Exchange {
   onHead(status, headers) {
     this.status = status;
     this.headers = headers;
-    this.#hear();
+    this.#noteActivity();
   }
 
   /** @param {Uint8Array} chunk */
   onData(chunk) {
     if (this.#hasEnded) return;
-    this.#hear();
+    this.#noteActivity();
     if (!this.#listener.onData?.(chunk, this)) this.#chunks.push(chunk);
   }
 
@@ -127,13 +127,13 @@ export class Exchange {
     this.#listener.onEnd(this);
   }
 
-  #hear() {
-    if (this.isSignOfLife) this.node.health.hear();
+  #noteActivity() {
+    if (this.isSignOfLife) this.node.health.markAlive();
   }
 
   /**
    * @param {number} timeoutMs
-   * @param {boolean} isUrgent A request that asks the node to wait is never overdue.
+   * @param {boolean} isUrgent False for a probe or a long poll, which is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
     if (this.waitsForThread) {

@@ -1,12 +1,11 @@
-// Why a call got no response, and whether that is the node's doing. Only the errors that are listed here can mean an
-// outage.
+// Classifies the error of a call that got no response. Only the errors that are listed here can mean an outage.
 
 import { isShortOfFiles } from "#runtime";
 
 /**
  * - `unreachable`: no connection was made, so nothing was sent.
  * - `broken`: the connection broke. It may have been a kept one that the node had closed.
- * - `silent`: the node sent nothing on any connection while this process listened.
+ * - `silent`: the node sent nothing on any connection for a whole timeout.
  * - `slow`: the response didn't come in time, although the node is alive.
  * - `own`: this process failed, for example because it has no file descriptor left.
  * @typedef {"unreachable" | "broken" | "silent" | "slow" | "own"} FailureKind

@@ -1,4 +1,4 @@
-// What a process has seen of a URL, and the probes that find out whether it is down.
+// The health of one URL: its recent failures, and the probes that find out whether it is down.
 //
 // All clients follow the rule of "What counts as an outage" in docs/middleware.md, with the same numbers.
 
@@ -9,12 +9,12 @@ import { Exchange } from "./exchange.js";
 /** @import { FailureKind } from "./failures.js" */
 /** @import { Node } from "./node.js" */
 
-/** How long other nodes are asked first after one has failed. */
+/** How long other nodes are tried first after one has failed. */
 const AVOID_MS = 1_000;
 /** A URL is down after this many probes in a row have failed. */
 const MISSES_MIN = 40;
 /** A probe that is refused or times out counts this many times, because a balancer that sheds load does neither. */
-const PLAIN_MISS = 5;
+const HARD_MISS_WEIGHT = 5;
 /** Misses are forgotten if nothing fails for this long. */
 const MISSES_KEPT_MS = 5_000;
 const PROBE = { method: "GET", path: "/livez", isProbe: true };
@@ -25,22 +25,22 @@ const PAUSE_AFTER_REFUSAL_MS = 2;
 const PAUSE_WHILE_DOWN_MS = 500;
 /** The probes stop if no call has needed the URL for this long. */
 const UNUSED_MAX_MS = 10_000;
-/** Probes that have not gone on for this long are taken for lost. Cloudflare Workers end them with their request. */
+/** A probe loop that makes no progress for this long is started again. Cloudflare Workers cancel it when its request ends. */
 const LOST_AFTER_MS = 2_000;
-/** The pauses between two looks at the probes double from the first to the longest. */
-const LOOK_FIRST_MS = 2;
-const LOOK_MAX_MS = 250;
+/** `isOutage` polls the results of the probes, with a backoff between these bounds. */
+const POLL_FIRST_MS = 2;
+const POLL_MAX_MS = 250;
 
 export class Health {
-  /** It counts the heads and chunks that nodes have sent. */
-  heard = 0;
-  /** It counts the probes for whose failure this process is to blame. */
+  /** The number of headers and body chunks that have arrived from nodes. */
+  signsOfLife = 0;
+  /** The number of probes that have failed for a local reason, such as a lack of file descriptors. */
   ownFailures = 0;
-  /** It counts the calls that have timed out while nothing arrived. */
+  /** The number of calls that have timed out while nothing arrived on any connection. */
   silences = 0;
   /** How many calls have waited unusually long for a response. */
   overdue = 0;
-  /** The longest timeout that has passed since a node was heard. */
+  /** The longest timeout that has expired since the last sign of life. */
   #silenceMs = 0;
   #misses = 0;
   #failedAt = -Infinity;
@@ -48,8 +48,8 @@ export class Health {
   /** @type {{ until: number } | undefined} */
   #watch;
 
-  hear() {
-    this.heard++;
+  markAlive() {
+    this.signsOfLife++;
     this.#misses = this.#silenceMs = 0;
     this.#watch = undefined;
   }
@@ -65,7 +65,7 @@ export class Health {
     this.#silenceMs = Math.max(this.#silenceMs, timeoutMs);
   }
 
-  /** @returns {number} Lower ranks are asked first: sound nodes, then overdue or probed ones, then those that failed longest ago. */
+  /** @returns {number} Lower ranks are tried first: healthy nodes, then overdue or probed ones, then those that failed longest ago. */
   rank() {
     this.#usedAt = performance.now();
     return this.#usedAt - this.#failedAt < AVOID_MS ? 2 + this.#failedAt : Number(this.overdue > 0 || this.#isWatched);
@@ -129,7 +129,7 @@ export class Health {
   }
 
   /**
-   * Returns whether more probes are needed. Checks themselves find out when a URL that fails at once is back.
+   * Returns whether more probes are needed. A URL that fails fast needs none once it is down, because each check still tries it.
    * @param {FailureKind | undefined} kind
    * @returns {boolean}
    */
@@ -139,23 +139,23 @@ export class Health {
       return false;
     }
     this.noteFailure();
-    this.#misses += kind === "unreachable" || kind === "silent" ? PLAIN_MISS : 1;
+    this.#misses += kind === "unreachable" || kind === "silent" ? HARD_MISS_WEIGHT : 1;
     if (kind !== "silent") this.#silenceMs = 0;
     return kind === "silent" || !this.isDown;
   }
 }
 
-/** @type {(nodes: Node[]) => number} It changes with everything that speaks against an outage. */
-export const signsOf = (nodes) => nodes.reduce((sum, { health }) => sum + health.heard + health.ownFailures, 0);
+/** @type {(nodes: Node[]) => number} A counter that grows with each sign of life and each local failure. Either rules out an outage. */
+export const signsOf = (nodes) => nodes.reduce((sum, { health }) => sum + health.signsOfLife + health.ownFailures, 0);
 
 /**
- * Waits until every URL is down. It is no outage as soon as the signs have changed.
+ * Returns true once every URL is down, or false as soon as `signsOf` differs from `signs`.
  * @param {Node[]} nodes
  * @param {number} signs
  * @returns {Promise<boolean>}
  */
 export async function isOutage(nodes, signs) {
-  for (let pauseMs = LOOK_FIRST_MS; signsOf(nodes) === signs; pauseMs = Math.min(pauseMs * 2, LOOK_MAX_MS)) {
+  for (let pauseMs = POLL_FIRST_MS; signsOf(nodes) === signs; pauseMs = Math.min(pauseMs * 2, POLL_MAX_MS)) {
     const undecided = nodes.filter(({ health }) => !health.isDown);
     if (undecided.length === 0) return true;
     for (const node of undecided) node.health.watch(node);

@@ -4,7 +4,7 @@ import { connect } from "#runtime";
 import { shared } from "../copies.js";
 import { connect as connectWithFetch } from "./fetch.js";
 import { Health } from "./health.js";
-import { Lanes } from "./lanes.js";
+import { Queues } from "./queues.js";
 
 /** @import { Options } from "../../index.js" */
 /** @import { Outgoing, Transport } from "./exchange.js" */
@@ -12,8 +12,8 @@ import { Lanes } from "./lanes.js";
 /** With more URLs than this, new clients share nothing with older ones. */
 const SHARED_MAX = 1_000;
 
-/** @type {Map<string, { transport: Transport, health: Health, lanes: Lanes }>} What the clients without a `fetch` of their own share. */
-const ofUrls = shared("urls", new Map());
+/** @type {Map<string, { transport: Transport, health: Health, queues: Queues }>} The state that all clients share, unless they have their own `fetch`. */
+const byUrl = shared("urls", new Map());
 
 export class Node {
   #authorization;
@@ -26,12 +26,12 @@ export class Node {
   constructor(url, index, { token, fetch }) {
     this.url = urlOf(url);
     this.index = index;
-    const known = fetch ? undefined : ofUrls.get(this.url);
+    const known = fetch ? undefined : byUrl.get(this.url);
     this.transport = known?.transport ?? (fetch ? connectWithFetch(this.url, fetch) : connect(this.url));
     this.health = known?.health ?? new Health();
-    this.lanes = known?.lanes ?? new Lanes();
-    if (ofUrls.size >= SHARED_MAX) ofUrls.clear();
-    if (!fetch) ofUrls.set(this.url, this);
+    this.queues = known?.queues ?? new Queues();
+    if (byUrl.size >= SHARED_MAX) byUrl.clear();
+    if (!fetch) byUrl.set(this.url, this);
     // A token from a file may end with a line break.
     this.#authorization = token && `Bearer ${token.trimEnd()}`;
   }
@@ -42,7 +42,7 @@ export class Node {
    * @returns {Record<string, string>}
    */
   headersFor({ body, contentType = "application/json" }, timeoutMs) {
-    // The node should give up first, because its 503 or 504 tells more than no answer.
+    // The node should give up first, because its 503 or 504 says whether the call was applied.
     /** @type {Record<string, string>} */
     const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
     if (body !== undefined) headers["content-type"] = contentType;

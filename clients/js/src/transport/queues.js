@@ -1,4 +1,5 @@
-// The bound on calls other than checks. Each waits only behind those of its kind, so new work delays no completion.
+// Limits the concurrent calls to one URL, apart from batches. Each kind of call has its own queue, so new work delays no
+// completion.
 
 import { clearTimeout, setTimeout } from "#clock";
 import { sharesIo } from "#runtime";
@@ -9,46 +10,47 @@ import { TIMER_MAX_MS } from "../retries.js";
 /** How many calls of one kind to one URL are in flight at most. */
 const CALLS_MAX = sharesIo ? 64 : Infinity;
 
-class Lane {
+/** A semaphore whose callers wait in order. */
+class Queue {
   #free = CALLS_MAX;
-  /** @type {Set<(hasEntered: boolean) => void>} */
+  /** @type {Set<(isAcquired: boolean) => void>} */
   #waiting = new Set();
 
   /**
-   * Returns whether it was the call's turn within this time. Then it must `leave`.
+   * Returns whether the call has got a permit within this time. Then it must `release`.
    * @param {number} ms
    * @returns {Promise<boolean>}
    */
-  async enter(ms) {
+  async acquire(ms) {
     if (this.#free > 0) return this.#free-- > 0;
     return await new Promise((resolve) => {
-      /** @param {boolean} hasEntered */
-      const wake = (hasEntered) => {
+      /** @param {boolean} isAcquired */
+      const wake = (isAcquired) => {
         clearTimeout(timer);
         this.#waiting.delete(wake);
-        resolve(hasEntered);
+        resolve(isAcquired);
       };
       const timer = setTimeout(wake, Math.min(ms, TIMER_MAX_MS), false);
       this.#waiting.add(wake);
     });
   }
 
-  leave() {
+  release() {
     const [next] = this.#waiting;
     if (next) next(true);
     else this.#free++;
   }
 }
 
-export class Lanes {
-  #begin = new Lane();
-  #waitingBegin = new Lane();
-  #lease = new Lane();
-  #other = new Lane();
+export class Queues {
+  #begin = new Queue();
+  #waitingBegin = new Queue();
+  #lease = new Queue();
+  #other = new Queue();
 
   /**
    * @param {Outgoing} request
-   * @returns {Lane}
+   * @returns {Queue}
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;

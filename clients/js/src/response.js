@@ -7,12 +7,12 @@ import { shareClasses } from "./copies.js";
 
 const decoder = new TextDecoder();
 
-export class Answer {
+export class NodeResponse {
   #exchange;
 
   /**
    * @param {Exchange} exchange
-   * @param {Problem} [line] What a batch says about one of its requests.
+   * @param {Problem} [line] The call's line in the response to a batch.
    */
   constructor(exchange, line) {
     this.#exchange = exchange;
@@ -47,7 +47,7 @@ export class Answer {
   }
 }
 
-shareClasses({ Answer });
+shareClasses({ NodeResponse });
 
 /**
  * @param {string} text
