@@ -1,6 +1,5 @@
 // The calls of Onceward's API that most services need, and one for any API that takes an `Idempotency-Key`.
 
-import { crypto } from "#crypto";
 import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";

@@ -71,11 +71,6 @@ function real(name) {
 __name(real, "real");
 var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInterval"), real("clearTimeout"), real("setInterval"), real("setTimeout")];
 
-// src/crypto-node.js
-var import_node_crypto = require("node:crypto");
-var import_node_crypto2 = require("node:crypto");
-var sha256 = /* @__PURE__ */ __name(async (bytes2) => (0, import_node_crypto.createHash)("sha256").update(bytes2).digest("hex"), "sha256");
-
 // src/batches/routes.js
 var CHECKS = { path: "/v1/limits/batch", bodyOf: /* @__PURE__ */ __name((bodies) => `{"headers":true,"requests":[${bodies}]}`, "bodyOf"), inFlightMax: 32 };
 var ofKeys = /* @__PURE__ */ __name((operation) => ({
@@ -183,6 +178,10 @@ var Unverified = class extends OncewardError {
 var CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified };
 for (const [name, { prototype }] of Object.entries(CLASSES)) Object.defineProperty(prototype, "name", { value: name, writable: true, configurable: true });
 shareClasses(CLASSES);
+
+// src/crypto-node.js
+var import_node_crypto = require("node:crypto");
+var sha256 = /* @__PURE__ */ __name(async (bytes2) => (0, import_node_crypto.hash)("sha256", bytes2), "sha256");
 
 // src/bytes.js
 var CHUNK = 8192;
@@ -296,7 +295,7 @@ var import_node_net2 = require("node:net");
 var import_node_tls = __toESM(require("node:tls"), 1);
 
 // src/transport/addresses.js
-var import_node_crypto3 = require("node:crypto");
+var import_node_crypto2 = require("node:crypto");
 var import_node_dns = __toESM(require("node:dns"), 1);
 var import_node_net = require("node:net");
 var LOOKUP_WAIT_MAX_MS = 250;
@@ -348,7 +347,7 @@ var Addresses = class {
     if (import_node_perf_hooks.performance.now() - this.#leftAt >= STAY_MIN_MS) this.leave(address);
   }
   #lookUp() {
-    const begun = new Promise((resolve) => (0, import_node_crypto3.randomBytes)(1, resolve));
+    const begun = new Promise((resolve) => (0, import_node_crypto2.randomBytes)(1, resolve));
     const found = new Promise((resolve, reject) => import_node_dns.default.lookup(this.#name, { all: true }, (error, all) => error ? reject(error) : resolve(all)));
     const stored = found.finally(() => this.#lookup = void 0).then((all) => {
       const addresses = all.map(({ address }) => address);
@@ -516,11 +515,7 @@ var SPARE_FILES = 16;
 var sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
 var connect3 = sharesIo ? connect2 : connect;
 var currentRequest = shared("currentRequest", new import_node_async_hooks.AsyncLocalStorage());
-function inThisContext(run3) {
-  const context = new import_node_async_hooks.AsyncResource("onceward");
-  return (argument) => context.runInAsyncScope(run3, void 0, argument);
-}
-__name(inThisContext, "inThisContext");
+var inThisContext = /* @__PURE__ */ __name((run3) => import_node_async_hooks.AsyncLocalStorage.bind(run3), "inThisContext");
 function isShortOfFiles() {
   const opened = [];
   try {
@@ -1295,7 +1290,7 @@ var KnownPolicies = class _KnownPolicies {
    * @returns {KnownPolicies}
    */
   static of(urls) {
-    const cluster = [...urls].sort().join(" ");
+    const cluster = urls.toSorted().join(" ");
     return byCluster.get(cluster) ?? remember(byCluster, cluster, new _KnownPolicies());
   }
   /** @param {Record<string, any>[]} results The results of a check, as a node sends them. */
@@ -1414,10 +1409,7 @@ var Node = class {
 function urlOf(given) {
   const text = typeof given === "string" || given instanceof URL ? String(given).trim() : "";
   const url = (/^https?:\/\//i.test(text) ? text : `http://${text}`).replace(/\/+$/, "");
-  try {
-    if (/^https?:\/\/(?!\d+$)(\[[^\]]+\]|[^\s:/@,?#]+)(:\d+)?(\/[^\s,?#]*)?$/i.test(url) && new URL(url)) return url;
-  } catch {
-  }
+  if (/^https?:\/\/(?!\d+$)(\[[^\]]+\]|[^\s:/@,?#]+)(:\d+)?(\/[^\s,?#]*)?$/i.test(url) && URL.canParse(url)) return url;
   const shown = JSON.stringify(String(given).replace(/[^/]*@/, "\u2026@"));
   throw new TypeError(`a node is one URL like "http://localhost:4001", with http or https and without credentials or a query, not ${shown}`);
 }
@@ -1680,7 +1672,7 @@ var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && sta
 var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an idempotency key may stay open:", String(error)), "logOpenKey");
 var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => callOnKey("/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
 async function acquire(nodes, fields, waitMs, deadlineMs) {
-  const begin2 = { ...fields, attempt_id: import_node_crypto2.webcrypto.randomUUID() };
+  const begin2 = { ...fields, attempt_id: crypto.randomUUID() };
   const end = import_node_perf_hooks.performance.now() + waitMs;
   for (let stepMs = 0, mayHaveApplied = false; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
@@ -1831,7 +1823,7 @@ var HeldKey = class {
    */
   async #sendCompletion(completion, deadlineMs) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
-    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !new RegExp("\\p{Surrogate}", "u").test(body);
+    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && import_node_perf_hooks.performance.now() >= nodes.rawRefusedUntil) {
       const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
       if (response.status < 400 || response.isFromNode && response.status !== 415) return response;
@@ -2498,7 +2490,7 @@ var Receipt = class {
    * @returns {Promise<boolean>}
    */
   async commit(response, messages) {
-    const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: import_node_crypto2.webcrypto.randomUUID() }))) : null;
+    const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: crypto.randomUUID() }))) : null;
     try {
       await this.transaction.unbind();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
@@ -2566,7 +2558,7 @@ __name(checkCall, "checkCall");
 var ids = { at: NaN, prefix: "", count: 0 };
 function newCheckId() {
   const now = Date.now();
-  if (now !== ids.at) Object.assign(ids, { at: now, prefix: [import_node_crypto2.webcrypto.randomUUID(), now % 1e9, ""].join("."), count: 0 });
+  if (now !== ids.at) Object.assign(ids, { at: now, prefix: [crypto.randomUUID(), now % 1e9, ""].join("."), count: 0 });
   return ids.prefix + (ids.count++).toString(36);
 }
 __name(newCheckId, "newCheckId");
@@ -3148,10 +3140,9 @@ var RunningAttempt = class {
   transaction;
   /** @type {unknown} What the handler has thrown, if the framework reports it. */
   error;
-  #onEnd = /* @__PURE__ */ __name(() => {
-  }, "#onEnd");
-  /** @type {Promise<void>} */
-  ended = new Promise((resolve) => this.#onEnd = resolve);
+  /** @type {PromiseWithResolvers<void>} */
+  #ending = Promise.withResolvers();
+  ended = this.#ending.promise;
   /**
    * @param {object} request
    * @param {HeldKey} held
@@ -3229,7 +3220,7 @@ var RunningAttempt = class {
     } finally {
       this.#stopRenewing();
       clearTimeout(this.#timeout);
-      this.#onEnd();
+      this.#ending.resolve();
     }
   }
   /**
@@ -4370,7 +4361,7 @@ var Limiter = class {
 var isAllowed = /* @__PURE__ */ __name(({ allowed }) => allowed, "isAllowed");
 async function bucketOf(key) {
   const bytes2 = utf8(key);
-  return bytes2.length > KEY_BYTES_MAX ? await digest([bytes2]) : textOf(bytes2) ?? key;
+  return bytes2.length > KEY_BYTES_MAX ? await digest([bytes2]) : key.toWellFormed();
 }
 __name(bucketOf, "bucketOf");
 
@@ -4751,8 +4742,8 @@ function groupOf(routingKey) {
   if (routingKey === lastCall.routingKey) return lastCall.group;
   const policy = routingKey.slice(0, end);
   if (policy !== lastPolicy.policy) lastPolicy = { policy, hashed: isRate(policy) ? [nameOfRate(policy)] : [] };
-  const hash = hashOf([...lastPolicy.hashed, routingKey.slice(end + 1)]);
-  lastCall = { routingKey, group: hash === void 0 ? void 0 : `${hash % GROUPS} ${policy}` };
+  const hash2 = hashOf([...lastPolicy.hashed, routingKey.slice(end + 1)]);
+  lastCall = { routingKey, group: hash2 === void 0 ? void 0 : `${hash2 % GROUPS} ${policy}` };
   return lastCall.group;
 }
 __name(groupOf, "groupOf");
@@ -4773,24 +4764,24 @@ var folded = /* @__PURE__ */ __name((product) => wrapped(product) ^ product >> 6
 var rotated = /* @__PURE__ */ __name((value, bits) => wrapped(value << bits) | value >> 64n - bits, "rotated");
 var mixed = /* @__PURE__ */ __name((at, inSecret) => folded((word(input, at) ^ word(secret, inSecret)) * (word(input, at + 8) ^ word(secret, inSecret + 8))), "mixed");
 function xxh3(length) {
-  let hash = BigInt(length);
+  let hash2 = BigInt(length);
   if (length <= 8) {
-    hash = (wrapped(word(input, 0) << 32n) | BigInt(input.getUint32(length - 4, true))) ^ word(secret, 8) ^ word(secret, 16);
-    hash = wrapped((hash ^ rotated(hash, 49n) ^ rotated(hash, 24n)) * 0x9fb21c651e98df25n);
-    hash = wrapped((hash ^ (hash >> 35n) + BigInt(length)) * 0x9fb21c651e98df25n);
-    return hash ^ hash >> 28n;
+    hash2 = (wrapped(word(input, 0) << 32n) | BigInt(input.getUint32(length - 4, true))) ^ word(secret, 8) ^ word(secret, 16);
+    hash2 = wrapped((hash2 ^ rotated(hash2, 49n) ^ rotated(hash2, 24n)) * 0x9fb21c651e98df25n);
+    hash2 = wrapped((hash2 ^ (hash2 >> 35n) + BigInt(length)) * 0x9fb21c651e98df25n);
+    return hash2 ^ hash2 >> 28n;
   }
   if (length <= 16) {
     const [low, high] = [word(input, 0) ^ word(secret, 24) ^ word(secret, 32), word(input, length - 8) ^ word(secret, 40) ^ word(secret, 48)];
     const swapped = input.getBigUint64(0) ^ secret.getBigUint64(24) ^ secret.getBigUint64(32);
-    hash += swapped + high + folded(low * high);
+    hash2 += swapped + high + folded(low * high);
   } else {
-    hash *= 0x9e3779b185ebca87n;
-    for (let at = 0; 2 * at < length; at += 16) hash += mixed(at, 2 * at) + mixed(length - at - 16, 2 * at + 16);
+    hash2 *= 0x9e3779b185ebca87n;
+    for (let at = 0; 2 * at < length; at += 16) hash2 += mixed(at, 2 * at) + mixed(length - at - 16, 2 * at + 16);
   }
-  hash = wrapped(hash);
-  hash = wrapped((hash ^ hash >> 37n) * 0x165667919e3779f9n);
-  return hash ^ hash >> 32n;
+  hash2 = wrapped(hash2);
+  hash2 = wrapped((hash2 ^ hash2 >> 37n) * 0x165667919e3779f9n);
+  return hash2 ^ hash2 >> 32n;
 }
 __name(xxh3, "xxh3");
 
@@ -4889,7 +4880,7 @@ __name(decoded, "decoded");
 function keyOf(secret2) {
   const key = decoded(typeof secret2 === "string" ? secret2.trim().replace(/^whsec_/, "") : "");
   if (key.length === 0) throw new TypeError("the secret must be base64, with or without whsec_ before it");
-  return import_node_crypto2.webcrypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
+  return crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
 __name(keyOf, "keyOf");
 async function verifiedId(keys, headers, body) {
@@ -4902,7 +4893,7 @@ async function verifiedId(keys, headers, body) {
   if (!id || !list || !/^\d+$/.test(timestamp)) throw new Unverified("the request lacks webhook-id, webhook-timestamp or webhook-signature");
   const signed = concat([utf8(`${id}.${timestamp}.`), body]);
   const signatures = list.split(" ").filter((entry) => entry.startsWith("v1,")).slice(0, 16);
-  const tries = keys.flatMap((key) => signatures.map((entry) => import_node_crypto2.webcrypto.subtle.verify("HMAC", key, decoded(entry.slice(3)), signed)));
+  const tries = keys.flatMap((key) => signatures.map((entry) => crypto.subtle.verify("HMAC", key, decoded(entry.slice(3)), signed)));
   if (!(await Promise.all(tries)).includes(true)) throw new Unverified("the signature doesn't fit the secret");
   if (Math.abs(Date.now() / 1e3 - Number(timestamp)) > TOLERANCE_S) {
     throw new Unverified("the signature is right, but its time is more than five minutes from this clock");
@@ -4939,14 +4930,10 @@ async function fetchOnce(url, init = {}, options = {}) {
   const request = url instanceof Request ? url : void 0;
   const signal = init.signal ?? request?.signal;
   const headers = new Headers(init.headers ?? request?.headers);
-  headers.set("idempotency-key", key || headers.get("idempotency-key") || import_node_crypto2.webcrypto.randomUUID());
+  headers.set("idempotency-key", key || headers.get("idempotency-key") || crypto.randomUUID());
   const body = await buffered(init.body ?? request?.clone().body, headers, init.body === void 0);
-  let current = new AbortController();
-  signal?.addEventListener("abort", () => current.abort(signal.reason), { once: true });
   const exchange = /* @__PURE__ */ __name(async (timeout) => {
-    const own = current = new AbortController();
-    timeout.addEventListener("abort", () => own.abort(timeout.reason));
-    const response = await fetch(url, { ...init, headers, body, signal: own.signal });
+    const response = await fetch(url, { ...init, headers, body, signal: signal ? AbortSignal.any([timeout, signal]) : timeout });
     const isFinal = alsoFinal.includes(response.status) || await isFinalResponse(response);
     if (!isFinal) await response.body?.cancel();
     return { response, isFinal };
@@ -5069,7 +5056,7 @@ var Onceward = class {
   async handleWebhook(sender, webhook, handler) {
     return await handleWebhook(this.#nodes, sender, webhook, handler);
   }
-  async publish(app, eventType, payload, eventId = import_node_crypto2.webcrypto.randomUUID()) {
+  async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
     const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
     if (answer.status !== 202) throw refusal(answer);

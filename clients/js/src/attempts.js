@@ -4,7 +4,6 @@
 // the background if their deadline passes.
 
 import { clearInterval, performance, setInterval } from "#clock";
-import { crypto } from "#crypto";
 import { BEGINS, COMPLETIONS } from "./batches/routes.js";
 import { Unavailable } from "./errors.js";
 import { withApplication } from "./messages.js";
@@ -237,7 +236,7 @@ export class HeldKey {
   async #sendCompletion(completion, deadlineMs) {
     const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
     // A raw body would replace a lone surrogate. In JSON, the node sees it and refuses it.
-    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !/\p{Surrogate}/u.test(body);
+    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && performance.now() >= nodes.rawRefusedUntil) {
       const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
       if (response.status < 400 || (response.isFromNode && response.status !== 415)) return response;

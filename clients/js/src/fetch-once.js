@@ -1,6 +1,5 @@
 // Calls to other APIs that take an `Idempotency-Key`.
 
-import { crypto } from "#crypto";
 import { withFixedBoundary } from "./multipart.js";
 import { retry, within } from "./retries.js";
 
@@ -17,14 +16,10 @@ export async function fetchOnce(url, init = {}, options = {}) {
   headers.set("idempotency-key", key || headers.get("idempotency-key") || crypto.randomUUID());
   const body = await buffered(init.body ?? request?.clone().body, headers, init.body === undefined);
 
-  // The caller's signal also aborts the reading of the final response.
-  let current = new AbortController();
-  signal?.addEventListener("abort", () => current.abort(signal.reason), { once: true });
   /** @param {AbortSignal} timeout */
   const exchange = async (timeout) => {
-    const own = (current = new AbortController());
-    timeout.addEventListener("abort", () => own.abort(timeout.reason));
-    const response = await fetch(url, { ...init, headers, body, signal: own.signal });
+    // The caller's signal also aborts the reading of the final response.
+    const response = await fetch(url, { ...init, headers, body, signal: signal ? AbortSignal.any([timeout, signal]) : timeout });
     const isFinal = alsoFinal.includes(response.status) || (await isFinalResponse(response));
     // A response that nobody reads keeps its connection.
     if (!isFinal) await response.body?.cancel();

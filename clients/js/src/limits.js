@@ -1,6 +1,5 @@
 // Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
-import { crypto } from "#crypto";
 import { asName, Call, refusal } from "./nodes.js";
 import { isRate } from "./rates.js";
 

@@ -1,6 +1,6 @@
 // What the client uses on Node.js, Bun and Deno. package.json chooses between this file and runtime.js.
 
-import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { closeSync, openSync } from "node:fs";
 import { devNull } from "node:os";
 import { shared } from "./copies.js";
@@ -21,10 +21,7 @@ export const currentRequest = shared("currentRequest", new AsyncLocalStorage());
 export { AsyncLocalStorage };
 
 /** @type {<A, R>(run: (argument: A) => R) => (argument: A) => R} Binds a function to the current asynchronous context. */
-export function inThisContext(run) {
-  const context = new AsyncResource("onceward");
-  return (argument) => context.runInAsyncScope(run, undefined, argument);
-}
+export const inThisContext = (run) => AsyncLocalStorage.bind(run);
 
 /** @returns {boolean} */
 export function isShortOfFiles() {

@@ -20,7 +20,7 @@ export class KnownPolicies {
    * @returns {KnownPolicies}
    */
   static of(urls) {
-    const cluster = [...urls].sort().join(" ");
+    const cluster = urls.toSorted().join(" ");
     return byCluster.get(cluster) ?? remember(byCluster, cluster, new KnownPolicies());
   }
 

@@ -52,9 +52,9 @@ export class RunningAttempt {
   transaction;
   /** @type {unknown} What the handler has thrown, if the framework reports it. */
   error;
-  #onEnd = () => {};
-  /** @type {Promise<void>} */
-  ended = new Promise((resolve) => (this.#onEnd = resolve));
+  /** @type {PromiseWithResolvers<void>} */
+  #ending = Promise.withResolvers();
+  ended = this.#ending.promise;
 
   /**
    * @param {object} request
@@ -145,7 +145,7 @@ export class RunningAttempt {
     } finally {
       this.#stopRenewing();
       clearTimeout(this.#timeout);
-      this.#onEnd();
+      this.#ending.resolve();
     }
   }
 

@@ -29,7 +29,7 @@ export function checkScope(scope) {
   if (!(typeof scope === "string" || Number.isInteger(scope) || scope === null)) throw new TypeError("scope must be a string");
 }
 
-/** @type {(value: unknown) => value is number[]} */
+/** @type {(value: unknown) => boolean} */
 export const isStatusList = (value) => Array.isArray(value) && value.every((status) => Number.isInteger(status) && status >= 100 && status < 600);
 
 /**

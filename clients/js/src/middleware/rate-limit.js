@@ -1,7 +1,7 @@
 // Checks limits before a request reaches its handler. This file knows no framework.
 
 import { NodeResponse } from "../response.js";
-import { digest, textOf, utf8 } from "../bytes.js";
+import { digest, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
 import { checkCall, decisionOf, limitHeaders, withRetryId } from "../limits.js";
@@ -213,6 +213,6 @@ const isAllowed = ({ allowed }) => allowed;
  */
 async function bucketOf(key) {
   const bytes = utf8(key);
-  // Decoding the bytes again leaves no lone surrogate, which a node would refuse.
-  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : (textOf(bytes) ?? key);
+  // A node would refuse a lone surrogate.
+  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : key.toWellFormed();
 }

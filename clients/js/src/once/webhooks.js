@@ -1,6 +1,5 @@
 // Verifies a Standard Webhook, and runs a handler once for its id.
 
-import { crypto } from "#crypto";
 import { RENEW_MAX_MS } from "../attempts.js";
 import { concat, fromBase64, utf8 } from "../bytes.js";
 import { Unverified } from "../errors.js";

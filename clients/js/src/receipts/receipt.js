@@ -2,7 +2,6 @@
 //
 // A caller calls `open`, does the work, and calls `commit`. On every other way out, it calls `discard`.
 
-import { crypto } from "#crypto";
 import { isFenced, notKept } from "../attempts.js";
 import { Refused } from "../errors.js";
 import { rareLog } from "../log.js";

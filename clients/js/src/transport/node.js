@@ -58,12 +58,8 @@ export class Node {
 function urlOf(given) {
   const text = typeof given === "string" || given instanceof URL ? String(given).trim() : "";
   const url = (/^https?:\/\//i.test(text) ? text : `http://${text}`).replace(/\/+$/, "");
-  try {
-    // The URL parser alone would also take a list, a port without a host, and another scheme for a host.
-    if (/^https?:\/\/(?!\d+$)(\[[^\]]+\]|[^\s:/@,?#]+)(:\d+)?(\/[^\s,?#]*)?$/i.test(url) && new URL(url)) return url;
-  } catch {
-    // The error below says what is allowed.
-  }
+  // The URL parser alone would also take a list, a port without a host, and another scheme for a host.
+  if (/^https?:\/\/(?!\d+$)(\[[^\]]+\]|[^\s:/@,?#]+)(:\d+)?(\/[^\s,?#]*)?$/i.test(url) && URL.canParse(url)) return url;
   const shown = JSON.stringify(String(given).replace(/[^/]*@/, "…@"));
   throw new TypeError(`a node is one URL like "http://localhost:4001", with http or https and without credentials or a query, not ${shown}`);
 }
