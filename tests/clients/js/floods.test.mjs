@@ -58,10 +58,10 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
 test("a stall while a name's first address accepts a connection fails no call", async (t) => {
   const { url } = await mockNode(t, () => refused());
   t.mock.method(dns, "lookup", (_name, _options, done) => done(null, [{ address: "127.0.0.1" }, { address: "127.0.0.2" }]));
-  const stallAfterConnect = ({ socket }) => socket.on("connectionAttempt", () => setImmediate(stall, 300));
+  const stallAfterConnect = ({ socket }) => socket.on("connectionAttempt", () => process.nextTick(stall, 300));
   subscribe("net.client.socket", stallAfterConnect);
   t.after(() => unsubscribe("net.client.socket", stallAfterConnect));
-  assert.equal(await limited(new Onceward(url.replace("127.0.0.1", "localhost")), PATIENT)(), 429);
+  assert.equal((await new Onceward(url.replace("127.0.0.1", "localhost"), { deadlineMs: 30_000 }).check("api", "ann")).allowed, false);
 });
 
 test("a node's 503 never opens the door, even if the other nodes are dead", async (t) => {
