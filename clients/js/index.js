@@ -1,23 +1,21 @@
 // The calls of Onceward's API that most services need, and one for any API that takes an `Idempotency-Key`.
 
-import { crypto } from "#crypto";
 import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
-import { withDefaults } from "./src/middleware/options.js";
 import { asName, Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
-import { once } from "./src/once.js";
+import { once } from "./src/once/once.js";
+import { handleWebhook } from "./src/once/webhooks.js";
+import { withDefaults } from "./src/options.js";
 import { assign, usage } from "./src/plans.js";
 import { sweep } from "./src/receipts/sweep.js";
 import { stopSweeping } from "./src/receipts/sweeper.js";
 import { checkOrRefund } from "./src/refunds.js";
-import { handleWebhook } from "./src/webhooks.js";
 
-export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
+export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, Unverified } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";
 export { RECEIPTS_MIGRATION } from "./src/receipts/table.js";
-export { Unverified } from "./src/webhooks.js";
 
 /** How many things have a known leader. With more, it starts again. */
 const LEADERS_MAX = 10_000;
@@ -76,7 +74,7 @@ export class Onceward {
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: undefined, leaseMs: undefined });
     if ((requestId ?? leaseMs) === undefined) return decide(await checkOrRefund(this.#nodes, limits));
-    return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.requestCheck(checkCall(limits, requestId, leaseMs)));
   }
 
   async reserve(limits, work, options) {
@@ -85,11 +83,11 @@ export class Onceward {
 
   async extendLease(limits, requestId, leaseMs) {
     checkLength(leaseMs);
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId, leaseMs)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId, leaseMs)));
   }
 
   async settleLease(limits, requestId) {
-    return decide(await this.#nodes.ask(leaseCall(limits, requestId)));
+    return decide(await this.#nodes.request(leaseCall(limits, requestId)));
   }
 
   async usage(policy, key, options) {
@@ -130,17 +128,17 @@ export class Onceward {
 
   async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    const answer = await this.#nodes.request(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
     if (answer.status !== 202) throw refusal(answer);
     return answer.json.id;
   }
 
   async putPolicy(name, policy) {
-    const answer = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
+    const answer = await this.#nodes.request(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
     if (!answer.ok) throw refusal(answer);
   }
 
   async request(method, path, body) {
-    return (await this.#nodes.ask(new Call(method, path, body))).toResponse(path);
+    return (await this.#nodes.request(new Call(method, path, body))).toResponse(path);
   }
 }

@@ -1,11 +1,11 @@
 // What the client uses on Node.js, Bun and Deno. package.json chooses between this file and runtime.js.
 
-import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { closeSync, openSync } from "node:fs";
 import { devNull } from "node:os";
 import { shared } from "./copies.js";
 import { connect as connectWithFetch } from "./transport/fetch.js";
-import { connect as connectWithSockets } from "./transport/sockets.js";
+import { connect as connectWithHttp } from "./transport/http.js";
 
 /** A process with fewer free file descriptors may have had none a moment ago. */
 const SPARE_FILES = 16;
@@ -13,7 +13,7 @@ const SPARE_FILES = 16;
 /** Whether one request may wait for the I/O of another. A bundle for Node.js may also be deployed to Cloudflare Workers. */
 export const sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
 
-export const connect = sharesIo ? connectWithSockets : connectWithFetch;
+export const connect = sharesIo ? connectWithHttp : connectWithFetch;
 
 /** @type {AsyncLocalStorage<Request> | undefined} */
 export const currentRequest = shared("currentRequest", new AsyncLocalStorage());
@@ -21,10 +21,7 @@ export const currentRequest = shared("currentRequest", new AsyncLocalStorage());
 export { AsyncLocalStorage };
 
 /** @type {<A, R>(run: (argument: A) => R) => (argument: A) => R} Binds a function to the current asynchronous context. */
-export function inThisContext(run) {
-  const context = new AsyncResource("onceward");
-  return (argument) => context.runInAsyncScope(run, undefined, argument);
-}
+export const inThisContext = (run) => AsyncLocalStorage.bind(run);
 
 /** @returns {boolean} */
 export function isShortOfFiles() {

@@ -1,10 +1,11 @@
 // Checks limits before a request reaches its handler. This file knows no framework.
 
-import { Answer } from "../answer.js";
-import { digest, textOf, utf8 } from "../bytes.js";
+import { NodeResponse } from "../response.js";
+import { digest, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
 import { checkCall, decisionOf, limitHeaders, withRetryId } from "../limits.js";
+import { rareLog } from "../log.js";
 import { Call, refusal } from "../nodes.js";
 import { isRate } from "../rates.js";
 import { refundOf } from "../refunds.js";
@@ -12,7 +13,6 @@ import { addressKey } from "./addresses.js";
 import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitOptions } from "./limit-options.js";
-import { rareLog } from "./log.js";
 import { nameOf, nodesOf } from "./options.js";
 import { claimRates } from "./rate-claims.js";
 import { tooMany, unavailable } from "./replies.js";
@@ -35,10 +35,10 @@ const NOT_RESET = "resets has cleared nothing, because key has returned nothing:
 export class Limiter {
   #nodes;
   #options;
-  #terms;
+  #sendOptions;
   #onUse;
   #refusals = new Refusals();
-  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
+  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
 
   /**
    * @param {Onceward} onceward
@@ -51,7 +51,7 @@ export class Limiter {
     this.#options = limitOptions(limit, options);
     this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
-    this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
+    this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
 
   /**
@@ -63,31 +63,31 @@ export class Limiter {
   async admit(request, address) {
     this.#onUse();
     const nodes = this.#nodes;
-    const { closings } = nodes;
+    const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
     const limits = await this.#limits(request, admission, address);
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
     const call = lease?.call ?? checkCall(limits);
-    const outcome = await (lease ? nodes.check(call, this.#terms) : this.#check(call));
+    const outcome = await (lease ? nodes.check(call, this.#sendOptions) : this.#check(call));
     lease?.begin(outcome, RENEW_MAX_MS);
     admission.lease = lease;
-    const refund = refundOf(nodes, limits, { call, outcome, closings });
+    const refund = refundOf(nodes, limits, { call, outcome, closeCount });
     if (refund) admission.onWaiver(refund);
-    if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
+    if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       return admission;
     }
     admission.reset = undefined;
-    if (!(outcome instanceof Answer) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    if (!(outcome instanceof NodeResponse) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
     void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
     await waive(request);
-    return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
+    return outcome instanceof NodeResponse ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
 
   /**
-   * Decides about a request while all nodes are down, and logs that.
+   * Decides about a request while all nodes are down, and reports the decision.
    * @param {Limit[]} limits
    * @param {string} reason
    * @returns {boolean}
@@ -98,7 +98,18 @@ export class Limiter {
     const passes = failOpen ?? closed === undefined;
     const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
     this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
+    if (passes) void this.#callHook(limits);
     return passes;
+  }
+
+  /** @param {Limit[]} limits */
+  async #callHook(limits) {
+    const { onFailOpen } = this.#nodes;
+    try {
+      await onFailOpen?.(limits.map(({ policy }) => policy));
+    } catch (error) {
+      this.#logs.hook(`onFailOpen has thrown: ${error}`);
+    }
   }
 
   /**
@@ -143,15 +154,15 @@ export class Limiter {
 
   /**
    * @param {Call} call It has no id yet, so equal checks have equal bodies.
-   * @returns {Promise<Answer | Undecided>}
+   * @returns {Promise<NodeResponse | Undecided>}
    */
   async #check(call) {
     const { body } = call;
     const now = performance.now();
     const known = this.#refusals.recall(body, now);
     if (known) return known;
-    const outcome = await this.#nodes.check(withRetryId(call), this.#terms);
-    this.#refusals.note(body, now, outcome instanceof Answer ? outcome : undefined);
+    const outcome = await this.#nodes.check(withRetryId(call), this.#sendOptions);
+    this.#refusals.note(body, now, outcome instanceof NodeResponse ? outcome : undefined);
     return outcome;
   }
 
@@ -162,8 +173,8 @@ export class Limiter {
    */
   async #reset(policy, key) {
     try {
-      const answer = await this.#nodes.ask(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
-      if (!answer.ok) throw refusal(answer);
+      const response = await this.#nodes.request(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
+      if (!response.ok) throw refusal(response);
     } catch (error) {
       console.warn(`onceward: a limit was not reset: ${error}`);
     }
@@ -171,14 +182,14 @@ export class Limiter {
 
   /**
    * @param {R} request
-   * @param {Answer} answer
+   * @param {NodeResponse} response
    * @returns {Promise<Reply>}
    */
-  async #refuse(request, answer) {
-    const decision = decisionOf(answer);
+  async #refuse(request, response) {
+    const decision = decisionOf(response);
     if (decision?.allowed === false) return await tooMany(decision, await this.#options.refusal?.(request, decision));
     // A limit that can never be checked must not let everything pass.
-    this.#logs.mistake(`a limit can't be checked: ${refusal(answer).message}`);
+    this.#logs.mistake(`a limit can't be checked: ${refusal(response).message}`);
     return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
   }
 
@@ -186,8 +197,8 @@ export class Limiter {
    * @param {Undecided} undecided
    * @returns {Reply}
    */
-  #unavailable({ isOutage, reason, answer }) {
-    if (answer?.json.results) return unavailable("a policy denies while its shard is unavailable");
+  #unavailable({ isOutage, reason, response }) {
+    if (response?.json.results) return unavailable("a policy denies while its shard is unavailable");
     if (!isOutage) this.#logs.overload(`no node decides about a limit, and that is no outage, so requests get 503: ${reason}`);
     return unavailable("the limit can't be checked now");
   }
@@ -202,6 +213,6 @@ const isAllowed = ({ allowed }) => allowed;
  */
 async function bucketOf(key) {
   const bytes = utf8(key);
-  // Decoding the bytes again leaves no lone surrogate, which a node would refuse.
-  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : (textOf(bytes) ?? key);
+  // A node would refuse a lone surrogate.
+  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : key.toWellFormed();
 }

@@ -1,4 +1,4 @@
-// One request to one node and its response, under a timeout that runs only while this process listens.
+// One request to one node and its response, under a timeout that pauses while the event loop is blocked.
 //
 // The timeout is a number of ticks of a timer, not a time on the clock. The event loop reads its sockets between any
 // two ticks, and a stall of any length is one tick. So a response that has arrived is never taken for silence.
@@ -10,12 +10,13 @@ import { failureOf } from "./failures.js";
 
 /** @import { Node } from "./node.js" */
 /** @import { Failure } from "./failures.js" */
+/** @import { Trace } from "./tracing.js" */
 
-/** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: string }} Outgoing */
+/** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: Trace }} Outgoing */
 
 /**
- * `send` tells the exchange what follows, and returns a function that aborts the request. `close` ends the idle connections.
- * @typedef {{ send: (request: Outgoing, headers: Record<string, string>, exchange: Exchange) => () => void, close: () => void }} Wire
+ * `send` reports the response or the error to the exchange, and returns a function that aborts the request. `close` ends the idle connections.
+ * @typedef {{ send: (request: Outgoing, headers: Record<string, string>, exchange: Exchange) => () => void, close: () => void }} Transport
  */
 
 /**
@@ -26,17 +27,17 @@ import { failureOf } from "./failures.js";
  * @property {(chunk: Uint8Array, exchange: Exchange) => boolean} [onData]
  */
 
-/** The ticks of a timeout. They are also enough turns of a busy event loop to connect, shake hands and read. */
+/** The ticks of a timeout. Even a busy event loop connects, completes a TLS handshake and reads in this many turns. */
 const TICKS = 20;
-/** After this many ticks without a response, other nodes are asked first. */
+/** After this many ticks without a response, other nodes are tried first. */
 const OVERDUE_TICKS = 2;
 
 export class Exchange {
-  /** It is 0 until the head of the response has come. */
+  /** The HTTP status, or 0 until the headers have arrived. */
   status = 0;
   /** @type {Record<string, string>} */
   headers = {};
-  /** @type {Failure | undefined} It is set if the exchange has ended without a whole response. */
+  /** @type {Failure | undefined} Why the exchange has ended without a whole response. */
   failure;
   /** While the lookup of the name waits for a thread of this process, a timeout says nothing about the node. */
   waitsForThread = false;
@@ -47,7 +48,7 @@ export class Exchange {
   #lookupTicks = 0;
   #hasEnded = false;
   #abort = () => {};
-  #heardBefore;
+  #signsBefore;
   #listener;
   #timer;
 
@@ -60,32 +61,33 @@ export class Exchange {
   constructor(node, request, timeoutMs, listener) {
     this.node = node;
     this.#listener = listener;
-    this.#heardBefore = node.health.heard;
+    this.#signsBefore = node.health.signsOfLife;
     /** A probe gets a new connection, and doesn't keep the process alive. */
     this.isProbe = request.isProbe === true;
     const { waitMs = 0 } = request;
     this.#timer = setInterval(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
     try {
-      this.#abort = node.wire.send(request, node.headersFor(request, timeoutMs), this);
+      const send = () => node.transport.send(request, node.headersFor(request, timeoutMs), this);
+      this.#abort = request.trace ? request.trace.run(send) : send();
     } catch (error) {
       void Promise.resolve().then(() => this.onError(error));
     }
   }
 
-  /** Whether a node has made the response, and not a proxy before it. */
+  /** Whether a node has made the response, and not a proxy in front of it. */
   get isFromNode() {
     return this.headers["onceward-node"] !== undefined;
   }
 
-  /** Whether a response has begun that is not the error of a proxy. */
-  get isHeard() {
+  /** Whether the response shows that a node is alive. A proxy's 5xx doesn't. */
+  get isSignOfLife() {
     return this.status > 0 && (this.status < 500 || this.isFromNode);
   }
 
   /** Whether the node has sent anything since this exchange began, on any connection. */
   get isNodeAlive() {
-    return this.node.health.heard !== this.#heardBefore;
+    return this.node.health.signsOfLife !== this.#signsBefore;
   }
 
   /** @returns {Uint8Array} */
@@ -100,13 +102,13 @@ export class Exchange {
   onHead(status, headers) {
     this.status = status;
     this.headers = headers;
-    this.#hear();
+    this.#noteActivity();
   }
 
   /** @param {Uint8Array} chunk */
   onData(chunk) {
     if (this.#hasEnded) return;
-    this.#hear();
+    this.#noteActivity();
     if (!this.#listener.onData?.(chunk, this)) this.#chunks.push(chunk);
   }
 
@@ -125,17 +127,17 @@ export class Exchange {
     this.#listener.onEnd(this);
   }
 
-  #hear() {
-    if (this.isHeard) this.node.health.hear();
+  #noteActivity() {
+    if (this.isSignOfLife) this.node.health.markAlive();
   }
 
   /**
    * @param {number} timeoutMs
-   * @param {boolean} isUrgent A request that asks the node to wait is never overdue.
+   * @param {boolean} isUrgent False for a probe or a long poll, which is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
     if (this.waitsForThread) {
-      if (++this.#lookupTicks === TICKS) this.#giveUp({ kind: "own", reason: `its name was not looked up in ${Math.round(timeoutMs)} ms` });
+      if (++this.#lookupTicks === TICKS) this.#timeOut("own", `its name was not looked up in ${Math.round(timeoutMs)} ms`);
       return;
     }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {
@@ -144,12 +146,15 @@ export class Exchange {
     }
     if (this.#ticks < TICKS) return;
     if (!this.isNodeAlive) this.node.health.noteSilence(timeoutMs);
-    this.#giveUp({ kind: this.isNodeAlive ? "slow" : "silent", reason: `no answer in ${Math.round(timeoutMs)} ms` });
+    this.#timeOut(this.isNodeAlive ? "slow" : "silent", `no answer in ${Math.round(timeoutMs)} ms`);
   }
 
-  /** @param {Failure} failure */
-  #giveUp(failure) {
+  /**
+   * @param {Failure["kind"]} kind
+   * @param {string} reason
+   */
+  #timeOut(kind, reason) {
     this.#abort();
-    this.onEnd(failure);
+    this.onEnd({ kind, reason, cause: new DOMException(reason, "TimeoutError") });
   }
 }

@@ -1,27 +1,17 @@
 // Verifies a Standard Webhook, and runs a handler once for its id.
 
-import { crypto } from "#crypto";
-import { RENEW_MAX_MS } from "./attempts.js";
-import { concat, fromBase64, utf8 } from "./bytes.js";
-import { shareClasses } from "./copies.js";
+import { RENEW_MAX_MS } from "../attempts.js";
+import { concat, fromBase64, utf8 } from "../bytes.js";
+import { Unverified } from "../errors.js";
 import { once } from "./once.js";
 
-/** @import { Webhook } from "../index.js" */
-/** @import { Nodes } from "./nodes.js" */
+/** @import { Webhook } from "../../index.js" */
+/** @import { Nodes } from "../nodes.js" */
 
 /** The specification recommends five minutes. */
 const TOLERANCE_S = 300;
 /** People can make senders repeat a webhook for weeks. If a process dies in its handler, the sender's retry runs it again. */
-const TERMS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpiry: "takeover" });
-
-/** The request is not signed with the secret, or is too old. Answer 401. */
-export class Unverified extends Error {
-  name = "Unverified";
-  /** Express and Fastify answer with it. */
-  status = 401;
-}
-
-shareClasses({ Unverified });
+const ONCE_OPTIONS = /** @type {const} */ ({ ttlMs: 30 * 86_400_000, onLeaseExpiry: "takeover" });
 
 /**
  * @param {Nodes} nodes
@@ -39,7 +29,7 @@ export async function handleWebhook(nodes, sender, { secret, headers, body, leas
   const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), headers, bytes);
   const event = JSON.parse(new TextDecoder().decode(bytes));
   const work = async () => void (await handler(event));
-  return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...TERMS })).replayed;
+  return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...ONCE_OPTIONS })).replayed;
 }
 
 /** @param {string} text */
