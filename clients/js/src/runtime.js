@@ -1,7 +1,5 @@
 // What the client uses in runtimes that only have `fetch`. package.json chooses between this file and runtime-node.js.
 
-/// <reference lib="es2024" />
-
 export { connect } from "./transport/fetch.js";
 
 /** Cloudflare Workers and their relatives cancel the I/O and the timers of a request when it ends, so no other may wait for them. */

@@ -18,7 +18,7 @@ import { FakeCluster } from "onceward-client/testing";
 
 const nodes = process.env.ONCEWARD_NODES.split(" ");
 const README = readFileSync("node_modules/onceward-client/README.md", "utf8");
-const TSC = join(process.env.ONCEWARD_SDK_JAVASCRIPT, "node_modules/typescript/bin/tsc");
+const TSC = join(process.env.ONCEWARD_SDK_JAVASCRIPT, "node_modules/@typescript/native/bin/tsc");
 const PNPM = join(process.env.ONCEWARD_SDK_JAVASCRIPT, "node_modules/pnpm/bin/pnpm.mjs");
 
 const blocks = (heading) => [...README.split(`# ${heading}`)[1].split("\n##")[0].matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);

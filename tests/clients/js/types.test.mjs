@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 
 test("the types of results and routes are those of types.mts", () => {
-  const tsc = join(process.env.ONCEWARD_SDK_JAVASCRIPT, "node_modules/typescript/bin/tsc");
+  const tsc = join(process.env.ONCEWARD_SDK_JAVASCRIPT, "node_modules/@typescript/native/bin/tsc");
   const options = ["--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--target", "esnext", "--types", "node"];
   const { status, stdout } = spawnSync(process.execPath, [tsc, ...options, "types.mts"], { encoding: "utf8" });
   assert.equal(status, 0, stdout);
