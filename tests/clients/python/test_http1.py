@@ -9,8 +9,8 @@ from pathlib import Path
 import h11
 import pytest
 
-from onceward_client._transport.exchange import Answer, Exchange
-from onceward_client._transport.http1 import Conversation
+from onceward_client._transport.exchange import Exchange, Response
+from onceward_client._transport.http1 import RoundTrip
 from onceward_client._transport.node import Node
 
 NOISE = ["\r", "\n", "\r\n", " ", "\t", ":", ",", ";", "+", "-", "_", "0", "1", "0x", "f", "\0", "\v", "\xa0", "\xb2", ""]
@@ -67,10 +67,10 @@ def by_h11(pieces):
 def in_python(answers):
     node = Node("node", None)
     for pieces in answers:
-        conversation = Conversation(Exchange(node, "GET", "/", None, 1), is_kept=False)
-        read = next(filter(None, (conversation.feed(piece.encode("latin-1")) for piece in [*pieces, ""])))
-        if isinstance(read, Answer):
-            yield [read.status_code, read.headers.get("x-a", ""), read._body.decode("latin-1"), conversation.is_reusable]
+        round_trip = RoundTrip(Exchange(node, "GET", "/", None, 1), is_kept=False)
+        read = next(filter(None, (round_trip.feed(piece.encode("latin-1")) for piece in [*pieces, ""])))
+        if isinstance(read, Response):
+            yield [read.status_code, read.headers.get("x-a", ""), read._body.decode("latin-1"), round_trip.is_reusable]
         else:
             yield None
 

@@ -12,7 +12,7 @@ import uvloop
 from mock_node import Tasks, Threads, decision, wait_until
 
 from onceward_client._transport.failures import Cause
-from onceward_client._transport.sockets import SocketWire
+from onceward_client._transport.sockets import SocketTransport
 from onceward_client.testing import FakeCluster
 
 direct = pytest.mark.parametrize("limited", ["threads", "tasks"], indirect=True)
@@ -227,21 +227,21 @@ def test_a_reset_of_the_fake_cluster_has_its_effect_at_once():
 
 def test_a_timeout_that_a_thread_reads_late_does_not_hide_a_node_that_has_answered_since(mock_node, ending, monkeypatch):
     node, has_timed_out, has_answered = mock_node(), threading.Event(), threading.Event()
-    app, exchange = Threads([node.url]), SocketWire.exchange
+    app, exchange = Threads([node.url]), SocketTransport.exchange
     ending.callback(app.close)
 
-    def lose_the_first(wire, call):
+    def lose_the_first(transport, call):
         if call.is_probe:
             return call.failure(Cause.BROKEN)
         if has_timed_out.is_set():
-            return exchange(wire, call)
+            return exchange(transport, call)
         call.begin()
         timeout = call.failure(Cause.SILENT)
         has_timed_out.set()
         has_answered.wait()
         return timeout
 
-    monkeypatch.setattr(SocketWire, "exchange", lose_the_first)
+    monkeypatch.setattr(SocketTransport, "exchange", lose_the_first)
     with ThreadPoolExecutor() as threads:
         late = threads.submit(app.get)
         has_timed_out.wait()

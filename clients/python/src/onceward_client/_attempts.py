@@ -22,7 +22,7 @@ from ._connections import log
 from ._errors import Fenced, Refused, refusal
 from ._messages import with_application
 from ._nodes import Call, Nodes
-from ._transport.exchange import Answer
+from ._transport.exchange import Response
 from ._transport.routes import BEGINS, COMPLETIONS
 
 T = TypeVar("T")
@@ -39,11 +39,11 @@ LEASE_MIN = 0.1
 WAIT_STEP = 1.0
 # The shortest time between two of them, for a node that doesn't wait.
 POLL_MIN = 0.02
-# This many calls of a process wait on their nodes, each with a connection. Further ones ask every `POLL_CROWDED` seconds.
+# This many calls of a process wait on their nodes, each with a connection. Further ones poll every `POLL_CROWDED` seconds.
 WAITERS_MAX = 64
 POLL_CROWDED = 0.5
 _waiters: set[Call] = set()
-# A longer completion travels alone, and a longer text is sent raw.
+# A longer completion isn't batched, and a longer text is sent as raw bytes instead of JSON.
 BATCHED_BYTES_MAX = 16 << 10
 # After this time, nodes that have refused a raw body are offered one again.
 RETRY_RAW_AFTER = 60.0
@@ -69,19 +69,19 @@ def body_of(stored: Stored) -> str | bytes:
     return base64.b64decode(body) if stored.get("body_encoding") == "base64" else body
 
 
-def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -> Steps[Answer]:
+def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -> Steps[Response]:
     """Begins a key, and waits up to `wait` seconds for another attempt to end. Each call has `deadline` seconds."""
     begin = begin | {"attempt_id": uuid.uuid4().hex}
-    end, step, is_unclear = monotonic() + wait, 0.0, False
+    end, step, may_have_applied = monotonic() + wait, 0.0, False
     call = _begin_call(begin, step)
     try:
         while True:
             try:
-                answer = yield from nodes.ask(call, deadline)
+                response = yield from nodes.request(call, deadline)
             finally:
                 _waiters.discard(call)
-                is_unclear |= call.unclear
-            step, code = min(end - monotonic(), WAIT_STEP), problem_of(answer).get("code")
+                may_have_applied |= call.may_have_applied
+            step, code = min(end - monotonic(), WAIT_STEP), problem_of(response).get("code")
             if code != "in_progress" or step <= 0:
                 break
             yield Pause(POLL_MIN)
@@ -92,15 +92,15 @@ def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -
             if step:
                 _waiters.add(call)
     except BaseException as error:
-        if is_unclear and not isinstance(error, GeneratorExit):
+        if may_have_applied and not isinstance(error, GeneratorExit):
             nodes.start(_abandon_by_id(nodes, begin))
         raise
-    if is_unclear and answer.status_code not in (200, 201):
+    if may_have_applied and response.status_code not in (200, 201):
         nodes.start(_abandon_by_id(nodes, begin))
         if code == "indeterminate":
             # It may be this attempt's own lease that has ended. Then the key is about to be free, and needs no person.
             raise Unavailable("a begin got no response, and a lease of the key has ended meanwhile")
-    return answer
+    return response
 
 
 def _begin_call(begin: dict[str, Any], wait: float) -> Call:
@@ -112,7 +112,7 @@ def _begin_call(begin: dict[str, Any], wait: float) -> Call:
 def _abandon_by_id(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
     """Frees the key if the attempt has it, and retires its id, so that a `begin` that is still on its way takes nothing."""
     names = {name: begin[name] for name in ("account", "key", "attempt_id")}
-    yield from nodes.ask(Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), BACKGROUND_MAX)
+    yield from nodes.request(Call("POST", "/v1/idempotency/abandon", names, (begin["account"],)), BACKGROUND_MAX)
 
 
 def lease_expiry(given: str | None, has_receipt: bool) -> str:
@@ -169,18 +169,18 @@ class Held:
         """Returns whether the attempt certainly still holds the key."""
         return (yield from self._extend(lease)).status_code == 200
 
-    def _extend(self, lease: float) -> Steps[Answer]:
-        return self._ask("extend", {"lease_ms": int(lease * 1000)}, self.deadline)
+    def _extend(self, lease: float) -> Steps[Response]:
+        return self._request("extend", {"lease_ms": int(lease * 1000)}, self.deadline)
 
     def abandon(self) -> Steps[None]:
         """Also retires the attempt's id, so that a `begin` that is still on its way can't take the key again."""
         # A key that isn't freed follows `on_lease_expiry`, which is safe.
         with suppress(Unavailable):
-            yield from self._persist(lambda deadline: self._ask("abandon", {"retire": True}, deadline))
+            yield from self._persist(lambda deadline: self._request("abandon", {"retire": True}, deadline))
 
-    def complete(self, response: Stored, messages: list[Any]) -> Steps[bool]:
+    def complete(self, stored: Stored, messages: list[Any]) -> Steps[bool]:
         """Stores the response, or returns false. Publishes the messages, but removes those that a node refuses from the list."""
-        return self._persist(lambda deadline: self._try_complete(response, messages, deadline))
+        return self._persist(lambda deadline: self._try_complete(stored, messages, deadline))
 
     def _persist(self, steps: Callable[[float], Steps[T]]) -> Steps[T]:
         try:
@@ -191,15 +191,15 @@ class Held:
             self.nodes.start(steps(BACKGROUND_MAX))
             raise
 
-    def _try_complete(self, response: Stored, messages: list[Any], deadline: float) -> Steps[bool]:
+    def _try_complete(self, stored: Stored, messages: list[Any], deadline: float) -> Steps[bool]:
         """Leaves out the messages that a node's error names, and a response that can't be stored. Other refusals are raised."""
         is_kept = True
         while True:
-            completion = {"response": response, "messages": with_application(self.account, messages)}
-            answer = yield from self._ask_to_complete(completion, deadline)
-            if answer.status_code == 200:
+            completion = {"response": stored, "messages": with_application(self.account, messages)}
+            response = yield from self._request_completion(completion, deadline)
+            if response.status_code == 200:
                 return is_kept
-            error, fields = refusal(answer), _wrong_fields(answer)
+            error, fields = refusal(response), _wrong_fields(response)
             if isinstance(error, Fenced):
                 raise error
             named = {int(found[1]) for name in fields if (found := re.match(r"messages\[(\d+)\]", name))}
@@ -209,46 +209,46 @@ class Held:
                 for index in refused:
                     event_type = messages.pop(index)["eventType"]
                     log.error("the event %r of the idempotency key %r is not published: %s", event_type, self.key, error)
-            elif is_kept and blames_response and answer.status_code in (400, 413):
+            elif is_kept and blames_response and response.status_code in (400, 413):
                 log.warning("the response of the idempotency key %r is not kept: %s", self.key, error)
-                response, is_kept = not_kept(response["status"]), False
+                stored, is_kept = not_kept(stored["status"]), False
             else:
                 raise error
 
-    def _ask_to_complete(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
-        response = dict(completion["response"])
-        if monotonic() >= self.nodes.raw_refused_until and (raw := _take_raw_body(response)):
-            call = self._call("complete", completion | {"response": response})
+    def _request_completion(self, completion: dict[str, Any], deadline: float) -> Steps[Response]:
+        stored = dict(completion["response"])
+        if monotonic() >= self.nodes.raw_refused_until and (raw := _take_raw_body(stored)):
+            call = self._call("complete", completion | {"response": stored})
             call.append(raw)
-            answer = yield from self.nodes.ask(call, deadline)
-            if answer.status_code < 400 or (answer.is_from_node and answer.status_code != 415):
-                return answer
+            response = yield from self.nodes.request(call, deadline)
+            if response.status_code < 400 or (response.is_from_node and response.status_code != 415):
+                return response
             self.nodes.raw_refused_until = monotonic() + RETRY_RAW_AFTER
         call = self._call("complete", completion)
         # The deliveries of its messages belong to the trace of the call, and a batch has only one.
         needs_trace = completion["messages"] and not self.nodes.is_direct
         if len(call.content or b"") <= BATCHED_BYTES_MAX and not needs_trace:
             call.batch_route = COMPLETIONS
-        return (yield from self.nodes.ask(call, deadline))
+        return (yield from self.nodes.request(call, deadline))
 
-    def _ask(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[Answer]:
-        return self.nodes.ask(self._call(operation, body), deadline)
+    def _request(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[Response]:
+        return self.nodes.request(self._call(operation, body), deadline)
 
     def _call(self, operation: str, body: dict[str, Any]) -> Call:
         names = {"account": self.account, "key": self.key, "token": self.token}
         return Call("POST", f"/v1/idempotency/{operation}", names | body, (self.account,))
 
 
-def _wrong_fields(answer: Answer) -> list[str]:
+def _wrong_fields(response: Response) -> list[str]:
     """The fields that a node's error names. A proxy's `errors` may have any form."""
-    errors = problem_of(answer).get("errors")
+    errors = problem_of(response).get("errors")
     return [str(one["field"]) for one in errors if isinstance(one, dict) and "field" in one] if isinstance(errors, list) else []
 
 
-def _take_raw_body(response: Stored) -> bytes | None:
+def _take_raw_body(stored: Stored) -> bytes | None:
     """Takes a long text out of a response, and returns its bytes. One with a lone surrogate is left for the node to refuse."""
-    if len(response.get("body", "")) > BATCHED_BYTES_MAX and "body_encoding" not in response:
+    if len(stored.get("body", "")) > BATCHED_BYTES_MAX and "body_encoding" not in stored:
         with suppress(UnicodeEncodeError):
-            text: str = response.pop("body")
+            text: str = stored.pop("body")
             return text.encode()
     return None

@@ -54,15 +54,15 @@ def key_path(policy: str, key: str) -> str:
 def add_credits(nodes: Nodes, policy: str, key: str, amount: int, purchase: str, expires_at: date | str | None) -> Steps[int]:
     expiry = expires_at.isoformat() if isinstance(expires_at, date) else expires_at
     body = {"id": as_name(purchase), "amount": amount, "expires_at": expiry}
-    answer = yield from nodes.ask(Call("POST", f"{key_path(policy, key)}/credits", body, about=(policy, key)))
-    if answer.status_code not in (200, 201):
-        raise Refused(answer)
-    return int(answer.json()["credits"])
+    response = yield from nodes.request(Call("POST", f"{key_path(policy, key)}/credits", body, about=(policy, key)))
+    if response.status_code not in (200, 201):
+        raise Refused(response)
+    return int(response.json()["credits"])
 
 
 def history(nodes: Nodes, policy: str, key: str) -> Steps[list[ChargedPeriod]]:
-    answer = yield from nodes.ask(Call("GET", f"{key_path(policy, key)}/periods?limit={PERIODS_MAX}", about=(policy, key)))
-    if answer.status_code != 200:
-        raise Refused(answer)
-    periods, names = answer.json()["data"], ("plan", "limit", "charged", "prepaid", "overage", "final")
+    response = yield from nodes.request(Call("GET", f"{key_path(policy, key)}/periods?limit={PERIODS_MAX}", about=(policy, key)))
+    if response.status_code != 200:
+        raise Refused(response)
+    periods, names = response.json()["data"], ("plan", "limit", "charged", "prepaid", "overage", "final")
     return [ChargedPeriod(instant(it["start"]), instant(it["end"]), *(it[name] for name in names)) for it in periods]

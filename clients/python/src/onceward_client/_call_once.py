@@ -12,8 +12,8 @@ from ._calls import Steps, Work, problem_of, repeat, take, take_async
 from ._multipart import with_fixed_boundary
 from ._nodes import as_name
 
-# How long an API may take to answer once, unless the caller has set a timeout.
-ANSWER_MAX = 30.0
+# How long an API may take for one response, unless the caller has set a timeout.
+TIMEOUT_DEFAULT = 30.0
 # The timeout of a client whose owner has set none.
 HTTPX_DEFAULT = httpx.Timeout(5.0)
 
@@ -75,21 +75,21 @@ def _once(
         content, headers["content-type"] = with_fixed_boundary(content, built.headers["content-type"])
     timeout = options.pop("timeout", httpx.USE_CLIENT_DEFAULT)
     if timeout is httpx.USE_CLIENT_DEFAULT:
-        timeout = ANSWER_MAX if http.timeout == HTTPX_DEFAULT else http.timeout
+        timeout = TIMEOUT_DEFAULT if http.timeout == HTTPX_DEFAULT else http.timeout
     phases = httpx.Timeout(timeout).as_dict()
 
     def send(_: int, left: float) -> Steps[httpx.Response]:
         bounded = {phase: left if seconds is None else min(seconds, left) for phase, seconds in phases.items()}
         own: dict[str, Any] = {"headers": headers, "content": content, "timeout": httpx.Timeout(**bounded)}
-        answer: httpx.Response = yield Work(lambda: http.request(method, url, **options, **own))
-        return answer
+        response: httpx.Response = yield Work(lambda: http.request(method, url, **options, **own))
+        return response
 
-    return (yield from repeat(send, lambda answer: answer.status_code in also_final or _is_final(answer), deadline))
+    return (yield from repeat(send, lambda response: response.status_code in also_final or _is_final(response), deadline))
 
 
-def _is_final(answer: httpx.Response) -> bool:
-    if answer.headers.get("idempotent-replayed", "false") != "false":
+def _is_final(response: httpx.Response) -> bool:
+    if response.headers.get("idempotent-replayed", "false") != "false":
         return True
-    if answer.status_code == 409:
-        return problem_of(answer).get("code") in ("indeterminate", "answer_not_kept")
-    return answer.status_code < 500 and answer.status_code not in (425, 429)
+    if response.status_code == 409:
+        return problem_of(response).get("code") in ("indeterminate", "answer_not_kept")
+    return response.status_code < 500 and response.status_code not in (425, 429)

@@ -18,14 +18,14 @@ from typing import Any, TypeVar, Union
 import httpx
 
 from ._clock import monotonic
-from ._transport.exchange import SHED, Answer, Exchange
+from ._transport.exchange import SHED, Response, Exchange
 
 # The pause before the n-th repetition is random, up to FIRST * 2 ** n and never above LONGEST.
 FIRST_PAUSE = 0.1
 LONGEST_PAUSE = 30.0
 
 T = TypeVar("T")
-A = TypeVar("A", httpx.Response, Answer)
+A = TypeVar("A", httpx.Response, Response)
 
 
 class Unavailable(Exception):
@@ -131,7 +131,7 @@ def repeat(
         tries += 1
 
 
-def retry_after(answer: httpx.Response | Answer) -> float:
+def retry_after(answer: httpx.Response | Response) -> float:
     """The seconds that an answer asks to wait. 0 if it doesn't say."""
     value = answer.headers.get("retry-after", "0")
     try:
@@ -141,7 +141,7 @@ def retry_after(answer: httpx.Response | Answer) -> float:
         return 0.0
 
 
-def problem_of(answer: httpx.Response | Answer) -> dict[str, Any]:
+def problem_of(answer: httpx.Response | Response) -> dict[str, Any]:
     """The body of an answer if it is a JSON object, and otherwise an empty one."""
     try:
         problem = answer.json()

@@ -16,12 +16,12 @@ from ._calls import Pause, Steps, Unavailable
 from ._clock import monotonic
 from ._connections import Stop, log
 from ._errors import Refused
-from ._heard import heard_of
+from ._known_policies import known_policy
 from ._limits import Check, Decision, Fields, Limit, Limits, decide, is_rate, lease_call, new_id, refund_call, results_of
 from ._nodes import TRY_MAX, Call, Nodes
-from ._transport.exchange import Answer
+from ._transport.exchange import Response
 
-A = TypeVar("A", bound=Answer | None)
+A = TypeVar("A", bound=Response | None)
 #: The tokens of each policy and key.
 Amounts = dict[tuple[str, str], int]
 
@@ -33,48 +33,48 @@ class Charge:
     is_open = False
     # The limits that were admitted, each with whether it is a quota.
     _held: Sequence[tuple[Fields, bool]] = ()
-    # No shard has confirmed these, but one may have taken them and answered too late.
-    _doubtful: Sequence[tuple[Fields, bool]] = ()
+    # No shard has confirmed these, but one may have taken them and responded too late.
+    _maybe_taken: Sequence[tuple[Fields, bool]] = ()
     _stop_renewing: Stop | None = None
 
     def __init__(self, nodes: Nodes, limits: Sequence[Fields], lease: float | None = None) -> None:
         self._nodes, self._limits, self.lease = nodes, limits, lease
         self.call = Check(nodes, limits, None if lease is None else new_id(), lease)
 
-    def take(self, ask: Steps[A], renew_for: float = math.inf) -> Steps[A]:
-        """Returns what `ask` gets for `call`, which is `None` if the work goes on unchecked.
+    def take(self, request: Steps[A], renew_for: float = math.inf) -> Steps[A]:
+        """Returns what `request` gets for `call`, which is `None` if the work goes on unchecked.
 
-        The lease of an admission is renewed until `settle`. If the work is refused, whatever may have been taken is given back.
+        The lease of an admission is renewed until `settle`. If the work is refused, whatever may have been taken is refunded.
         """
         try:
-            answer = yield from ask
+            response = yield from request
         except GeneratorExit:
             raise
         except BaseException:
-            self._give_back()
+            self._refund()
             raise
-        if answer is None:
-            self._doubtful, self.is_open = self._unconfirmed(self._limits), self.call.unclear
-        elif answer.status_code != 200:
-            self._give_back()
-        elif results := results_of(answer):
+        if response is None:
+            self._maybe_taken, self.is_open = self._unconfirmed(self._limits), self.call.may_have_applied
+        elif response.status_code != 200:
+            self._refund()
+        elif results := results_of(response):
             for result in results:
                 if self.lease is not None or "period" in result or result.get("degraded"):
                     self._hold(results, renew_for)
                     break
-        return answer
+        return response
 
     def _hold(self, results: list[dict[str, Any]], renew_for: float) -> None:
         pairs = list(zip(self._limits, results, strict=False))
         self._held = [(limit, "period" in result) for limit, result in pairs if not result.get("degraded")]
-        self._doubtful = self._unconfirmed(limit for limit, result in pairs if result.get("degraded"))
+        self._maybe_taken = self._unconfirmed(limit for limit, result in pairs if result.get("degraded"))
         self.is_open = True
         if self.lease is not None and (leased := _amounts(limit for limit, _ in self._held if self._is_leased(limit))):
             self._stop_renewing = self._nodes.start(self._renew(list(leased), self.lease, renew_for))
 
     def _unconfirmed(self, limits: Iterable[Fields]) -> list[tuple[Fields, bool]]:
         """Any stored policy may be a quota, unless it is known to be a rate."""
-        return [(limit, not (is_rate(limit[0]) or heard_of(self._nodes.cluster, limit[0]).is_rate)) for limit in limits]
+        return [(limit, not (is_rate(limit[0]) or known_policy(self._nodes.cluster, limit[0]).is_rate)) for limit in limits]
 
     def _is_leased(self, limit: Fields) -> bool:
         return self.lease is not None and limit[4]
@@ -89,8 +89,8 @@ class Charge:
         self.is_open = False
         if self._stop_renewing is not None:
             self._stop_renewing()
-        if doubtful := self._calls(self._doubtful, cost_of, is_waived):
-            _queue_doubtful(self._nodes, doubtful)
+        if refunds := self._calls(self._maybe_taken, cost_of, is_waived):
+            _queue_refunds(self._nodes, refunds)
         calls = self._calls(self._held, cost_of, is_waived)
         try:
             yield from self._send(calls, deadline)
@@ -114,9 +114,9 @@ class Charge:
         ]
         return [lease_call(costs, self.call.id), *refunds] if costs else refunds
 
-    def _give_back(self) -> None:
-        if self.call.unclear and (calls := self._calls(self._unconfirmed(self._limits), lambda *_: 0, is_waived=True)):
-            _queue_doubtful(self._nodes, calls)
+    def _refund(self) -> None:
+        if self.call.may_have_applied and (calls := self._calls(self._unconfirmed(self._limits), lambda *_: 0, is_waived=True)):
+            _queue_refunds(self._nodes, calls)
 
     def _renew(self, buckets: list[tuple[str, str]], lease: float, renew_for: float) -> Steps[None]:
         """Renews the lease three times in its length. It goes on after a refusal, because each bucket is renewed by itself."""
@@ -124,10 +124,10 @@ class Charge:
         while monotonic() < end:
             yield Pause(lease / 3)
             try:
-                answer = yield from self._nodes.ask(lease_call(buckets, self.call.id or "", lease))
+                response = yield from self._nodes.request(lease_call(buckets, self.call.id or "", lease))
                 # A renewal may be overtaken by the settlement.
-                if answer.status_code != 200 and self.is_open:
-                    raise Refused(answer)
+                if response.status_code != 200 and self.is_open:
+                    raise Refused(response)
             except (Unavailable, Refused) as error:
                 log.warning("the lease of a limit was not renewed: %s", error)
 
@@ -135,10 +135,10 @@ class Charge:
         """Removes each call from the list once it has its response."""
         end = monotonic() + deadline
         while calls:
-            answer = yield from self._nodes.ask(calls[0], max(end - monotonic(), 0))
+            response = yield from self._nodes.request(calls[0], max(end - monotonic(), 0))
             del calls[0]
-            if answer.status_code != 200:
-                log.error(_NOT_SETTLED, Refused(answer))
+            if response.status_code != 200:
+                log.error(_NOT_SETTLED, Refused(response))
 
     def _send_later(self, calls: list[Call]) -> Steps[None]:
         try:
@@ -147,32 +147,32 @@ class Charge:
             log.error(_NOT_SETTLED, error)
 
 
-def _queue_doubtful(nodes: Nodes, calls: list[Call]) -> None:
-    nodes.queued_doubts.append((calls, monotonic() + BACKGROUND_MAX))
-    nodes.start(_drain_doubts(nodes))
+def _queue_refunds(nodes: Nodes, calls: list[Call]) -> None:
+    nodes.pending_refunds.append((calls, monotonic() + BACKGROUND_MAX))
+    nodes.start(_drain_refunds(nodes))
 
 
-def _drain_doubts(nodes: Nodes) -> Steps[None]:
-    """Without a permit, it leaves the queue to those that have one."""
-    while nodes.queued_doubts and nodes.doubts.acquire(blocking=False):
+def _drain_refunds(nodes: Nodes) -> Steps[None]:
+    """Sends the pending refunds. If no permit is free, the threads or tasks that hold one send them."""
+    while nodes.pending_refunds and nodes.refund_permits.acquire(blocking=False):
         try:
             # Another thread may have emptied the queue.
             with suppress(Unavailable, IndexError):
-                yield from _send_doubtful(nodes, *nodes.queued_doubts.popleft())
+                yield from _send_refunds(nodes, *nodes.pending_refunds.popleft())
         finally:
-            nodes.doubts.release()
+            nodes.refund_permits.release()
 
 
-def _send_doubtful(nodes: Nodes, calls: list[Call], expires_at: float) -> Steps[None]:
+def _send_refunds(nodes: Nodes, calls: list[Call], expires_at: float) -> Steps[None]:
     unknown = []
     for call in calls:
-        if (left := expires_at - monotonic()) > 0 and (yield from nodes.ask(call, left)).status_code == 404:
+        if (left := expires_at - monotonic()) > 0 and (yield from nodes.request(call, left)).status_code == 404:
             unknown.append(call)
     if unknown:
         # The check may still be on its way.
         yield Pause(TRY_MAX)
     for call in unknown:
-        yield from nodes.ask(call, BACKGROUND_MAX)
+        yield from nodes.request(call, BACKGROUND_MAX)
 
 
 def _amounts(limits: Iterable[Fields]) -> Amounts:
@@ -187,6 +187,6 @@ def check(nodes: Nodes, limits: Limits, request_id: str | None, lease: float | N
     items = [Limit(*limit) for limit in limits]
     if request_id is not None or lease is not None:
         # Only the caller knows whether it will retry with its id.
-        return decide(nodes.ask(Check(nodes, items, request_id, lease)))
+        return decide(nodes.request(Check(nodes, items, request_id, lease)))
     charge = Charge(nodes, items)
-    return decide(charge.take(nodes.ask(charge.call)))
+    return decide(charge.take(nodes.request(charge.call)))

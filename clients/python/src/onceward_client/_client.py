@@ -35,20 +35,20 @@ class _Calls:
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None) -> Steps[str]:
         message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
-        answer = yield from self._nodes.ask(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
+        answer = yield from self._nodes.request(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
         if answer.status_code != 202:
             raise Refused(answer)
         return str(answer.json()["id"])
 
     def _put_policy(self, name: str, policy: dict[str, Any]) -> Steps[None]:
-        answer = yield from self._nodes.ask(Call("PUT", f"/v1/policies/{quote(name, safe='')}", policy))
+        answer = yield from self._nodes.request(Call("PUT", f"/v1/policies/{quote(name, safe='')}", policy))
         if answer.status_code not in (200, 201, 202):
             raise Refused(answer)
 
     def _request(self, method: str, path: str, body: Any) -> Steps[httpx.Response]:
         call = Call(method, path, body)
         call.needs_httpx = True
-        return (yield from self._nodes.ask(call)).response
+        return (yield from self._nodes.request(call)).httpx_response
 
 
 class Onceward(_Calls):
@@ -107,11 +107,11 @@ class Onceward(_Calls):
 
     def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
         """Lets the reservations and slots of a check last for `lease` seconds from now."""
-        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
+        return self._connections.run(decide(self._nodes.request(lease_call(limits, request_id, lease))))
 
     def settle_lease(self, limits: Limits, request_id: str) -> Decision:
         """Frees the slots of a check, and puts the costs of `limits` in the place of its estimates."""
-        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
+        return self._connections.run(decide(self._nodes.request(lease_call(limits, request_id))))
 
     def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         """Tells what a key has used of its limit, and takes nothing."""
@@ -247,10 +247,10 @@ class AsyncOnceward(_Calls):
             await self._connections.run(reservation._settle(self._nodes.deadline))
 
     async def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
-        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
+        return await self._connections.run(decide(self._nodes.request(lease_call(limits, request_id, lease))))
 
     async def settle_lease(self, limits: Limits, request_id: str) -> Decision:
-        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
+        return await self._connections.run(decide(self._nodes.request(lease_call(limits, request_id))))
 
     async def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         return await self._connections.run(usage(self._nodes, policy, key, plan))

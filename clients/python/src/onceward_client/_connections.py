@@ -1,7 +1,7 @@
 """Connections to the nodes, and steps that go on in the background.
 
 A connection belongs to one process, and with asyncio to one event loop. Two processes that share a socket read each
-other's answers. So a child of a fork opens its own connections. Within a process or a loop, all clients share them.
+other's responses. So a child of a fork opens its own connections. Within a process or a loop, all clients share them.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ import httpx
 from ._calls import Steps, take, take_async
 from ._clock import monotonic
 from ._transport.exchange import Exchange, Outcome
-from ._transport.lanes import TaskLanes, ThreadLanes
 from ._transport.node import HEADERS, Node
+from ._transport.queues import TaskQueues, ThreadQueues
 from ._transport.routes import BATCH_ROUTES
 from ._transport.senders import TaskSender, ThreadSender
-from ._transport.sockets import SocketWire
-from ._transport.streams import StreamWire
+from ._transport.sockets import SocketTransport
+from ._transport.streams import StreamTransport
 from ._transport.through_httpx import exchange_async_with, exchange_with
 from ._transport.tls import tls_context
 
@@ -37,8 +37,8 @@ log = logging.getLogger("onceward")
 POOL = httpx.Limits(max_connections=None, max_keepalive_connections=100)
 CLOSED = "Cannot send a request, as the client has been closed."
 
-_of_processes: dict[int, tuple[SocketWire, ThreadLanes]] = {}
-_of_loops: dict[tuple[int, asyncio.AbstractEventLoop], tuple[StreamWire, TaskLanes]] = {}
+_of_processes: dict[int, tuple[SocketTransport, ThreadQueues]] = {}
+_of_loops: dict[tuple[int, asyncio.AbstractEventLoop], tuple[StreamTransport, TaskQueues]] = {}
 
 
 class _Stopped(BaseException):
@@ -70,8 +70,8 @@ class _Process:
         self._http: httpx.Client | None = None
         for parent in set(_of_processes) - {os.getpid()}:
             _of_processes.pop(parent, None)
-        self._wire, self._lanes = _of_processes.setdefault(os.getpid(), (SocketWire(), ThreadLanes()))
-        self._senders = {kind: ThreadSender(kind, self._carry) for kind in BATCH_ROUTES}
+        self._transport, self._queues = _of_processes.setdefault(os.getpid(), (SocketTransport(), ThreadQueues()))
+        self._senders = {kind: ThreadSender(kind, self._transmit) for kind in BATCH_ROUTES}
         self._is_closed = False
         #: The threads that `close` waits for.
         self.threads: set[threading.Thread] = set()
@@ -79,13 +79,13 @@ class _Process:
     def send(self, exchange: Exchange) -> Outcome:
         if exchange.batch_route is not None:
             return self._senders[exchange.batch_route].send(exchange)
-        return self._carry(exchange) if exchange.is_probe else self._lanes.send(exchange, self._carry)
+        return self._transmit(exchange) if exchange.is_probe else self._queues.send(exchange, self._transmit)
 
-    def _carry(self, exchange: Exchange) -> Outcome:
+    def _transmit(self, exchange: Exchange) -> Outcome:
         if self._is_closed:
             raise RuntimeError(CLOSED)
         if not self._route.needs_httpx(exchange):
-            return self._wire.exchange(exchange)
+            return self._transport.exchange(exchange)
         return exchange_with(self._client(), exchange)
 
     def _client(self) -> httpx.Client:
@@ -103,7 +103,7 @@ class _Process:
     def close(self, nodes: Iterable[Node]) -> None:
         self._is_closed = True
         for node in nodes:
-            self._wire.pool.close(node.host)
+            self._transport.pool.close(node.host)
         if self._http is not None or self._route.transport is not None:
             self._client().close()
 
@@ -168,8 +168,8 @@ class _Loop:
         self._route = route
         self._http: httpx.AsyncClient | None = None
         _forget_closed(_of_loops)
-        self._wire, self._lanes = _of_loops.setdefault((os.getpid(), loop), (StreamWire(), TaskLanes()))
-        self._senders = {kind: TaskSender(kind, self._carry, loop) for kind in BATCH_ROUTES}
+        self._transport, self._queues = _of_loops.setdefault((os.getpid(), loop), (StreamTransport(), TaskQueues()))
+        self._senders = {kind: TaskSender(kind, self._transmit, loop) for kind in BATCH_ROUTES}
         self._is_closed = False
         #: The tasks in the background, and whether each is a probe.
         self.tasks: dict[asyncio.Task[Any], bool] = {}
@@ -177,13 +177,13 @@ class _Loop:
     def send(self, exchange: Exchange) -> Awaitable[Outcome]:
         if exchange.batch_route is not None:
             return self._senders[exchange.batch_route].send(exchange)
-        return self._carry(exchange) if exchange.is_probe else self._lanes.send(exchange, self._carry)
+        return self._transmit(exchange) if exchange.is_probe else self._queues.send(exchange, self._transmit)
 
-    def _carry(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:
+    def _transmit(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:
         if self._is_closed:
             raise RuntimeError(CLOSED)
         if not self._route.needs_httpx(exchange):
-            return self._wire.exchange(exchange)
+            return self._transport.exchange(exchange)
         return exchange_async_with(self._client(), exchange)
 
     def _client(self) -> httpx.AsyncClient:
@@ -196,7 +196,7 @@ class _Loop:
     async def close(self, nodes: Iterable[Node]) -> None:
         self._is_closed = True
         for node in nodes:
-            self._wire.pool.close(node.host)
+            self._transport.pool.close(node.host)
         if self._http is not None or self._route.transport is not None:
             await self._client().aclose()
         # The loop closes the sockets in its next turn.

@@ -7,13 +7,13 @@ from typing import Any
 import httpx
 
 from ._calls import Unavailable, problem_of
-from ._transport.exchange import Answer
+from ._transport.exchange import Response
 
 
 class Refused(Exception):
     """Onceward refuses the call. Its text says what is allowed."""
 
-    def __init__(self, answer: httpx.Response | Answer) -> None:
+    def __init__(self, answer: httpx.Response | Response) -> None:
         problem = problem_of(answer)
         super().__init__(f"{answer.status_code} {problem.get('code')}: {problem.get('detail')}")
         self.status: int = answer.status_code
@@ -59,11 +59,11 @@ class CompletionPending(Unavailable):
         self.result = result
 
 
-def refusal(answer: Answer) -> Refused:
+def refusal(response: Response) -> Refused:
     kinds: dict[str, type[Refused]] = {
         "fenced": Fenced,
         "already_completed": Fenced,
         "indeterminate": Indeterminate,
         "fingerprint_mismatch": OtherRequest,
     }
-    return kinds.get(problem_of(answer).get("code", ""), Refused)(answer)
+    return kinds.get(problem_of(response).get("code", ""), Refused)(response)

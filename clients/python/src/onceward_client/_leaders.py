@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._transport.exchange import Answer
+from ._transport.exchange import Response
 
 # With more than this, it starts again.
 KNOWN_MAX = 10_000
@@ -28,7 +28,7 @@ class Leaders:
         # It is one of the nodes that haven't answered yet.
         return min(set(range(self._nodes)) - set(self._places.values()), default=self._last)
 
-    def learn(self, about: tuple[str, ...], place: int, answer: Answer) -> None:
+    def learn(self, about: tuple[str, ...], place: int, answer: Response) -> None:
         self._last = place
         own = answer.headers.get("onceward-node")
         if own is None:

@@ -10,7 +10,7 @@ from ._connections import log
 from ._errors import Refused
 from ._limits import Decision, Limit, Limits, decision_of
 from ._nodes import Nodes
-from ._transport.exchange import Answer
+from ._transport.exchange import Response
 
 COST_MAX = 10**12
 
@@ -18,7 +18,7 @@ COST_MAX = 10**12
 class RateLimited(Refused):
     """A limit denies the reservation. Nothing was taken."""
 
-    def __init__(self, answer: Answer, decision: Decision) -> None:
+    def __init__(self, answer: Response, decision: Decision) -> None:
         super().__init__(answer)
         self.decision = decision
 
@@ -72,10 +72,10 @@ def reserve(nodes: Nodes, limits: Limits, length: float) -> Steps[Reservation]:
     if not any(item.reserve for item in items):
         raise ValueError("name at least one limit to reserve")
     charge = Charge(nodes, items, length)
-    answer = yield from charge.take(nodes.ask(charge.call))
-    decision = decision_of(answer)
+    response = yield from charge.take(nodes.request(charge.call))
+    decision = decision_of(response)
     if decision is None:
-        raise Refused(answer)
+        raise Refused(response)
     if not decision.allowed:
-        raise RateLimited(answer, decision)
+        raise RateLimited(response, decision)
     return Reservation(charge, decision, Cost(item.policy for item in items if item.reserve))

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
-from ._heard import hear
+from ._known_policies import remember_policy
 from ._nodes import Call, Nodes, as_name, to_bytes, to_json
-from ._transport.exchange import CHECK_PATH, Answer
+from ._transport.exchange import CHECK_PATH, Response
 
 
 class Limit(NamedTuple):
@@ -46,7 +46,7 @@ Limits = Iterable[Limit | tuple[str, str] | tuple[str, str, int]]
 
 @dataclass(frozen=True)
 class Decision:
-    """The answer to a check. It is true if the request is allowed. Two are equal if their first three fields are.
+    """The result of a check. It is true if the request is allowed. Two are equal if their first three fields are.
 
     Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left.
     They describe a shadow only if there is no other limit.
@@ -111,23 +111,23 @@ class Check(Call):
                 self._stored[len(checks)] = policy
             checks.append(f'{{{naming},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
         #: The body without its `retry_id`, which is equal for equal checks.
-        self.question = self.content = _body(checks, request_id, lease)
+        self.cache_key = self.content = _body(checks, request_id, lease)
         if request_id is not None or lease is not None:
             self.id = request_id
         elif self._stored:
             self.id = new_id()
-            self.content = b'%b,"retry_id":"%b"}' % (self.question[:-1], self.id.encode())
+            self.content = b'%b,"retry_id":"%b"}' % (self.cache_key[:-1], self.id.encode())
 
-    def note(self, answer: Answer) -> None:
+    def note(self, response: Response) -> None:
         # A proxy may send 503 after it has forwarded the check.
-        if answer.status_code >= 500 and (answer.status_code != 503 or not answer.is_from_node):
-            self.unclear = True
+        if response.status_code >= 500 and (response.status_code != 503 or not response.is_from_node):
+            self.may_have_applied = True
         if self._stored or self.id is not None:
-            for index, result in enumerate(results_of(answer)):
+            for index, result in enumerate(results_of(response)):
                 if result.get("degraded"):
-                    self.unclear = True
+                    self.may_have_applied = True
                 if index in self._stored:
-                    hear(self._cluster, self._stored[index], result)
+                    remember_policy(self._cluster, self._stored[index], result)
 
 
 def new_id() -> str:
@@ -135,11 +135,11 @@ def new_id() -> str:
     return os.urandom(16).hex()
 
 
-def decide(ask: Steps[Answer]) -> Steps[Decision]:
-    answer = yield from ask
-    decision = decision_of(answer)
+def decide(request: Steps[Response]) -> Steps[Decision]:
+    response = yield from request
+    decision = decision_of(response)
     if decision is None:
-        raise Refused(answer)
+        raise Refused(response)
     return decision
 
 
@@ -179,27 +179,27 @@ def _body(checks: list[str], request_id: str | None, lease: float | None) -> byt
     return to_bytes(f'{{"checks":[{",".join(checks)}]{more}}}')
 
 
-def results_of(answer: Answer) -> list[dict[str, Any]]:
+def results_of(response: Response) -> list[dict[str, Any]]:
     """They are empty if the node has not decided."""
-    results: list[dict[str, Any]] = problem_of(answer).get("results", [])
+    results: list[dict[str, Any]] = problem_of(response).get("results", [])
     return results
 
 
-def limit_headers(answer: Answer) -> list[tuple[str, str]]:
-    return [header for header in answer.headers.items() if header[0].startswith(("ratelimit", "retry-after"))]
+def limit_headers(response: Response) -> list[tuple[str, str]]:
+    return [header for header in response.headers.items() if header[0].startswith(("ratelimit", "retry-after"))]
 
 
-def decision_of(answer: Answer) -> Decision | None:
+def decision_of(response: Response) -> Decision | None:
     """`None` if the node has not decided."""
-    results = tuple(_result(result) for result in results_of(answer))
+    results = tuple(_result(result) for result in results_of(response))
     if not results:
         return None
     if denied := [result for result in results if not result.allowed]:
-        told = max(denied, key=lambda result: math.inf if result.retry_after is None else result.retry_after)
+        nearest = max(denied, key=lambda result: math.inf if result.retry_after is None else result.retry_after)
     else:
-        told = min(results, key=lambda result: (result.shadow, result.remaining / max(result.limit, 1)))
+        nearest = min(results, key=lambda result: (result.shadow, result.remaining / max(result.limit, 1)))
     would_refuse = max((result.would_refuse for result in results if result.would_refuse is not None), default=None)
-    return replace(told, headers=dict(limit_headers(answer)), results=results, would_refuse=would_refuse)
+    return replace(nearest, headers=dict(limit_headers(response)), results=results, would_refuse=would_refuse)
 
 
 def _result(body: dict[str, Any]) -> Decision:

@@ -17,8 +17,8 @@ from ._clock import monotonic
 from ._connections import AsyncConnections, Connections
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
-from ._transport.exchange import CHECK_PATH, JSON, RAW, SHED, Answer, Exchange, Outcome
-from ._transport.failures import Cause, NoAnswer
+from ._transport.exchange import CHECK_PATH, JSON, RAW, SHED, Exchange, Outcome, Response
+from ._transport.failures import Cause, NoResponse
 from ._transport.node import Node, shared_node
 from ._transport.routes import BEGINS, CHECKS, BatchRoute
 from ._warnings import Warnings
@@ -27,25 +27,25 @@ from ._warnings import Warnings
 TRY_MAX = 2.5
 # The longest backoff. A cluster has new leaders within seconds.
 BACKOFF_MAX = 2.0
-# How many checks with an unknown outcome are given back at once, and how many more may wait for that.
-DOUBTS_MAX = 100
-DOUBTS_QUEUED_MAX = 10_000
-# For this long, other nodes are asked before one that has failed.
+# How many checks with an unknown outcome are refunded at once, and how many more may wait.
+REFUNDS_IN_FLIGHT_MAX = 100
+PENDING_REFUNDS_MAX = 10_000
+# A node that has failed is tried last for this long.
 AVOID = 1.0
-# The same holds for a node that has let a call that can be batched wait for this long without a sign of life.
+# So is a node that has sent nothing for this long while a call that can be batched waits for it.
 SUSPECT_AFTER = 0.1
 # How often a call is sent again to a node because a kept connection broke.
 RESENDS_MAX = 3
 # For this long after a redirect, more of them are expected.
 REDIRECTS_FOR = 60.0
-# The calls that are retried if they are shed: on keys and leases, refunds and publishing. To a check, 429 is an answer.
+# The calls that are retried if they are shed: on keys and leases, refunds and publishing. For a check, 429 is final.
 RETRIED_IF_SHED = re.compile(r"/v1/idempotency/.*|/v1/limits/(extend|settle|refund)|/api/v1/app/[^/]+/msg")
 
 
 class Call:
-    #: Whether a try may have taken effect, or may still do so, without the caller having its response.
-    unclear = False
-    #: Whether the answer must have an `httpx.Response`.
+    #: Whether a try that got no definite response may have taken effect, or may still do so.
+    may_have_applied = False
+    #: Whether the response must have an `httpx.Response`.
     needs_httpx = False
     content_type = JSON
 
@@ -53,9 +53,9 @@ class Call:
         self.method, self.path = method, path
         #: Every try sends the same bytes, even if the caller changes its objects meanwhile.
         self.content = None if body is None else to_bytes(to_json(body))
-        #: Calls about the same thing go to the node that leads it.
+        #: The routing key. Calls with the same one go to the leader of its shard.
         self.about = about
-        #: The seconds that the node is asked to wait for another attempt. Each try may take that much longer.
+        #: The seconds that the node should wait for another attempt. Each try may take that much longer.
         self.wait = wait
         #: With it, the call may share a batch with others of its kind.
         self.batch_route: BatchRoute | None = CHECKS if path == CHECK_PATH else None
@@ -64,15 +64,15 @@ class Call:
         """These bytes follow the JSON as they are."""
         self.content, self.content_type = b"%b\n%b" % (self.content or b"", raw), RAW
 
-    def note(self, answer: Answer) -> None:
+    def note(self, response: Response) -> None:
         """Gets the response to each try."""
-        if answer.status_code >= 500 and answer.status_code != 503:
-            self.unclear = True
+        if response.status_code >= 500 and response.status_code != 503:
+            self.may_have_applied = True
 
-    def is_final(self, answer: Answer) -> bool:
-        if answer.status_code in SHED:
+    def is_final(self, response: Response) -> bool:
+        if response.status_code in SHED:
             return not RETRIED_IF_SHED.fullmatch(self.path)
-        return answer.status_code < 500
+        return response.status_code < 500
 
 
 class Nodes:
@@ -96,48 +96,48 @@ class Nodes:
         #: It is the same for all clients with these URLs.
         self.cluster = " ".join(sorted(node.url for node in self.all))
         self.deadline = deadline
-        #: Takes steps in the background.
+        #: Runs steps in the background.
         self.start: Start = connections.start
-        #: Takes steps at once. For an asynchronous client, it returns a coroutine.
+        #: Runs steps at once. For an asynchronous client, it returns a coroutine.
         self.run: Callable[[Steps[Any]], Any] = connections.run
         self.warnings = Warnings()
         self.is_async = is_async
-        #: Whether a `FakeCluster` answers.
+        #: Whether a `FakeCluster` responds.
         self.is_fake = False
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
         self.is_direct = is_direct
         #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
         self.raw_refused_until = -math.inf
-        self.doubts = threading.Semaphore(DOUBTS_MAX)
-        #: The calls that give back each such check, and the time when they expire. A full queue drops its oldest entry.
-        self.queued_doubts: deque[tuple[list[Call], float]] = deque(maxlen=DOUBTS_QUEUED_MAX)
+        self.refund_permits = threading.Semaphore(REFUNDS_IN_FLIGHT_MAX)
+        #: The refunds of each check with an unknown outcome, and when they expire. A full queue drops its oldest entry.
+        self.pending_refunds: deque[tuple[list[Call], float]] = deque(maxlen=PENDING_REFUNDS_MAX)
         self._leaders = Leaders(len(self.all))
         count = len(self.all)
         self._rotations = [[(first + step) % count for step in range(count)] for first in range(count)]
         self._last_checked = 0
 
     def order(self, call: Call, now: float) -> list[int]:
-        """The indexes of all nodes, as they should be asked. A check joins those that are on their way, to share a batch."""
+        """The indexes of all nodes, in the order to try. A check prefers a node with checks in flight, to share a batch."""
         for node in self.all:
             if node.is_suspect:
                 watch(node, self.start)
         first = self._last_checked
         if not (self.all[first].waiting_since and call.path == CHECK_PATH):
             first = self._leaders.first(call.about)
-        if _is_doubted(self.all[first], now):
-            return sorted(self._rotations[first], key=lambda index: _is_doubted(self.all[index], now))
+        if _is_avoided(self.all[first], now):
+            return sorted(self._rotations[first], key=lambda index: _is_avoided(self.all[index], now))
         return self._rotations[first]
 
-    def ask(self, call: Call, deadline: float | None = None) -> Steps[Answer]:
+    def request(self, call: Call, deadline: float | None = None) -> Steps[Response]:
         order = self.order(call, monotonic())
 
-        def send(tries: int, left: float) -> Steps[Answer]:
+        def send(tries: int, left: float) -> Steps[Response]:
             timeout = min(max(left - call.wait, 0.001), TRY_MAX)
             if call.batch_route is not None:
                 # Only calls with the same timeout share a batch.
                 timeout = math.ceil(timeout * 10) / 10
             outcome = yield from self.try_node(order[tries % len(order)], call, timeout, monotonic() + max(left, timeout))
-            if isinstance(outcome, NoAnswer):
+            if isinstance(outcome, NoResponse):
                 raise Unavailable(outcome.reason)
             return outcome
 
@@ -145,7 +145,7 @@ class Nodes:
         return repeat(send, call.is_final, seconds, len(order), BACKOFF_MAX, bool(RETRIED_IF_SHED.fullmatch(call.path)))
 
     def try_node(self, index: int, call: Call, timeout: float, expires_at: float) -> Steps[Outcome]:
-        """Asks one node. A call that still waits behind others at `expires_at` is not sent."""
+        """Calls one node. A call that still waits behind others at `expires_at` is not sent."""
         node, resends = self.all[index], 0
         while True:
             exchange = Exchange(node, call.method, call.path, call.content, timeout)
@@ -154,28 +154,28 @@ class Nodes:
             exchange.batch_route = None if call.needs_httpx else call.batch_route
             if exchange.batch_route is CHECKS:
                 self._last_checked = index
-            was_unclear, call.unclear, heard_at = call.unclear, True, node.heard_at
+            earlier_try_may_apply, call.may_have_applied, alive_at = call.may_have_applied, True, node.alive_at
             try:
                 outcome: Outcome = yield exchange
             except BaseException:
                 # A caller that always gives up before the timeout must leave a frozen node, too.
-                node.is_suspect |= node.heard_at == heard_at
+                node.is_suspect |= node.alive_at == alive_at
                 raise
             resends += 1
-            if isinstance(outcome, Answer):
+            if isinstance(outcome, Response):
                 if outcome.status_code == 413 and call.batch_route is BEGINS:
-                    # A line of a batch has no room for a large replay.
-                    call.batch_route, call.unclear = None, was_unclear
+                    # A large replay doesn't fit into a line of a batch.
+                    call.batch_route, call.may_have_applied = None, earlier_try_may_apply
                     continue
                 if outcome.status_code not in (307, 308) or outcome.is_from_node or resends > RESENDS_MAX:
                     break
-                node.redirects_until, call.unclear = monotonic() + REDIRECTS_FOR, was_unclear
+                node.redirects_until, call.may_have_applied = monotonic() + REDIRECTS_FOR, earlier_try_may_apply
                 continue
-            call.unclear = was_unclear or outcome.was_sent
+            call.may_have_applied = earlier_try_may_apply or outcome.was_sent
             if outcome.cause is not Cause.STALE or resends > RESENDS_MAX:
                 _avoid(node)
                 return outcome
-        call.unclear = was_unclear
+        call.may_have_applied = earlier_try_may_apply
         call.note(outcome)
         if call.is_final(outcome):
             self._leaders.learn(call.about, index, outcome)
@@ -189,7 +189,7 @@ def _avoid(node: Node) -> None:
     node.avoided_until = monotonic() + AVOID
 
 
-def _is_doubted(node: Node, now: float) -> bool:
+def _is_avoided(node: Node, now: float) -> bool:
     return now < node.avoided_until or now < node.probed_until or SUSPECT_AFTER < now - (node.waiting_since or now) < TRY_MAX
 
 

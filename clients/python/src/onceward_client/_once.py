@@ -1,4 +1,4 @@
-"""Work that runs once for a key, with the same result for everybody who asks."""
+"""Work that runs once for a key, with the same result for every caller."""
 
 from __future__ import annotations
 
@@ -56,15 +56,15 @@ def once(
     begin["on_lease_expiry"] = lease_expiry(on_lease_expiry, database is not None)
     begin["ttl_ms"] = int(ttl * 1000)
     receipt = None if database is None else Receipt(transaction_of(database, nodes.is_async), "", begin)
-    answer = yield from acquire(nodes, begin, deadline + lease, deadline)
-    if answer.status_code == 200:
-        return _replay(codec, answer.json()["response"])
-    if problem_of(answer).get("code") == "in_progress":
+    response = yield from acquire(nodes, begin, deadline + lease, deadline)
+    if response.status_code == 200:
+        return _replay(codec, response.json()["response"])
+    if problem_of(response).get("code") == "in_progress":
         raise Unavailable(STILL_HELD)
-    if answer.status_code != 201:
-        raise refusal(answer)
+    if response.status_code != 201:
+        raise refusal(response)
 
-    held = Held(nodes, account, key, answer.json()["token"], deadline)
+    held = Held(nodes, account, key, response.json()["token"], deadline)
     stop_renewing = nodes.start(held.renew(lease, renew_for))
     try:
         if receipt is None:

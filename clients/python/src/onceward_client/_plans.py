@@ -52,10 +52,10 @@ class Usage:
 
 def usage(nodes: Nodes, policy: str, key: str, plan: str | None) -> Steps[Usage]:
     query = "" if plan is None else f"?{urlencode({'plan': plan})}"
-    answer = yield from nodes.ask(Call("GET", key_path(policy, key) + query, about=(policy, key)))
-    if answer.status_code != 200:
-        raise Refused(answer)
-    body = answer.json()
+    response = yield from nodes.request(Call("GET", key_path(policy, key) + query, about=(policy, key)))
+    if response.status_code != 200:
+        raise Refused(response)
+    body = response.json()
     assigned, billing = body["assignment"], body.get("billing")
     return Usage(
         **{name: body[name] for name in ("algorithm", "plan", "exempt", "limit", "used", "remaining", "reserved", "debt")},
@@ -69,6 +69,6 @@ def usage(nodes: Nodes, policy: str, key: str, plan: str | None) -> Steps[Usage]
 def assign(nodes: Nodes, policy: str, assignments: Iterable[Mapping[str, Any]]) -> Steps[None]:
     named = [{name: as_name(value) if name == "key" else value for name, value in dict(one).items()} for one in assignments]
     body = {"assignments": plain_json(named)}
-    answer = yield from nodes.ask(Call("POST", f"/v1/policies/{quote(policy, safe='')}/assignments", body))
-    if answer.status_code != 200:
-        raise Refused(answer)
+    response = yield from nodes.request(Call("POST", f"/v1/policies/{quote(policy, safe='')}/assignments", body))
+    if response.status_code != 200:
+        raise Refused(response)

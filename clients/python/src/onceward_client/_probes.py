@@ -12,7 +12,7 @@ from ._calls import Pause, Steps
 from ._clock import monotonic
 from ._connections import Stop
 from ._transport.exchange import CHECK_PATH, Exchange, Outcome
-from ._transport.failures import Cause, NoAnswer
+from ._transport.failures import Cause, NoResponse
 from ._transport.node import Node
 
 # A URL is down after this many probes in a row have failed.
@@ -28,12 +28,12 @@ PAUSE_AFTER_REFUSAL = 0.002
 PAUSE_WHILE_DOWN = 0.5
 # The probes stop if no call has needed the URL for this long.
 UNUSED_MAX = 10.0
-# Probes that have not gone on for this long are taken for lost.
+# If the probe loop hasn't run for this long, as after a fork, a new one is started.
 LOST_AFTER = 2.0
-# The pauses between two looks at the probes double from the first to the longest.
+# The backoff of a caller that polls for the probes' result. It doubles from the first value to the second.
 LOOK_FIRST = 0.002
 LOOK_MAX = 0.25
-# A peek takes nothing, and whatever a node answers to it shows that the node is alive.
+# A peek takes no tokens, and any response of a node shows that it is alive.
 PEEK = b'{"checks":[{"rate":"1/s","key":"probe"}],"mode":"peek"}'
 
 
@@ -61,9 +61,9 @@ def is_known_silent(node: Node, timeout: float) -> bool:
 
 
 def is_outage(nodes: list[Node], start: Start, since: float) -> Steps[bool]:
-    """Waits until every URL is down. It is no outage if a node was heard since that time, or if this process can't tell."""
+    """Waits until every URL is down. Returns false if a node has responded since `since`, or probes fail locally."""
     pause = LOOK_FIRST
-    while all(max(node.heard_at, node.own_failure_at) < since for node in nodes):
+    while all(max(node.alive_at, node.own_failure_at) < since for node in nodes):
         undecided = [node for node in nodes if not _is_down(node)]
         if not undecided:
             return True
@@ -95,12 +95,12 @@ def _send_probes(node: Node, start: Start, since: float) -> Steps[None]:
     probes: deque[_Probe] = deque()
     own_until, cause = since + LOST_AFTER, None
     try:
-        while node.probed_until == own_until and node.heard_at < since and monotonic() - node.used_at < UNUSED_MAX:
+        while node.probed_until == own_until and node.alive_at < since and monotonic() - node.used_at < UNUSED_MAX:
             node.probed_until = own_until = monotonic() + LOST_AFTER
-            # Probes count in the order in which they were sent, so quick failures don't outrun a slow answer.
+            # Probes count in the order in which they were sent, so quick failures don't outrun a slow response.
             if probes and (ended := probes[0].cause):
                 cause = probes.popleft().cause
-                if node.heard_at < since and _note_miss(node, ended):
+                if node.alive_at < since and _note_miss(node, ended):
                     continue
                 node.is_suspect = False
                 return
@@ -117,7 +117,7 @@ def _send_probes(node: Node, start: Start, since: float) -> Steps[None]:
 
 def _note_miss(node: Node, cause: Cause) -> bool:
     """Returns whether more probes are needed. Checks themselves find out when a URL that fails at once is back."""
-    if cause in (Cause.OWN, Cause.GARBLED):
+    if cause in (Cause.OWN, Cause.MALFORMED):
         node.own_failure_at = monotonic()
         return False
     note_failure(node)
@@ -127,7 +127,7 @@ def _note_miss(node: Node, cause: Cause) -> bool:
 
 
 class _Probe:
-    #: Once it has ended, why it has failed. That means nothing if a node has answered.
+    #: Why it failed, or `None` while it runs. It is ignored if a node has responded.
     cause: Cause | None = None
 
     def send(self, node: Node, timeout: float) -> Steps[None]:
@@ -135,6 +135,6 @@ class _Probe:
         exchange.is_probe = True
         try:
             outcome: Outcome = yield exchange
-            self.cause = outcome.cause if isinstance(outcome, NoAnswer) else Cause.BROKEN
+            self.cause = outcome.cause if isinstance(outcome, NoResponse) else Cause.BROKEN
         finally:
             self.cause = self.cause or Cause.OWN

@@ -18,11 +18,11 @@ from ._once import once
 #: The specification recommends five minutes.
 TOLERANCE = 300
 #: People can make senders repeat a webhook for weeks. If a process dies in its handler, the sender's retry runs it again.
-TERMS: dict[str, Any] = {"ttl": 30 * 86_400, "on_lease_expiry": "takeover"}
+OPTIONS: dict[str, Any] = {"ttl": 30 * 86_400, "on_lease_expiry": "takeover"}
 
 
 class Unverified(Exception):
-    """The request is not signed with the secret, or is too old. Answer 401."""
+    """The request is not signed with the secret, or is too old. Respond with 401."""
 
 
 class Headers(Protocol):
@@ -49,7 +49,7 @@ def handle_webhook(
         result = handler(event)
         return _without_result(result) if inspect.isawaitable(result) else None
 
-    outcome = yield from once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **TERMS)
+    outcome = yield from once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **OPTIONS)
     return not outcome.replayed
 
 

@@ -16,7 +16,7 @@ from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_requ
 from ._middleware.buckets import check_middleware, check_resets, limiters_inside
 from ._middleware.cors import layers
 from ._middleware.hang_ups import with_late_disconnect
-from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
+from ._middleware.idempotency import Claim, IdempotencyOptions, KeyHandler
 from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions
 from ._middleware.threads import pass_queue_with_connections
@@ -28,7 +28,7 @@ __all__ = ["Idempotency", "RateLimit"]
 
 
 class RateLimit:
-    """Answers 429 to requests and WebSocket handshakes over a limit, and adds the `RateLimit` headers to all responses.
+    """Sends 429 to requests and WebSocket handshakes over a limit, and adds the `RateLimit` headers to all responses.
 
     With `reserve`, the `Cost` of a request is `request.state.onceward_cost`.
     """
@@ -85,37 +85,37 @@ class Idempotency:
         self.app, self._onceward = app, checked(onceward)
         self._run = onceward._connections.run
         given = {"account": account, **options}
-        self._keeper = Keeper.of(onceward._nodes, given, given, partial(_cors_of, app))
+        self._key_handler = KeyHandler.of(onceward._nodes, given, given, partial(_cors_of, app))
         watch_responses(app)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._setup_error is not None:
             return await fail_startup(self._setup_error, scope, receive, send)
-        self._keeper.start_sweep()
+        self._key_handler.start_sweep()
         if scope["type"] != "http":
             return await self.app(scope, storing_at_shutdown(receive), send)
-        if self._keeper.database is not None:
+        if self._key_handler.database is not None:
             pass_queue_with_connections()
         own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)
-        claim = await self._run(self._keeper.claim(request_of(scope)))
+        claim = await self._run(self._key_handler.claim(request_of(scope)))
         if claim is None:
             return await self.app(scope, receive, send)
         if isinstance(claim, Reply):
             return await send_reply(send, claim)
-        body = await read(receive, self._keeper.max_body_bytes)
+        body = await read(receive, self._key_handler.max_body_bytes)
         if body is not None:
             await to_its_end(self._once(claim, body, receive, send), scope)
 
     async def _once(self, claim: Claim, body: bytes, receive: Receive, send: Send) -> None:
-        scope, attempt = claim.request.raw, await self._run(self._keeper.begin(claim, body))
+        scope, attempt = claim.request.raw, await self._run(self._key_handler.begin(claim, body))
         if isinstance(attempt, Reply):
             return await send_reply(send, attempt)
-        async with attempted(self._onceward, self._keeper, attempt, scope, body, receive, send) as held:
+        async with attempted(self._onceward, self._key_handler, attempt, scope, body, receive, send) as held:
             await self.app(scope, held.receive, held.send)
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
-    """Refuses the handshake of a WebSocket. A server that can't send a response to it answers 403."""
+    """Refuses the handshake of a WebSocket. A server that can't send a response to it sends 403."""
     if (await receive())["type"] != "websocket.connect":
         return
     if "websocket.http.response" in (scope.get("extensions") or ()):
@@ -125,7 +125,7 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, reply: Reply) -> N
 
 
 async def _cors_of(app: App, request: Request, status: int) -> Reply | None:
-    """Lets a copy of Starlette's `CORSMiddleware` answer around an empty response, if the application has one."""
+    """Lets a copy of Starlette's `CORSMiddleware` run around an empty response, if the application has one."""
     found = (layer for layer in layers(app) if any(kind.__name__ == "CORSMiddleware" for kind in type(layer).__mro__))
     cors, sent = copy.copy(next(found, None)), []
     if cors is None or request.raw["type"] != "http":

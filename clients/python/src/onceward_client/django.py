@@ -27,7 +27,7 @@ from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
 from ._middleware.django_views import Client, in_mode, responder, roll_back_decorators, wrapped
-from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
+from ._middleware.idempotency import Claim, IdempotencyOptions, KeyHandler
 from ._middleware.limit_headers import NAMES, merged
 from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
@@ -74,7 +74,7 @@ class _Middleware:
 
 
 class RateLimit(_Middleware):
-    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+    """Sends 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 
     With `reserve`, the `Cost` of a request is `request.onceward_cost`.
     """
@@ -106,13 +106,13 @@ class Idempotency(_Middleware):
         options = _setting("ONCEWARD_IDEMPOTENCY")
         if not isinstance(options, Mapping):
             raise ImproperlyConfigured('ONCEWARD_IDEMPOTENCY must be a dict like {"account": lambda request: request.user.pk}')
-        self._keeper = _keeper(self._onceward, options, self._layer)
+        self._key_handler = _key_handler(self._onceward, options, self._layer)
         # A server may yet fork, and its workers must not inherit the connections of a pool.
         if not any(database.get("OPTIONS", {}).get("pool") for database in settings.DATABASES.values()):
             _start_sweeps()
 
     def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
-        return _keyed(self._onceward, self._keeper, head, inner)
+        return _keyed(self._onceward, self._key_handler, head, inner)
 
     def process_exception(self, request: HttpRequest, _: Exception) -> None:
         note_exception(vars(request))
@@ -144,17 +144,17 @@ def _pattern_of(*urls: Any) -> str:
 
 def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:
     """Runs a view, or a method of one, once for each `Idempotency-Key` of an account. Its `Attempt` is `request.onceward`."""
-    keeper_of = _per_client(lambda onceward: _keeper(onceward, {"account": account, **options}))
-    return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, keeper_of(onceward), head, inner))
+    key_handler_of = _per_client(lambda onceward: _key_handler(onceward, {"account": account, **options}))
+    return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, key_handler_of(onceward), head, inner))
 
 
-def _keeper(onceward: Client, options: Mapping[str, Any], layer: Layer | None = None) -> Keeper:
-    keeper = Keeper.of(onceward._nodes, options, _adapted(onceward, options), layer)
-    if isinstance(keeper.database, str):
-        _aliases.add(keeper.database)
+def _key_handler(onceward: Client, options: Mapping[str, Any], layer: Layer | None = None) -> KeyHandler:
+    key_handler = KeyHandler.of(onceward._nodes, options, _adapted(onceward, options), layer)
+    if isinstance(key_handler.database, str):
+        _aliases.add(key_handler.database)
         # Commands import the views, too. A server may do so only during its first request.
         request_finished.connect(_start_sweeps)
-    return keeper
+    return key_handler
 
 
 def _start_sweeps(**_: object) -> None:
@@ -210,22 +210,22 @@ def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, ro
     return response
 
 
-def _keyed(onceward: Client, keeper: Keeper, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
+def _keyed(onceward: Client, key_handler: KeyHandler, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
     state_of(head).setdefault(ATTEMPT, None)
-    claim = yield from keeper.claim(head)
+    claim = yield from key_handler.claim(head)
     if claim is None:
         return (yield from inner())
     if isinstance(claim, Reply):
         return response_of(claim)
-    once = _once(onceward, keeper, claim, inner)
+    once = _once(onceward, key_handler, claim, inner)
     if isinstance(onceward, AsyncOnceward):
         once = _work(_to_its_end, asyncio.ensure_future(onceward._connections.run(once)))
     return (yield from once)
 
 
-def _once(onceward: Client, keeper: Keeper, claim: Claim, inner: Inner) -> Steps[HttpResponseBase]:
+def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner) -> Steps[HttpResponseBase]:
     request = claim.request.raw
-    attempt = yield from keeper.begin(claim, body_of(request, keeper.max_body_bytes))
+    attempt = yield from key_handler.begin(claim, body_of(request, key_handler.max_body_bytes))
     if isinstance(attempt, Reply):
         return response_of(attempt)
     state_of(claim.request)[ATTEMPT] = attempt
@@ -238,15 +238,17 @@ def _once(onceward: Client, keeper: Keeper, claim: Claim, inner: Inner) -> Steps
                 response = yield Work(in_mode(onceward, response.render))
             body = yield Work(partial(capture_async if isinstance(onceward, AsyncOnceward) else capture, response))
         except BaseException as error:
-            if reply := (yield from keeper.fail(attempt, error)):
+            if reply := (yield from key_handler.fail(attempt, error)):
                 return response_of(reply)
             raise
         # The first call marks the transaction of a receipt, and the second one the block around it.
         roll_back_decorators(request)
-        reply = yield from keeper.prepare(attempt, response.status_code, list(response.items()), body)
+        reply = yield from key_handler.prepare(attempt, response.status_code, list(response.items()), body)
         roll_back_decorators(request)
-        if reply is None and not (isinstance(onceward, Onceward) and complete_on_commit(onceward, keeper, attempt, response)):
-            reply = yield from keeper.complete(attempt)
+        if reply is None and not (
+            isinstance(onceward, Onceward) and complete_on_commit(onceward, key_handler, attempt, response)
+        ):
+            reply = yield from key_handler.complete(attempt)
     sent: HttpResponseBase = response if reply is None else response_of(reply)
     return sent
 

@@ -25,7 +25,7 @@ from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets, check_route
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.hang_ups import with_late_disconnect
-from ._middleware.idempotency import Keeper
+from ._middleware.idempotency import KeyHandler
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
 from ._middleware.rate_limit import Limiter
@@ -48,7 +48,7 @@ class Routes:
         self._run = onceward._connections.run
         #: The headers in which a dependency looks for an idempotency key.
         self._key_headers = {b"idempotency-key"}
-        self._with_receipts: list[Keeper] = []
+        self._with_receipts: list[KeyHandler] = []
 
     def install(self, app: FastAPI) -> None:
         """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
@@ -56,7 +56,7 @@ class Routes:
             raise RuntimeError("install must be called before the application starts")
         hooked = Middleware(_Hooked, routes=app.routes, key_headers=self._key_headers, with_receipts=self._with_receipts)
         app.user_middleware.append(hooked)
-        app.add_exception_handler(_Answered, _respond)
+        app.add_exception_handler(_EarlyResponse, _respond)
 
     def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.RateLimit`. Its value is the request's `Cost`, if it has leases.
@@ -74,7 +74,7 @@ class Routes:
                 route += f" {hooks.mount}{_path_with_prefixes(scope)}"
             verdict = await self._run(limiter.admit(request_of(scope), scope.get(ATTEMPT), route))
             if isinstance(verdict, Reply):
-                raise _Answered(verdict)
+                raise _EarlyResponse(verdict)
             hooks.next_send = with_headers(hooks.next_send, verdict.headers)
             if verdict.cost is not None:
                 hooks.expose(scope, COST, verdict.cost)
@@ -91,10 +91,10 @@ class Routes:
         """A dependency with the options of `asgi.Idempotency`. Its value is the `Attempt`, or `None` without a key."""
         database, given = options.get("database"), {"account": account, **options}
         options, dependencies = _resolved(given)
-        keeper = Keeper.of(self._onceward._nodes, given, options)
-        self._key_headers.add(keeper.key_header.lower().encode())
-        if keeper.database is not None:
-            self._with_receipts.append(keeper)
+        key_handler = KeyHandler.of(self._onceward._nodes, given, options)
+        self._key_headers.add(key_handler.key_header.lower().encode())
+        if key_handler.database is not None:
+            self._with_receipts.append(key_handler)
             # With the scope of the session's dependency, it ends just before that does.
             same_scope: dict[str, Any] = {"scope": "function"} if getattr(database, "scope", None) == "function" else {}
             dependencies["onceward_handler"] = params.Depends(self._watch_handler, use_cache=False, **same_scope)
@@ -104,15 +104,15 @@ class Routes:
                 _check_one_session(getattr(scope.get("route"), "dependant", None), database)
             outer: Attempt | None = scope.get(ATTEMPT)
             hooks.expose(scope, ATTEMPT, outer)
-            claim = await self._run(keeper.claim(request_of(scope)))
+            claim = await self._run(key_handler.claim(request_of(scope)))
             if claim is None:
                 return outer
             if isinstance(claim, Reply):
-                raise _Answered(claim)
-            attempt = await self._run(keeper.begin(claim, await hooks.body(keeper.max_body_bytes)))
+                raise _EarlyResponse(claim)
+            attempt = await self._run(key_handler.begin(claim, await hooks.body(key_handler.max_body_bytes)))
             if isinstance(attempt, Reply):
-                raise _Answered(attempt)
-            holding = attempted(self._onceward, keeper, attempt, scope, None, hooks.next_receive, hooks.next_send)
+                raise _EarlyResponse(attempt)
+            holding = attempted(self._onceward, key_handler, attempt, scope, None, hooks.next_receive, hooks.next_send)
             held = await hooks.stack.enter_async_context(holding)
             hooks.next_receive, hooks.next_send = held.receive, held.send
             hooks.expose(scope, ATTEMPT, attempt)
@@ -213,7 +213,7 @@ class _Hooked:
     _setup_error: Exception | None = None
 
     @deferring_errors
-    def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[Keeper]) -> None:
+    def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[KeyHandler]) -> None:
         if not is_in_request():
             _check_buckets(routes)
         self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
@@ -222,8 +222,8 @@ class _Hooked:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._setup_error is not None:
             return await fail_startup(self._setup_error, scope, receive, send)
-        for keeper in self._with_receipts:
-            keeper.start_sweep()
+        for key_handler in self._with_receipts:
+            key_handler.start_sweep()
         if scope["type"] != "http":
             await self.app(scope, storing_at_shutdown(receive), send)
         elif any(name in self._key_headers for name, _ in scope["headers"]):
@@ -240,18 +240,18 @@ class _Hooked:
             await self.app(scope, hooks.receive, hooks.send)
 
 
-class _Answered(Exception):
-    """A dependency answers in the place of the route."""
+class _EarlyResponse(Exception):
+    """Raised by a dependency that responds instead of the route."""
 
     def __init__(self, reply: Reply) -> None:
         super().__init__("this application needs Routes.install(app) of its own")
         self.reply = reply
 
 
-async def _respond(_: Request, answered: Exception) -> Response:
-    assert isinstance(answered, _Answered)
-    response = Response(answered.reply.body, answered.reply.status)
-    response.raw_headers = raw(answered.reply.sized_headers())
+async def _respond(_: Request, early: Exception) -> Response:
+    assert isinstance(early, _EarlyResponse)
+    response = Response(early.reply.body, early.reply.status)
+    response.raw_headers = raw(early.reply.sized_headers())
     return response
 
 

@@ -24,7 +24,7 @@ from ._middleware.environ import checked, expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
 from ._middleware.flask_teardown import Waiting, can_wait, response_of
-from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.idempotency import IdempotencyOptions, KeyHandler
 from ._middleware.limit_headers import merged
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
@@ -38,7 +38,7 @@ __all__ = ["idempotent", "limit"]
 
 View = Callable[..., Any]
 
-_keepers: weakref.WeakSet[Keeper] = weakref.WeakSet()
+_key_handlers: weakref.WeakSet[KeyHandler] = weakref.WeakSet()
 
 
 def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
@@ -91,9 +91,9 @@ def idempotent(
     """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
     run = checked(onceward)._connections.run
     given = {"account": account, **options}
-    keeper = Keeper.of(onceward._nodes, given, _adapted(given))
-    if keeper.database is not None:
-        _keepers.add(keeper)
+    key_handler = KeyHandler.of(onceward._nodes, given, _adapted(given))
+    if key_handler.database is not None:
+        _key_handlers.add(key_handler)
         # An old Flask lacks signals.
         with suppress(RuntimeError):
             signals.request_started.connect(_start_sweeps)
@@ -101,10 +101,10 @@ def idempotent(
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
         expose(environ, ATTEMPT, environ.get(ATTEMPT))
-        claim = run(keeper.claim(request_of(environ)))
+        claim = run(key_handler.claim(request_of(environ)))
         if claim is None:
             return view()
-        attempt = claim if isinstance(claim, Reply) else run(keeper.begin(claim, _body(keeper.max_body_bytes)))
+        attempt = claim if isinstance(claim, Reply) else run(key_handler.begin(claim, _body(key_handler.max_body_bytes)))
         if isinstance(attempt, Reply):
             return response_of(attempt)
         expose(environ, ATTEMPT, attempt)
@@ -114,13 +114,13 @@ def idempotent(
                 response = view()
                 body = _capture(response)
                 # The rest of a long stream must not run in the transaction of a receipt.
-                is_whole = keeper.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
+                is_whole = key_handler.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
                 waits = run(attempt._end_work(response.status_code)) and is_whole and can_wait()
             except BaseException as error:
-                if reply := run(keeper.fail(attempt, error)):
+                if reply := run(key_handler.fail(attempt, error)):
                     return response_of(reply)
                 raise
-            finish = keeper.finish(attempt, response.status_code, list(response.headers), body)
+            finish = key_handler.finish(attempt, response.status_code, list(response.headers), body)
             if waits:
                 renewing.pop_all()
                 attempt._wait_with(response.status_code, list(response.headers), body)
@@ -137,8 +137,8 @@ def idempotent(
 
 def _start_sweeps(_: object, **__: object) -> None:
     """Not before a request: a decorator also runs in commands, and in a server that has yet to fork."""
-    for keeper in list(_keepers):
-        keeper.start_sweep()
+    for key_handler in list(_key_handlers):
+        key_handler.start_sweep()
 
 
 def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable[[View], View]:

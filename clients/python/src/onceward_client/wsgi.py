@@ -16,7 +16,7 @@ from ._middleware.attempt import Attempt
 from ._middleware.buckets import check_middleware, check_resets
 from ._middleware.cors import Layer, layers
 from ._middleware.environ import VIEW_STATUS, checked, expose, expose_cost, request_of
-from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.idempotency import IdempotencyOptions, KeyHandler
 from ._middleware.limit_headers import merged
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.options import adapted, blocking
@@ -31,7 +31,7 @@ __all__ = ["Idempotency", "RateLimit"]
 
 
 class RateLimit:
-    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+    """Sends 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 
     With `reserve`, the `Cost` of a request is `environ["onceward.cost"]`.
     """
@@ -89,24 +89,24 @@ class Idempotency:
         self.app = app
         self._run = checked(onceward)._connections.run
         given = {"account": account, **options}
-        self._keeper = Keeper.of(onceward._nodes, given, adapted(given, blocking), _cors_layer(app))
+        self._key_handler = KeyHandler.of(onceward._nodes, given, adapted(given, blocking), _cors_layer(app))
         if "flask" in sys.modules:
             from ._middleware.flask_status import watch_views
 
             watch_views()
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        self._keeper.start_sweep()
+        self._key_handler.start_sweep()
         expose(environ, ATTEMPT, environ.get(ATTEMPT))
-        claim = self._run(self._keeper.claim(request_of(environ)))
+        claim = self._run(self._key_handler.claim(request_of(environ)))
         if claim is None:
             return self.app(environ, start_response)
         if isinstance(claim, Reply):
             return _send_reply(start_response, claim)
-        body = _read(environ, self._keeper.max_body_bytes)
+        body = _read(environ, self._key_handler.max_body_bytes)
         # The function `fingerprint` may read the body from here.
         _put_back(environ, body)
-        attempt = self._run(self._keeper.begin(claim, body))
+        attempt = self._run(self._key_handler.begin(claim, body))
         if isinstance(attempt, Reply):
             return _send_reply(start_response, attempt)
         response = _Response()
@@ -139,10 +139,10 @@ class Idempotency:
             response.capture(self.app(environ, start))
             status = int(response.status[:3])
         except BaseException as error:
-            if reply := self._run(self._keeper.fail(attempt, error)):
+            if reply := self._run(self._key_handler.fail(attempt, error)):
                 return reply
             raise
-        return self._run(self._keeper.finish(attempt, status, response.headers, bytes(response.first)))
+        return self._run(self._key_handler.finish(attempt, status, response.headers, bytes(response.first)))
 
 
 class _Response:

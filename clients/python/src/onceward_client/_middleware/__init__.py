@@ -1,4 +1,5 @@
-"""The core of the middleware, which knows no framework. It answers as gates do.
+"""The middleware's logic, which responds as gates do, and the parts of its adapters for each framework.
 
-An adapter turns its framework's request into a `Request`, takes the core's steps, and sends the `Reply` that it gets.
+An adapter turns its framework's request into a `Request`, runs the steps of a `Limiter` or a `KeyHandler`, and sends the `Reply`
+that it gets.
 """

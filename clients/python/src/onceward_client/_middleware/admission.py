@@ -50,7 +50,7 @@ def note_exception(state: MutableMapping[str, Any]) -> None:
 
 
 def waive(request: Request, is_waived: bool = True) -> None:
-    """Notes that the request never reaches its handler, so that limits further outside give back quotas and estimates."""
+    """Notes that the request never reaches its handler, so that limits further outside refund quotas and estimates."""
     if handling := _shared_by_layers(request).get(HANDLING):
         handling.is_waived = is_waived
 

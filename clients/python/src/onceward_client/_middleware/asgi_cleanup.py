@@ -22,7 +22,7 @@ _RESPONSE = "onceward.response"
 _running: dict[asyncio.Task[Any] | None, asyncio.Event] = {}
 
 
-class Sequel:
+class AfterResponse:
     """What follows the message that the application is sending."""
 
     def __init__(self, scope: Scope, message: Message) -> None:
@@ -37,7 +37,7 @@ class Sequel:
         self.has_dependencies = bool(getattr(self._exits, "_exit_callbacks", None))
 
     def pass_fence(self, leave: Callable[[], None]) -> None:
-        """The tasks and dependencies of a response are not work that its handler has left running."""
+        """Lets the response's background tasks and dependencies use the database even if the key is freed."""
 
         async def run(tasks: Callable[[], Awaitable[None]]) -> None:
             leave()

@@ -12,11 +12,11 @@ from .._client import AsyncOnceward
 from .._commits import Commits
 from .._connections import log
 from .admission import ATTEMPT, HANDLING, Admission
-from .asgi_cleanup import Sequel, check_cleanup, response_of_caller
+from .asgi_cleanup import AfterResponse, check_cleanup, response_of_caller
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
 from .hang_ups import Stream, wait_for_failure
-from .idempotency import Keeper
+from .idempotency import KeyHandler
 from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
 
@@ -102,7 +102,8 @@ async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, se
 
 @asynccontextmanager
 async def attempted(
-    onceward: AsyncOnceward, keeper: Keeper, attempt: Attempt, scope: Scope, body: bytes | None, receive: Receive, send: Send
+    onceward: AsyncOnceward, key_handler: KeyHandler, attempt: Attempt, scope: Scope, body: bytes | None, receive: Receive,
+    send: Send,
 ) -> AsyncIterator[HeldResponse]:
     """Gives the application a `receive` that begins with `body`, and a `send` that stores its response."""
     run = onceward._connections.run
@@ -112,8 +113,8 @@ async def attempted(
     scope["headers"] = [*others, (b"accept-encoding", b"identity")]
     remove_bypasses(scope)
     with attempt:
-        held = HeldResponse(onceward, keeper, attempt, body, receive, send)
-        if keeper.database is None:
+        held = HeldResponse(onceward, key_handler, attempt, body, receive, send)
+        if key_handler.database is None:
             held.commits.watch()
         try:
             yield held
@@ -121,13 +122,13 @@ async def attempted(
         except BaseException as error:
             if attempt._is_committed() or (held.errors_of_tasks and held.lets_errors_pass):
                 await held.finish()
-            if (reply := await run(keeper.fail(attempt, error))) is None or held.is_sent:
+            if (reply := await run(key_handler.fail(attempt, error))) is None or held.is_sent:
                 raise
             await send_reply(send, reply)
         finally:
             held.ended.set()
         # An application that returns without a response has failed, too.
-        await run(keeper.fail(attempt))
+        await run(key_handler.fail(attempt))
     if held.errors_of_tasks:
         raise held.errors_of_tasks[0]
 
@@ -159,9 +160,9 @@ class HeldResponse:
     """
 
     def __init__(
-        self, onceward: AsyncOnceward, keeper: Keeper, attempt: Attempt, body: bytes | None, receive: Receive, send: Send
+        self, onceward: AsyncOnceward, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send
     ) -> None:
-        self._run, self._keeper, self._attempt = onceward._connections.run, keeper, attempt
+        self._run, self._key_handler, self._attempt = onceward._connections.run, key_handler, attempt
         self._request_body, self._receive, self._send = body, receive, send
         self._last: Message | None = None
         self._start: Message = {}
@@ -196,21 +197,21 @@ class HeldResponse:
         if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
             return
         self._last, status = message, self._start["status"]
-        sequel = Sequel(self._attempt._request.raw, message)
-        sequel.pass_fence(self._attempt._leave_fence)
-        if not await self._waits_for(sequel, status):
+        after = AfterResponse(self._attempt._request.raw, message)
+        after.pass_fence(self._attempt._leave_fence)
+        if not await self._waits_for(after, status):
             return await self.finish()
         self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
-        if sequel.is_long:
+        if after.is_long:
             self.lets_errors_pass = self.commits.are_complete()
-            sequel.catch_errors(self.errors_of_tasks, self.ended, self.lets_errors_pass)
+            after.catch_errors(self.errors_of_tasks, self.ended, self.lets_errors_pass)
             await self._pass_on(message, None)
 
-    async def _waits_for(self, sequel: Sequel, status: int) -> bool:
+    async def _waits_for(self, after: AfterResponse, status: int) -> bool:
         """Whether the attempt ends only when the application returns."""
-        has_receipt = self._keeper.database is not None
-        is_open_ended = sequel.is_long or not sequel.is_known
-        if is_open_ended and not (has_receipt or sequel.has_dependencies):
+        has_receipt = self._key_handler.database is not None
+        is_open_ended = after.is_long or not after.is_known
+        if is_open_ended and not (has_receipt or after.has_dependencies):
             return False
         return await self._run(self._attempt._end_work(status, is_open_ended))
 
@@ -219,7 +220,8 @@ class HeldResponse:
         message, self._last, body = self._last, None, bytes(self._body)
         if message is None:
             return
-        reply = await self._run(self._keeper.finish(self._attempt, self._start["status"], text(self._start["headers"]), body))
+        status, headers = self._start["status"], text(self._start["headers"])
+        reply = await self._run(self._key_handler.finish(self._attempt, status, headers, body))
         if not self.is_sent:
             await self._pass_on(message, reply)
 

@@ -1,7 +1,7 @@
 """Follows the setup of ASGI middleware, and stops the server if that is wrong.
 
 Starlette makes its middleware in the first call, which is that of the lifespan. To a server, an exception there only means that
-the application has no lifespan, so it would start and answer 500 to everything.
+the application has no lifespan, so it would start and response 500 to everything.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A node knows the bucket of an inline rate only by the rate and the key, which begins with the scope. So two limiters with an
 equal rate in the same scope must both name that scope. Otherwise one would use up the other's tokens, or reset its count.
-Only the setup refuses a limiter, never a request: such a server would pass its health check and then answer 500.
+Only the setup refuses a limiter, never a request: such a server would pass its health check and then respond with 500.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds what a framework has at hand while it calls us, but doesn't pass."""
+"""Reads local variables from the stack frames of a framework, for values that it passes to no hook."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Asks the nodes about the check of a request, and tells an outage from overload.
+"""Sends the check of a request to the nodes, and tells an outage from overload.
 
-It is an outage only if no node answers at all. Anything else without a decision must not let a request pass, because a flood
+It is an outage only if no node responds at all. Anything else without a decision must not let a request pass, because a flood
 can cause it.
 """
 
@@ -15,22 +15,22 @@ from .._calls import Steps, problem_of, retry_after
 from .._clock import monotonic
 from .._connections import log
 from .._errors import Refused
-from .._heard import heard_of
+from .._known_policies import known_policy
 from .._limits import Check, results_of
 from .._nodes import Nodes
 from .._probes import is_known_silent, is_outage, watch
-from .._transport.exchange import Answer
-from .._transport.failures import LOSSES, Cause, NoAnswer
+from .._transport.exchange import Response
+from .._transport.failures import LOSSES, Cause, NoResponse
 
 # How often a check is sent to each URL.
 ROUNDS_MAX = 3
 # A policy waits this long for an election by default, and a node gives up at 80 % of the timeout. So a check that a node has held
-# for nearly as long gets another round within this time. A node without a majority answers at once.
+# for nearly as long gets another round within this time. A node without a majority responds at once.
 ELECTION_MAX = 2.0
 HELD_SHARE = 0.75
 # A check that is this much older than the timeouts of all nodes is not sent any more.
 QUEUED_MAX = 10.0
-# The same complaint is logged once in this time.
+# The same message is logged once in this time.
 LOG_EVERY = 10.0
 # After this many refusals in a row within a second, the same check is refused for a moment without a call.
 REFUSALS_MIN = 10
@@ -49,20 +49,20 @@ class _Failures:
     """Why no URL has decided."""
 
     reasons: list[str] = field(default_factory=list)
-    #: Whether each try was lost on its way, so that another connection may work.
+    #: Whether each try failed in the network, so that another connection may work.
     are_losses: bool = True
-    is_pause_asked: bool = False
+    has_retry_after: bool = False
     #: Whether a node has waited for its shard until the timeout, or has lost its leader during the check.
     may_be_election: bool = False
-    #: The answer of a policy that denies without a quorum.
-    denial: Answer | None = None
+    #: The response of a policy that denies without a quorum.
+    denial: Response | None = None
 
 
 class _Refusals:
     """The refusals in a row of one check."""
 
-    def __init__(self, now: float, answer: Answer) -> None:
-        self.first_at, self.answer = now, answer
+    def __init__(self, now: float, response: Response) -> None:
+        self.first_at, self.response = now, response
         self.count = 0
         self.holds_until = 0.0
 
@@ -73,15 +73,15 @@ class Checker:
         self._refused: dict[bytes, _Refusals] = {}
         self._logged_at: dict[str, float] = {}
 
-    def ask(self, call: Check, has_lease: bool) -> Steps[Answer | None]:
-        """Returns a node's answer, or `None` if the request passes unchecked. Otherwise it raises `Undecided`."""
+    def request(self, call: Check, has_lease: bool) -> Steps[Response | None]:
+        """Returns a node's response, or `None` if the request passes unchecked. Otherwise it raises `Undecided`."""
         nodes, now = self._nodes, monotonic()
-        refusals = self._refused.get(call.question)
+        refusals = self._refused.get(call.cache_key)
         if refusals is not None and now < refusals.holds_until:
-            return refusals.answer
+            return refusals.response
         for rounds_left in reversed(range(ROUNDS_MAX)):
-            outcome = yield from self._ask_each(call)
-            if isinstance(outcome, Answer):
+            outcome = yield from self._request_each(call)
+            if isinstance(outcome, Response):
                 return self._decided(call, outcome, None if has_lease else now)
             if outcome.may_be_election and rounds_left and monotonic() - now < ELECTION_MAX:
                 continue
@@ -91,22 +91,22 @@ class Checker:
             if outcome.are_losses and (yield from is_outage(nodes.all, nodes.start, now)):
                 passes = self._fails_open()
                 effect = "pass unchecked" if passes else "get 503"
-                self._complain(logging.WARNING, f"no node answers about a limit, so requests {effect}", reasons)
+                self._log_throttled(logging.WARNING, f"no node answers about a limit, so requests {effect}", reasons)
                 if passes:
                     return None
                 raise Undecided
-            if outcome.is_pause_asked or not outcome.are_losses:
+            if outcome.has_retry_after or not outcome.are_losses:
                 break
-        self._complain(logging.WARNING, "no node decides about a limit, so requests get 503", reasons)
+        self._log_throttled(logging.WARNING, "no node decides about a limit, so requests get 503", reasons)
         raise Undecided
 
     def _fails_open(self) -> bool:
         if self._fail_open is not None:
             return self._fail_open
-        return not any(heard_of(self._nodes.cluster, policy).fails_closed for policy in self._policies)
+        return not any(known_policy(self._nodes.cluster, policy).fails_closed for policy in self._policies)
 
-    def _ask_each(self, call: Check) -> Steps[Answer | _Failures]:
-        """Asks each URL at most once."""
+    def _request_each(self, call: Check) -> Steps[Response | _Failures]:
+        """Tries each URL at most once."""
         nodes, now = self._nodes, monotonic()
         failures = _Failures()
         reasons = failures.reasons
@@ -124,7 +124,7 @@ class Checker:
                 reasons.append(f"{node.name}: {error!r}")
                 failures.are_losses = False
                 continue
-            if isinstance(outcome, NoAnswer):
+            if isinstance(outcome, NoResponse):
                 reasons.append(outcome.reason)
                 failures.are_losses &= outcome.cause in LOSSES
                 continue
@@ -138,35 +138,35 @@ class Checker:
             else:
                 reasons.append(f"{node.name}: status {outcome.status_code}, {problem_of(outcome).get('detail', 'no detail')}")
                 failures.are_losses &= not outcome.is_from_node
-                failures.is_pause_asked |= retry_after(outcome) > 0
+                failures.has_retry_after |= retry_after(outcome) > 0
         return failures
 
-    def _decided(self, call: Check, answer: Answer, asked_at: float | None) -> Answer:
-        results = results_of(answer)
+    def _decided(self, call: Check, response: Response, requested_at: float | None) -> Response:
+        results = results_of(response)
         if not results:
             # A limit that can never be checked must not let everything pass.
-            self._complain(logging.ERROR, "a limit can't be checked", str(Refused(answer)))
-            return answer
+            self._log_throttled(logging.ERROR, "a limit can't be checked", str(Refused(response)))
+            return response
         # The fake cluster is no node. Its refusals end with `reset`, and nothing may outlast them.
-        is_refusal = answer.status_code == 429 and answer.is_from_node and not any(one.get("degraded") for one in results)
-        if is_refusal and asked_at is not None:
+        is_refusal = response.status_code == 429 and response.is_from_node and not any(one.get("degraded") for one in results)
+        if is_refusal and requested_at is not None:
             waits_ms = [one["retry_after_ms"] for one in results if not one["allowed"]]
-            self._count_refusal(call, answer, math.inf if None in waits_ms else asked_at + max(waits_ms, default=0) / 1000)
+            self._count_refusal(call, response, math.inf if None in waits_ms else requested_at + max(waits_ms, default=0) / 1000)
         elif self._refused:
-            self._refused.pop(call.question, None)
-        return answer
+            self._refused.pop(call.cache_key, None)
+        return response
 
-    def _count_refusal(self, call: Check, answer: Answer, wait_ends_at: float) -> None:
-        now, refusals = monotonic(), self._refused.get(call.question)
+    def _count_refusal(self, call: Check, response: Response, wait_ends_at: float) -> None:
+        now, refusals = monotonic(), self._refused.get(call.cache_key)
         if refusals is None or now - refusals.first_at > REFUSALS_WITHIN:
             if len(self._refused) >= REFUSED_MAX:
                 self._refused = {}
-            refusals = self._refused[call.question] = _Refusals(now, answer)
+            refusals = self._refused[call.cache_key] = _Refusals(now, response)
         refusals.count += 1
         if refusals.count >= REFUSALS_MIN:
-            refusals.answer, refusals.holds_until = answer, min(now + REFUSE_FOR, wait_ends_at)
+            refusals.response, refusals.holds_until = response, min(now + REFUSE_FOR, wait_ends_at)
 
-    def _complain(self, level: int, what: str, why: str) -> None:
+    def _log_throttled(self, level: int, what: str, why: str) -> None:
         now = monotonic()
         if now - self._logged_at.get(what, -math.inf) >= LOG_EVERY:
             self._logged_at[what] = now

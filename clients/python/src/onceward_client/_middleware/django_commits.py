@@ -10,11 +10,11 @@ from django.db import connections
 from .._client import Onceward
 from .attempt import Attempt
 from .django_messages import response_of
-from .idempotency import Keeper
+from .idempotency import KeyHandler
 from .messages import Reply
 
 
-def complete_on_commit(onceward: Onceward, keeper: Keeper, attempt: Attempt, response: Any) -> bool:
+def complete_on_commit(onceward: Onceward, key_handler: KeyHandler, attempt: Attempt, response: Any) -> bool:
     """Returns false if there is no commit to wait for."""
     waiting = [connection for connection in connections.all(initialized_only=True) if _is_to_commit(connection)]
     if not waiting or attempt._stored is None:
@@ -22,7 +22,7 @@ def complete_on_commit(onceward: Onceward, keeper: Keeper, attempt: Attempt, res
 
     def committed() -> None:
         waiting.pop()
-        if not waiting and rollback.detach() and (reply := onceward._connections.run(keeper.complete(attempt))):
+        if not waiting and rollback.detach() and (reply := onceward._connections.run(key_handler.complete(attempt))):
             _replace(response, reply)
 
     # Django has no hook for a rollback, but it drops the callbacks then.

@@ -14,7 +14,7 @@ from .cors import PREFIX, lowered
 from .messages import Headers, Reply, Request
 
 # The headers of a request that CORS depends on.
-_ASKING = ("HTTP_HOST", "HTTP_ORIGIN", "HTTP_ACCESS_CONTROL_")
+_CORS_HEADERS = ("HTTP_HOST", "HTTP_ORIGIN", "HTTP_ACCESS_CONTROL_")
 
 
 def cors_of(app: Flask, head: Request, status: int) -> Reply:
@@ -23,7 +23,7 @@ def cors_of(app: Flask, head: Request, status: int) -> Reply:
     response: Any = app.response_class(status=status)
     with _optional(), app.request_context(environ):
         view = app.view_functions.get(request.endpoint or "")
-        # A decorator that answers OPTIONS in the place of its view tells Flask so with these attributes.
+        # A decorator that handles OPTIONS instead of its view tells Flask so with these attributes.
         if "OPTIONS" in getattr(view, "required_methods", ()) and getattr(view, "provide_automatic_options", None) is False:
             response.headers.extend(_of_decorator(app, environ))
         for blueprint in (*request.blueprints, None):
@@ -35,7 +35,7 @@ def cors_of(app: Flask, head: Request, status: int) -> Reply:
 
 def _of_decorator(app: Flask, environ: dict[str, Any]) -> Headers:
     """The decorator gets no credentials, so that nobody can try them without a limit."""
-    bare = {name: value for name, value in environ.items() if not name.startswith("HTTP_") or name.startswith(_ASKING)}
+    bare = {name: value for name, value in environ.items() if not name.startswith("HTTP_") or name.startswith(_CORS_HEADERS)}
     with _optional(), app.request_context(bare | {"REQUEST_METHOD": "OPTIONS", "QUERY_STRING": ""}):
         view = app.view_functions[request.endpoint or ""]
         headers = lowered(list(app.make_response(app.ensure_sync(view)(**request.view_args or {})).headers))

@@ -18,7 +18,7 @@ from .._connections import log
 from .._errors import Refused
 from .._multipart import Body
 from .._nodes import Nodes
-from .._transport.exchange import Answer
+from .._transport.exchange import Response
 from .._warnings import Warnings
 from ..receipts._receipt import Found, Receipt
 from ..receipts._sweeper import sweep_in_background
@@ -45,7 +45,7 @@ MISMATCH = problem(
 )
 INCOMPLETE = invalid("the body of the request is incomplete")
 NO_ACCOUNT = problem(401, "unauthorized", "the request doesn't say who calls")
-# The differences of a layer that finds no account.
+# What `_differences` returns if this layer finds no account. It is compared by identity.
 _NOBODY = ["account"]
 
 
@@ -74,7 +74,9 @@ class Claim:
 
 
 @dataclass(eq=False)
-class Keeper:
+class KeyHandler:
+    """The idempotency logic of one middleware or decorator, with its options."""
+
     nodes: Nodes
     #: The CORS layer that the middleware's own responses would miss.
     layer: cors.Layer | None
@@ -97,7 +99,9 @@ class Keeper:
     _sweeping_process = 0
 
     @classmethod
-    def of(cls, nodes: Nodes, given: Mapping[str, Any], options: Mapping[str, Any], layer: cors.Layer | None = None) -> Keeper:
+    def of(
+        cls, nodes: Nodes, given: Mapping[str, Any], options: Mapping[str, Any], layer: cors.Layer | None = None
+    ) -> KeyHandler:
         check_names(options, ["account", *IdempotencyOptions.__annotations__])
         if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
@@ -185,7 +189,7 @@ class Keeper:
         return Claim(request, account, key)
 
     def _join(self, outer: Attempt, request: Request) -> Steps[Reply | None]:
-        """Uses the attempt of a layer further outside. That layer answers the retries, so the two must agree."""
+        """Uses the attempt of a layer further outside. That layer handles the retries, so the two must agree."""
         differences = yield from self._differences(outer, request)
         if not differences:
             outer._requires_key |= bool(self.required) and _is_same(outer, request)
@@ -200,7 +204,7 @@ class Keeper:
         )
 
     def _differences(self, outer: Attempt, request: Request) -> Steps[list[str]]:
-        own, others = self._compared(), outer._keeper._compared()
+        own, others = self._compared(), outer._key_handler._compared()
         if differences := [name for name in own if own[name] != others[name]]:
             return differences
         account = name_of((yield Work(partial(self.account, request))), "account")
@@ -232,14 +236,14 @@ class Keeper:
         transaction = yield from self._transaction(request)
         receipt = None if transaction is None else Receipt(transaction, self.scope, begin)
         try:
-            answer = yield from acquire(self.nodes, begin, self.wait, self.nodes.deadline)
+            response = yield from acquire(self.nodes, begin, self.wait, self.nodes.deadline)
         except Unavailable as error:
             return _not_begun(error)
-        if answer.status_code == 200:
-            return replay(answer.json()["response"])
-        if answer.status_code != 201:
-            return _refusal(answer)
-        held = Held(self.nodes, claim.account, claim.key, answer.json()["token"], self.nodes.deadline)
+        if response.status_code == 200:
+            return replay(response.json()["response"])
+        if response.status_code != 201:
+            return _refusal(response)
+        held = Held(self.nodes, claim.account, claim.key, response.json()["token"], self.nodes.deadline)
         if receipt is None:
             return Attempt(held, self, request)
         try:
@@ -281,7 +285,7 @@ class Keeper:
 
 
 def _has_key_of(outer: Attempt, request: Request) -> bool:
-    header = outer._keeper.key_header.lower()
+    header = outer._key_handler.key_header.lower()
     return request.headers.get(header) == outer._request.headers.get(header)
 
 
@@ -297,12 +301,12 @@ def _not_begun(error: Exception) -> Reply:
     return unavailable("the Idempotency-Key can't be checked now")
 
 
-def _refusal(answer: Answer) -> Reply:
+def _refusal(response: Response) -> Reply:
     """Why a `begin` did not get the key."""
-    body = problem_of(answer)
+    body = problem_of(response)
     known = {"in_progress": IN_PROGRESS, "indeterminate": INDETERMINATE, "fingerprint_mismatch": MISMATCH}
     if reply := known.get(body.get("code", "")):
         return reply
     if any(wrong["field"] in ("key", "account") for wrong in body.get("errors", ())):
         return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters")
-    return _not_begun(Refused(answer))
+    return _not_begun(Refused(response))

@@ -222,25 +222,25 @@ class Limiter:
         lease = (self.lease or LEASE_DEFAULT) if self.has_leases and any(reserve for *_, reserve in limits) else None
         try:
             if lease is None and not self._stored:
-                answer = yield from self._checker.ask(Check(self.nodes, limits), has_lease=False)
+                response = yield from self._checker.request(Check(self.nodes, limits), has_lease=False)
             else:
                 charge = Charge(self.nodes, limits, lease)
-                answer = yield from charge.take(self._checker.ask(charge.call, lease is not None), RENEW_MAX)
+                response = yield from charge.take(self._checker.request(charge.call, lease is not None), RENEW_MAX)
                 if charge.is_open:
                     admission.charge = charge
         except Undecided:
             return NOT_CHECKED
-        if answer is None:
+        if response is None:
             admission.resets = None
             return None
-        if not (results := results_of(answer)):
+        if not (results := results_of(response)):
             return NEVER_CHECKED
-        if answer.status_code >= 500:
+        if response.status_code >= 500:
             return DENIED_WITHOUT_SHARD
         for result in results:
             if not result["allowed"]:
-                return decision_of(answer)
-        admission.headers = limit_headers(answer)
+                return decision_of(response)
+        admission.headers = limit_headers(response)
         return None
 
     def _reset(self, limits: list[Fields] | None) -> Steps[None]:
@@ -251,8 +251,8 @@ class Limiter:
         for policy, key, *_ in limits:
             call = Call("POST", "/v1/limits/reset", {"rate" if is_rate(policy) else "policy": policy, "key": key})
             try:
-                if (answer := (yield from self.nodes.ask(call, self.timeout))).status_code != 204:
-                    raise Refused(answer)
+                if (response := (yield from self.nodes.request(call, self.timeout))).status_code != 204:
+                    raise Refused(response)
             except (Unavailable, Refused) as error:
                 log.warning("a limit was not reset: %s", error)
 

@@ -1,4 +1,4 @@
-"""Why a node gave no answer. Only some of the causes can be an outage, which may let a request pass unchecked."""
+"""Why a node did not respond. Only some of the causes can be an outage, which may let a request pass unchecked."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Cause(Enum):
     SILENT = "no answer in time"
     STALE = "a kept connection broke"
     BUSY = "it sends other answers, but not this one"
-    GARBLED = "its answer can't be read"
+    MALFORMED = "its answer can't be read"
     QUEUE_FULL = "too many calls wait for it"
     OWN = "this process can't ask it"
 
@@ -25,15 +25,15 @@ OUTAGES = (Cause.UNREACHABLE, Cause.BROKEN, Cause.SILENT)
 LOSSES = (*OUTAGES, Cause.STALE, Cause.BUSY)
 
 
-class NoAnswer(NamedTuple):
+class NoResponse(NamedTuple):
     cause: Cause
     reason: str
     #: Whether the request may have reached the node.
     was_sent: bool
 
 
-# These errors come from the network or its filters. Any other may be a shortage in disguise: a lookup without a free
-# file descriptor can fail with EBUSY.
+# These errors come from the network or its filters. Any other may mean that this process lacks a resource: a lookup
+# without a free file descriptor can fail with EBUSY.
 _OF_NETWORK = {
     *(errno.ECONNREFUSED, errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE, errno.ENOTCONN, errno.ETIMEDOUT),
     *(errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN, errno.ENETRESET),
@@ -63,7 +63,7 @@ def joined(errors: list[OSError]) -> OSError:
 
 
 def is_own_failure(error: BaseException) -> bool:
-    """Whether this process lacks a resource, or can't agree on TLS with a node that answers."""
+    """Whether this process lacks a resource, or can't agree on TLS with a node that responds."""
     errors = _behind(error, {})
     if any(isinstance(one, ssl.SSLError) and not isinstance(one, _CLOSED_TLS) for one in errors):
         return True

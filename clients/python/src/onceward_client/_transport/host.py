@@ -17,7 +17,7 @@ Address = tuple[socket.AddressFamily, Any]
 
 # Once a lookup has taken this long, connections go to the last addresses.
 LOOKUP_WAIT_MAX = 0.25
-# An address that answers with errors is kept for this long, so that overload causes no flood of new connections.
+# An address that responds with errors is kept for this long, so that overload causes no flood of new connections.
 STAY_MIN = 1.0
 
 
@@ -65,7 +65,7 @@ class Host:
         failure = None
         try:
             found = [(one[0], one[4]) for one in socket.getaddrinfo(self.name.encode(), self.port, type=socket.SOCK_STREAM)]
-            # Resolvers shuffle their answers, and the known addresses keep their order.
+            # Resolvers shuffle their results. The known addresses keep their order, so that calls stay at one.
             self.addresses = list(dict.fromkeys([*(known for known in self.addresses if known in found), *found]))
         except OSError as error:
             failure = error
@@ -89,7 +89,7 @@ class Host:
             self.addresses, self._left_at = sorted(self.addresses, key=lambda known: known == address), monotonic()
 
     def try_another(self, address: Address) -> None:
-        """Like `leave`, for an address that has answered with an error."""
+        """Like `leave`, for an address that has responded with an error."""
         if monotonic() - self._left_at >= STAY_MIN:
             self.leave(address)
 

@@ -23,7 +23,7 @@ class Garbled(Exception):
     """The peer doesn't speak HTTP/1.1."""
 
 
-class Conversation:
+class RoundTrip:
     """The bytes of one exchange on one connection."""
 
     def __init__(self, exchange: Exchange, is_kept: bool) -> None:
@@ -31,7 +31,7 @@ class Conversation:
         self._buffer = b""
         # The bytes that the body lacks, or else how it ends.
         self._left = 0
-        #: Whether the connection can carry another exchange after the answer.
+        #: Whether the connection can carry another exchange after the response.
         self.is_reusable = False
 
     def request(self, timeout_ms: int) -> bytes:
@@ -47,7 +47,7 @@ class Conversation:
         """Takes what was received, or no bytes for the end of the connection. Returns `None` while more is to come."""
         exchange = self._exchange
         if not data:
-            return exchange.answer() if self._left == _UNTIL_CLOSED else self.broken(None)
+            return exchange.response() if self._left == _UNTIL_CLOSED else self.broken(None)
         self._buffer += data
         try:
             if not (exchange.status or self._read_head()):
@@ -58,12 +58,12 @@ class Conversation:
                 return None
         except (Garbled, ValueError) as error:
             self.is_reusable = False
-            return exchange.failure(Cause.GARBLED, error)
+            return exchange.failure(Cause.MALFORMED, error)
         # Some proxies send 408 when they close an unused connection.
         if exchange.status == 408 and self._is_kept:
             return self.broken(None)
         self.is_reusable &= not self._buffer
-        return exchange.answer()
+        return exchange.response()
 
     def broken(self, error: BaseException | None) -> Outcome:
         self.is_reusable = False
@@ -90,11 +90,11 @@ class Conversation:
         if self._left == _CHUNKED:
             return self._read_chunks()
         if self._left == _UNTIL_CLOSED:
-            piece, self._buffer = self._buffer, b""
+            chunk, self._buffer = self._buffer, b""
         else:
-            piece, self._buffer = self._buffer[: self._left], self._buffer[self._left :]
-            self._left -= len(piece)
-        self._exchange.receive(piece)
+            chunk, self._buffer = self._buffer[: self._left], self._buffer[self._left :]
+            self._left -= len(chunk)
+        self._exchange.receive(chunk)
         return self._left == 0
 
     def _read_chunks(self) -> bool:
@@ -113,8 +113,8 @@ class Conversation:
                 return False
             if self._buffer[stop : stop + 2] != b"\r\n":
                 raise Garbled("a chunk is longer than its size")
-            piece, self._buffer = self._buffer[start:stop], self._buffer[stop + 2 :]
-            self._exchange.receive(piece)
+            chunk, self._buffer = self._buffer[start:stop], self._buffer[stop + 2 :]
+            self._exchange.receive(chunk)
         if len(self._buffer) > HEAD_BYTES_MAX:
             raise Garbled(self._buffer[:20])
         return False
@@ -136,7 +136,7 @@ def _headers(head: bytes) -> dict[str, str]:
 
 
 def _length(headers: dict[str, str]) -> int:
-    """Returns the length of the body, or how it ends. Any doubt is an error, because a rest would pass for the next answer."""
+    """Returns the length of the body, or how it ends. Any doubt is an error, because a rest would pass for the next response."""
     coding, lengths = headers.get("transfer-encoding"), headers.get("content-length")
     if lengths is None and (coding is None or coding.lower() == "chunked"):
         return _UNTIL_CLOSED if coding is None else _CHUNKED

@@ -11,7 +11,7 @@ import httpx
 from .._clock import monotonic
 from .host import shared_host
 
-#: Without the second one, a proxy may compress its answers.
+#: Without `accept-encoding`, a proxy may compress its responses.
 HEADERS = {"user-agent": "onceward-client", "accept-encoding": "identity"}
 _HOST = re.compile(r"[\w.:%-]+", re.ASCII)
 
@@ -37,29 +37,29 @@ class Node:
         #: Until then, calls go through httpx, which follows redirects.
         self.redirects_until = 0.0
 
-        #: When a node last sent a part of an answer, on any connection.
-        self.heard_at = 0.0
+        #: When a node last sent a part of a response, on any connection.
+        self.alive_at = 0.0
         #: When a call last timed out while nothing arrived.
         self.timed_out_at = 0.0
-        #: When this process was last to blame for the failure of a probe.
+        #: When a probe last failed for a local reason, such as a lack of file descriptors.
         self.own_failure_at = 0.0
-        #: Since when a call that can be batched has waited for the node without hearing of it. It is 0 if none waits.
+        #: Since when a call that can be batched has waited without any response from the node. It is 0 if none waits.
         self.waiting_since = 0.0
-        #: Until then, other nodes are asked first.
+        #: Until then, other nodes are tried first.
         self.avoided_until = 0.0
-        #: Whether a call has timed out or was cancelled since a node was heard. The next call starts the probes then.
+        #: Whether a call has timed out or was cancelled since `alive_at`. The next call then starts the probes.
         self.is_suspect = False
-        #: The longest timeout that has passed since a node was heard.
+        #: The longest timeout that has passed since `alive_at`.
         self.silent_for = 0.0
-        #: The weight of the probes that have failed since a node was heard, and when a probe or a call last failed.
+        #: The weight of the probes that have failed since `alive_at`, and when a probe or a call last failed.
         self.misses, self.failed_at = 0, 0.0
         #: The probes renew this time while they run, because a fork or the end of an event loop may lose them.
         self.probed_until = 0.0
         #: When a call last needed the probes.
         self.used_at = 0.0
 
-    def hear(self) -> None:
-        self.heard_at, self.is_suspect = monotonic(), False
+    def mark_alive(self) -> None:
+        self.alive_at, self.is_suspect = monotonic(), False
         self.waiting_since = self.silent_for = self.misses = 0
 
 

@@ -8,7 +8,7 @@ from typing import Generic, Protocol, TypeVar
 
 from .._clock import monotonic
 from .exchange import Exchange, Outcome
-from .failures import Cause, NoAnswer
+from .failures import Cause, NoResponse
 from .host import Address, Host
 
 # How long an unused connection is kept. Nodes, balancers and firewalls keep theirs longer.
@@ -19,7 +19,7 @@ class Connection(Protocol):
     address: Address
 
     def is_quiet(self) -> bool:
-        """Whether nothing has arrived since the last answer: neither its end, nor bytes that would pass for the next one."""
+        """Whether the peer has neither closed it nor sent bytes since the last response. They would be read as the next one."""
 
     def close(self) -> None: ...
 
@@ -48,12 +48,12 @@ class Pool(Generic[C]):
 
     def give_back(self, connection: C, exchange: Exchange, outcome: Outcome, is_reusable: bool) -> None:
         """Keeps or closes the connection, and chooses the address for the next calls."""
-        host, has_failed = exchange.node.host, isinstance(outcome, NoAnswer)
+        host, has_failed = exchange.node.host, isinstance(outcome, NoResponse)
         if exchange.is_probe:
-            has_failed |= not exchange.is_heard
+            has_failed |= not exchange.is_alive
             if not has_failed:
                 host.prefer(connection.address)
-        elif isinstance(outcome, NoAnswer):
+        elif isinstance(outcome, NoResponse):
             # The other connections have probably met the same fate.
             self.close(host)
             if outcome.cause is not Cause.STALE:

@@ -1,4 +1,4 @@
-"""The kinds of calls that can travel in batches. Each kind has a queue of its own, so new work delays no completion."""
+"""The kinds of calls that can be sent in batches. Each has its own queue, so completions never wait behind new work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class BatchRoute(NamedTuple):
     #: An item, with `%b` for the body of the single call.
     item: bytes
     #: How many calls may be in flight. Each has a connection.
-    flights_max: int
+    in_flight_max: int
 
     def body_of(self, bodies: list[bytes]) -> bytes:
         return self.envelope % b",".join([self.item % body for body in bodies])

@@ -1,4 +1,4 @@
-"""The default wire for callers that block their thread or greenlet."""
+"""The default transport for callers that block their thread or greenlet."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TypeVar
 from .exchange import Exchange, Outcome
 from .failures import Cause, joined
 from .host import Address
-from .http1 import Conversation
+from .http1 import RoundTrip
 from .pool import Pool
 from .tls import tls_context
 
@@ -40,7 +40,7 @@ class _Connection:
         self.stream.close()
 
 
-class SocketWire:
+class SocketTransport:
     def __init__(self) -> None:
         self.pool: Pool[_Connection] = Pool()
 
@@ -51,17 +51,17 @@ class SocketWire:
         except OSError as error:
             cause = Cause.SILENT if isinstance(error, TimeoutError) else Cause.UNREACHABLE
             return exchange.failure(cause, error, was_sent=False)
-        conversation = Conversation(exchange, kept is not None)
+        round_trip = RoundTrip(exchange, kept is not None)
         try:
-            outcome = _talk(connection.stream, conversation, conversation.request(timeout_ms), exchange.timeout + exchange.wait)
+            outcome = _round_trip(connection.stream, round_trip, round_trip.request(timeout_ms), exchange.timeout + exchange.wait)
         except TimeoutError:
             outcome = exchange.failure(Cause.SILENT)
         except OSError as error:
-            outcome = conversation.broken(error)
+            outcome = round_trip.broken(error)
         except BaseException:
             connection.close()
             raise
-        self.pool.give_back(connection, exchange, outcome, conversation.is_reusable)
+        self.pool.give_back(connection, exchange, outcome, round_trip.is_reusable)
         return outcome
 
 
@@ -89,23 +89,23 @@ def _connect(exchange: Exchange) -> _Connection:
     raise joined(errors)
 
 
-def _talk(connection: socket.socket, conversation: Conversation, request: bytes, timeout: float) -> Outcome:
+def _round_trip(connection: socket.socket, round_trip: RoundTrip, request: bytes, timeout: float) -> Outcome:
     if connection.gettimeout() != timeout / WAITS:
         connection.settimeout(timeout / WAITS)
     is_sent = True
     try:
         while request:
-            request = request[_patiently(connection.send, request) :]
+            request = request[_with_timeout(connection.send, request) :]
     except (ConnectionError, SSLError):
-        # A node may refuse a large body before it has read it, and its answer tells why.
+        # A node may refuse a large body before it has read it, and its response tells why.
         is_sent = False
-    while (outcome := conversation.feed(_patiently(connection.recv, READ_BYTES))) is None:
+    while (outcome := round_trip.feed(_with_timeout(connection.recv, READ_BYTES))) is None:
         pass
-    conversation.is_reusable &= is_sent
+    round_trip.is_reusable &= is_sent
     return outcome
 
 
-def _patiently(operation: Callable[[T], R], argument: T) -> R:
+def _with_timeout(operation: Callable[[T], R], argument: T) -> R:
     for _ in range(WAITS - 1):
         try:
             return operation(argument)

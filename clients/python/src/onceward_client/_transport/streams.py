@@ -1,4 +1,4 @@
-"""The default wire for asyncio. It belongs to one event loop."""
+"""The default transport for asyncio. It belongs to one event loop."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from typing import Any, cast
 from .exchange import Exchange, Outcome
 from .failures import Cause, joined
 from .host import Address, Host
-from .http1 import Conversation
-from .listening import Patience, within
+from .http1 import RoundTrip
 from .pool import Pool
+from .timeouts import Timeout, within
 from .tls import tls_context
 
-# How often the idle connections are looked at.
+# How often connections that have been idle for too long are closed.
 SWEEP_EVERY = 1.0
 
 
 class _Connection(asyncio.Protocol):
     transport: asyncio.Transport
-    _talk: tuple[Conversation, asyncio.Future[Outcome], Patience] | None = None
+    _pending: tuple[RoundTrip, asyncio.Future[Outcome], Timeout] | None = None
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -39,43 +39,43 @@ class _Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
 
-    async def talk(self, exchange: Exchange, conversation: Conversation, request: bytes) -> Outcome:
+    async def send(self, exchange: Exchange, round_trip: RoundTrip, request: bytes) -> Outcome:
         if self.transport.is_closing():
-            return conversation.broken(None)
+            return round_trip.broken(None)
         loop = asyncio.get_running_loop()
         outcome: asyncio.Future[Outcome] = loop.create_future()
         timeout = exchange.timeout + exchange.wait
-        patience = Patience(loop, timeout, lambda: self._end(exchange.failure(Cause.SILENT)), is_direct=True)
-        self._talk = conversation, outcome, patience
+        timer = Timeout(loop, timeout, lambda: self._end(exchange.failure(Cause.SILENT)), is_direct=True)
+        self._pending = round_trip, outcome, timer
         try:
             self.transport.write(request)
             return await outcome
         finally:
-            self._talk = None
-            patience.cancel()
+            self._pending = None
+            timer.cancel()
 
     def data_received(self, data: bytes) -> None:
-        if self._talk is None:
-            # Nobody has asked for these bytes, so they must not become the next answer.
+        if self._pending is None:
+            # No request is waiting, so these bytes would be read as the response to the next one.
             self.transport.abort()
             return
-        conversation, _, patience = self._talk
-        patience.renew()
-        if (outcome := conversation.feed(data)) is not None:
+        round_trip, _, timer = self._pending
+        timer.reset()
+        if (outcome := round_trip.feed(data)) is not None:
             self._end(outcome)
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._talk is not None:
-            conversation = self._talk[0]
-            self._end((conversation.feed(b"") if error is None else None) or conversation.broken(error))
+        if self._pending is not None:
+            round_trip = self._pending[0]
+            self._end((round_trip.feed(b"") if error is None else None) or round_trip.broken(error))
 
     def _end(self, outcome: Outcome) -> None:
-        talk, self._talk = self._talk, None
-        if talk is not None and not talk[1].done():
-            talk[1].set_result(outcome)
+        send, self._pending = self._pending, None
+        if send is not None and not send[1].done():
+            send[1].set_result(outcome)
 
 
-class StreamWire:
+class StreamTransport:
     def __init__(self) -> None:
         self.pool: Pool[_Connection] = Pool()
         self._is_sweeping = False
@@ -87,15 +87,15 @@ class StreamWire:
         except OSError as error:
             cause = Cause.SILENT if isinstance(error, TimeoutError) else Cause.UNREACHABLE
             return exchange.failure(cause, error, was_sent=False)
-        conversation = Conversation(exchange, kept is not None)
+        round_trip = RoundTrip(exchange, kept is not None)
         try:
-            outcome = await connection.talk(exchange, conversation, conversation.request(timeout_ms))
+            outcome = await connection.send(exchange, round_trip, round_trip.request(timeout_ms))
         except BaseException:
             # A task that is collected after its loop was closed gets here, too.
             with suppress(RuntimeError):
                 connection.close()
             raise
-        self.pool.give_back(connection, exchange, outcome, conversation.is_reusable and connection.is_quiet())
+        self.pool.give_back(connection, exchange, outcome, round_trip.is_reusable and connection.is_quiet())
         if not self._is_sweeping:
             self._sweep()
         return outcome

@@ -1,4 +1,4 @@
-"""The wires for a caller's transport or proxy, for redirects, and for calls that return an `httpx.Response`."""
+"""The transports for a caller's transport or proxy, for redirects, and for calls that return an `httpx.Response`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Callable
 import httpx
 
 from .._clock import monotonic
-from .exchange import Answer, Exchange, Outcome
+from .exchange import Exchange, Outcome, Response
 from .failures import Cause
-from .listening import within
+from .timeouts import within
 
 
 class _Trace:
@@ -45,19 +45,19 @@ def exchange_with(http: httpx.Client, exchange: Exchange) -> Outcome:
         response = http.send(request, stream=True, follow_redirects=monotonic() < exchange.node.redirects_until)
         try:
             exchange.receive_head(response.status_code, dict(response.headers))
-            for piece in response.iter_bytes() if exchange.is_in_lines else [response.read()]:
-                _receive(exchange, piece)
+            for chunk in response.iter_bytes() if exchange.is_in_lines else [response.read()]:
+                _receive(exchange, chunk)
         finally:
             response.close()
     except httpx.TransportError as error:
         return trace.failure(error)
-    return _answer(exchange, response)
+    return _result(exchange, response)
 
 
 async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Outcome:
     trace, timeout = _Trace(exchange), exchange.timeout + exchange.wait
 
-    async def talk(progress: Callable[[], None]) -> httpx.Response:
+    async def send(progress: Callable[[], None]) -> httpx.Response:
         async def note(event: str, details: object) -> None:
             trace.note(event, details)
             # The events of a cancellation are no progress.
@@ -72,15 +72,15 @@ async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Ou
             if not exchange.is_in_lines:
                 _receive(exchange, await response.aread())
                 return response
-            async for piece in response.aiter_bytes():
+            async for chunk in response.aiter_bytes():
                 progress()
-                _receive(exchange, piece)
+                _receive(exchange, chunk)
             return response
         finally:
             await response.aclose()
 
     try:
-        return _answer(exchange, await within(timeout, talk, is_direct=False))
+        return _result(exchange, await within(timeout, send, is_direct=False))
     except (httpx.TransportError, TimeoutError) as error:
         return trace.failure(error)
 
@@ -95,13 +95,13 @@ def _request(http: httpx.Client | httpx.AsyncClient, exchange: Exchange, timeout
     return http.build_request(method, url, content=exchange.content, headers=headers, timeout=timeout, extensions=extensions)
 
 
-def _receive(exchange: Exchange, piece: bytes) -> None:
-    exchange.receive(piece)
+def _receive(exchange: Exchange, chunk: bytes) -> None:
+    exchange.receive(chunk)
     if exchange.on_begun is not None:
         exchange.on_begun()
 
 
-def _answer(exchange: Exchange, response: httpx.Response) -> Answer:
-    answer = exchange.answer()
-    answer.response = response
-    return answer
+def _result(exchange: Exchange, response: httpx.Response) -> Response:
+    result = exchange.response()
+    result.httpx_response = response
+    return result

@@ -59,7 +59,7 @@ class DjangoTransaction(Transaction):
         self._depth = len(connection.atomic_blocks)
         self.is_inner = self._depth > 1
 
-    def lend(self, row: Mapping[str, Any]) -> None:
+    def start_work(self, row: Mapping[str, Any]) -> None:
         # With a single database, no query can miss the transaction.
         self._was_used = len(connections.settings) == 1
         # Django's `execute_wrapper` removes the last of the list.
@@ -156,7 +156,7 @@ class DjangoTransaction(Transaction):
         if self._block is not None:
             self._connection.settings_dict = self._settings | {"ATOMIC_REQUESTS": False}
 
-    def take_back(self) -> None:
+    def prepare_commit(self) -> None:
         self._stop_watching()
         if self._connection.needs_rollback:
             raise RuntimeError(

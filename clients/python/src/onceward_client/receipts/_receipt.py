@@ -99,7 +99,7 @@ class Receipt:
         row = self._row | {"response": json.dumps(not_kept(500)), "unsent": None}
         if taken := transaction.execute(_table.TAKE, **row):
             self._schema = taken[0][0]
-            transaction.lend(row)
+            transaction.start_work(row)
             return Found.NOTHING
         rows = transaction.execute(_table.READ, **self._names)
         transaction.rollback()
@@ -115,7 +115,7 @@ class Receipt:
         def commit() -> None:
             try:
                 if self._age() < self._row["ttl"]:
-                    self.transaction.take_back()
+                    self.transaction.prepare_commit()
                     self._store(response, messages)
             except Exception as error:
                 self._failure = error
@@ -130,7 +130,7 @@ class Receipt:
         try:
             if self._failure:
                 raise self._failure
-            yield self.transaction.step(self.transaction.take_back)
+            yield self.transaction.step(self.transaction.prepare_commit)
             if self.transaction.was_interrupted and (yield from self._is_lost(after=max(self._lease, self._row["ttl"]))):
                 raise OtherAttempt
             yield self.transaction.step(partial(self._store, response, messages))

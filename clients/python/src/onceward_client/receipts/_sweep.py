@@ -70,9 +70,9 @@ def _mark(transaction: Transaction) -> Steps[None]:
 
 def _publish(nodes: Nodes, account: str, message: dict[str, Any]) -> Steps[bool]:
     (sent,) = with_application(account, [message])
-    answer = yield from nodes.ask(Call("POST", f"/api/v1/app/{quote(account, safe='')}/msg", sent, (account,)))
+    response = yield from nodes.request(Call("POST", f"/api/v1/app/{quote(account, safe='')}/msg", sent, (account,)))
     # Only this event has its id. A client in another language may have written its numbers differently.
-    if answer.status_code == 202 or (answer.status_code == 409 and "eventId" in str(problem_of(answer).get("detail"))):
+    if response.status_code == 202 or (response.status_code == 409 and "eventId" in str(problem_of(response).get("detail"))):
         return True
-    log.error("the event %s of the account %r is not published: %s", message["eventId"], account, Refused(answer))
+    log.error("the event %s of the account %r is not published: %s", message["eventId"], account, Refused(response))
     return False

@@ -37,9 +37,9 @@ class _Table:
 
 #: By database and schema. Without a schema, the table has yet to be found in the search path.
 _Tables = dict[tuple[Hashable, str | None], _Table]
-_Place = tuple[int, asyncio.AbstractEventLoop | None]
+_Runtime = tuple[int, asyncio.AbstractEventLoop | None]
 
-_sweepers: weakref.WeakKeyDictionary[Nodes, dict[_Place, _Tables]] = weakref.WeakKeyDictionary()
+_sweepers: weakref.WeakKeyDictionary[Nodes, dict[_Runtime, _Tables]] = weakref.WeakKeyDictionary()
 
 
 def sweep_in_background(nodes: Nodes, transaction: Transaction, schema: str | None = None) -> None:
@@ -48,30 +48,30 @@ def sweep_in_background(nodes: Nodes, transaction: Transaction, schema: str | No
     if nodes.is_fake or (found := transaction.for_sweeper()) is None:
         return
     database, own = found
-    places = _sweepers.setdefault(nodes, {})
-    place = os.getpid(), asyncio.get_running_loop() if nodes.is_async else None
+    runtimes = _sweepers.setdefault(nodes, {})
+    runtime = os.getpid(), asyncio.get_running_loop() if nodes.is_async else None
     new: _Tables = {}
-    tables = places.setdefault(place, new)
+    tables = runtimes.setdefault(runtime, new)
     table = tables.setdefault((database, schema), _Table(own))
     table.transaction, table.used_at = own, monotonic()
     if tables is new:
-        for pid, loop in list(places):
-            if pid != place[0] or (loop and loop.is_closed()):
-                places.pop((pid, loop), None)
+        for pid, loop in list(runtimes):
+            if pid != runtime[0] or (loop and loop.is_closed()):
+                runtimes.pop((pid, loop), None)
         # A task would inherit the request's context. Like a probe, it is not waited for when the client closes.
-        Context().run(nodes.start, _run(weakref.ref(nodes), place, tables), True)
+        Context().run(nodes.start, _run(weakref.ref(nodes), runtime, tables), True)
 
 
 def stop_sweeping(nodes: Nodes) -> None:
     _sweepers.pop(nodes, None)
 
 
-def _run(client: weakref.ref[Nodes], place: _Place, tables: _Tables) -> Steps[None]:
+def _run(client: weakref.ref[Nodes], runtime: _Runtime, tables: _Tables) -> Steps[None]:
     """It ends when its client is closed or dropped."""
     while True:
         yield Pause(TICK)
         for name, table in list(tables.items()):
-            if (nodes := client()) is None or _sweepers.get(nodes, {}).get(place) is not tables:
+            if (nodes := client()) is None or _sweepers.get(nodes, {}).get(runtime) is not tables:
                 return
             if table.due_at <= monotonic():
                 yield from _visit(nodes, tables, name, table)

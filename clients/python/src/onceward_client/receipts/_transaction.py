@@ -29,7 +29,7 @@ class Transaction(ABC):
     schema = ""
     #: Whether the application has a transaction around it.
     is_inner = False
-    #: Whether it was begun again while it was lent.
+    #: Whether it was begun again during the work.
     was_interrupted = False
 
     def __init__(self, dialect: str) -> None:
@@ -61,8 +61,8 @@ class Transaction(ABC):
         """The database's name, and a transaction that shares no connection with a request. `None` if there can be none."""
         return None
 
-    def lend(self, row: Mapping[str, Any]) -> None:  # noqa: B027
-        """The caller's work begins. It must not be able to end the transaction."""
+    def start_work(self, row: Mapping[str, Any]) -> None:  # noqa: B027
+        """Hands the transaction to the caller's work, which must not be able to end it."""
 
     def keep(self) -> None:  # noqa: B027
         """The work is to be committed although it ends with an error. Any thread may call this."""
@@ -100,8 +100,8 @@ class Transaction(ABC):
     def keep_strays_out(self) -> None:  # noqa: B027
         """The fence is closed. Any thread may call this."""
 
-    def take_back(self) -> None:  # noqa: B027
-        """The work has ended, and all its writes are to be sent."""
+    def prepare_commit(self) -> None:  # noqa: B027
+        """Takes the transaction back from the work, and flushes its writes."""
 
     def execute(self, statement: str, **values: Any) -> Rows:
         return self.run(statement.format_map(DIALECTS[self.dialect]), values)
@@ -144,7 +144,7 @@ def transaction_of(database: Any, is_async: bool, *, is_in_request: bool = False
 
 
 def state_of(error: BaseException | None) -> str:
-    """The SQLSTATE of an error, or of the one that it wraps. It is empty if the database has not answered."""
+    """The SQLSTATE of an error, or of the one that it wraps. It is empty if the database has not responded."""
     if error is None:
         return ""
     if type(error).__module__ == "sqlite3":

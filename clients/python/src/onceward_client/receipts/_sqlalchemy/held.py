@@ -206,7 +206,7 @@ class HeldConnection:
 
     @contextmanager
     def ours(self) -> Iterator[None]:
-        """The statements in this block are not the work's. If one fails, the work can't mend that."""
+        """Marks the statements in this block as the receipt's own. If one fails, the receipt commits nothing."""
         was_ours, self._is_ours = self._is_ours, True
         try:
             yield
@@ -295,7 +295,7 @@ class HeldConnection:
                 self.claim()
             self.has_commits = self.has_committed_rows = True
 
-    def _lend_driver(self) -> None:
+    def _note_driver_access(self) -> None:
         self._expect(Effect.UNKNOWN)
         if not self._is_ours:
             self._change = Change.WRITTEN
@@ -334,7 +334,7 @@ class _Watched(Connection):
 
     @property
     def connection(self) -> Any:
-        self._held._lend_driver()
+        self._held._note_driver_access()
         return super().connection
 
     @property

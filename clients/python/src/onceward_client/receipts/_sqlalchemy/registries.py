@@ -21,8 +21,8 @@ def watch() -> None:
 def _clear(registry: Any, clear: Callable[[Any], None]) -> None:
     given = registry() if registry.has() else None
     session: Any = getattr(given, "sync_session", given)
-    loan = getattr(session, "_onceward", None)
-    if loan is None or not loan.is_at_work:
+    binding = getattr(session, "_onceward", None)
+    if binding is None or not binding.is_at_work:
         clear(registry)
         return
     session.info = registry.createfunc().info
@@ -30,4 +30,4 @@ def _clear(registry: Any, clear: Callable[[Any], None]) -> None:
         # Whoever uses the session again will also remove it again.
         scope, uses = registry.scopefunc(), list[bool]()
         event.listen(session, "after_transaction_create", lambda *_: uses.append(True), once=True)
-        loan.at_end(lambda: uses or registry.registry.pop(scope, None))
+        binding.at_end(lambda: uses or registry.registry.pop(scope, None))

@@ -21,8 +21,8 @@ from ..._calls import Work
 from .. import _table
 from .._transaction import OtherAttempt, Rows, Transaction
 from . import registries
+from .binding import Binding
 from .connection import Bind, RealTransaction, binds_of
-from .loan import Loan
 
 # Transactions that wait for a connection must leave threads to those that have one. The engine's pool bounds the latter.
 _waiting, _connected = ThreadPoolExecutor(32, "onceward"), ThreadPoolExecutor(10_000, "onceward")
@@ -106,7 +106,7 @@ class _OwnTransaction(Transaction):
 
 
 class SessionTransaction(_OwnTransaction):
-    _loan: Loan
+    _binding: Binding
     _row: Mapping[str, Any]
     _is_open = False
     _carry_on: Callable[[], None] | None = None
@@ -119,24 +119,24 @@ class SessionTransaction(_OwnTransaction):
         return self._is_open or bool(getattr(self._session.get_transaction(), "_connections", None))
 
     def begin(self) -> None:
-        self._loan, self._is_open = Loan(self._session), True
-        self._loan.begin(self._bind(), self)
-        self.is_inner = self._loan.home.real.is_inner
+        self._binding, self._is_open = Binding(self._session), True
+        self._binding.begin(self._bind(), self)
+        self.is_inner = self._binding.home.real.is_inner
         if self.dialect == "postgresql":
-            connection = self._loan.home.real.connection
+            connection = self._binding.home.real.connection
             translated = (connection.get_execution_options().get("schema_translate_map") or {}).values()
             schemas = [name for name in (*translated, connection.dialect.default_schema_name, "public") if name]
             found = self.execute(_table.FIND, schemas=schemas) or self.execute("{tables}")
             self.schema = found[0][0] if len(found) == 1 else ""
 
     def run(self, statement: str, values: Mapping[str, Any]) -> Rows:
-        with self._loan.home.ours():
-            return self._loan.home.real.run(self._qualified(statement), values)
+        with self._binding.home.ours():
+            return self._binding.home.real.run(self._qualified(statement), values)
 
-    def lend(self, row: Mapping[str, Any]) -> None:
+    def start_work(self, row: Mapping[str, Any]) -> None:
         self._row = row
         registries.watch()
-        self._loan.lend()
+        self._binding.start_work()
 
     def take(self) -> None:
         self.was_interrupted = True
@@ -150,41 +150,41 @@ class SessionTransaction(_OwnTransaction):
         self.execute("SELECT {lock}", **self._row)
 
     def end_work(self, is_final: bool) -> bool:
-        return self._loan.end_work(is_final)
+        return self._binding.end_work(is_final)
 
     def end_refused_work(self, has_tasks: bool) -> bool:
-        return self._loan.end_refused_work(has_tasks)
+        return self._binding.end_refused_work(has_tasks)
 
     def keeps_refusal(self) -> bool:
-        return self._loan.keeps_refusal()
+        return self._binding.keeps_refusal()
 
     def has_changed_rows(self) -> bool:
-        return self._loan.has_committed_rows()
+        return self._binding.has_committed_rows()
 
     def was_used(self) -> bool:
-        return self._loan.was_used()
+        return self._binding.was_used()
 
     def has_commits(self) -> bool:
-        return self._loan.has_own_commits
+        return self._binding.has_own_commits
 
     def on_commit(self, commit: Callable[[], None]) -> None:
-        self._loan.on_commit = commit
+        self._binding.on_commit = commit
 
     def expect_more_work(self) -> None:
-        if not self._loan.home.is_active or self.dialect != "postgresql":
+        if not self._binding.home.is_active or self.dialect != "postgresql":
             return
-        names = self._loan.home.real.connection.get_execution_options().get("schema_translate_map")
+        names = self._binding.home.real.connection.get_execution_options().get("schema_translate_map")
         if (settings := self.execute(_SETTINGS)) or names:
             self._carry_on = partial(_begin_with, self._session, self._binds[0], names, settings)
 
     def keep_strays_out(self) -> None:
-        self._loan.strays.keep_out()
+        self._binding.strays.keep_out()
 
-    def take_back(self) -> None:
-        self._loan.take_back(commits_rest=not self._is_in_request)
+    def prepare_commit(self) -> None:
+        self._binding.prepare_commit(commits_rest=not self._is_in_request)
 
     def commit(self) -> None:
-        self._loan.commit()
+        self._binding.commit()
         self._is_open = False
         if self._carry_on:
             self._carry_on()
@@ -192,7 +192,7 @@ class SessionTransaction(_OwnTransaction):
     def rollback(self) -> None:
         if self._is_open:
             self._is_open = False
-            self._loan.rollback()
+            self._binding.rollback()
 
 
 # PostgreSQL doesn't list an application's own settings. Its policies and functions name them.

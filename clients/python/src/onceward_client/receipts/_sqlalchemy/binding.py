@@ -1,4 +1,4 @@
-"""The time in which a session works on held connections, and what becomes of the changes that it has not committed."""
+"""Binds a session to the transaction of a receipt, and decides what becomes of the changes that it has not committed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ _UNCOVERED = (
 )
 
 
-class Loan:
+class Binding:
+    """Patches a session so that it runs on `HeldConnection`s. `commit` and `rollback` undo the patches."""
+
     #: The connection that has the receipt.
     home: HeldConnection
 
@@ -93,7 +95,7 @@ class Loan:
         with self.home.ours():
             self.home.real.ensure_begun()
 
-    def lend(self) -> None:
+    def start_work(self) -> None:
         session, self.home.is_claimed = self._session, True
         names = [name for name in ("rollback", "close", "reset") if hasattr(session, name)]
         ends = {name: partial(self._end, name, getattr(session, name)) for name in names}
@@ -133,7 +135,7 @@ class Loan:
     def has_committed_rows(self) -> bool:
         return any(held.has_committed_rows for held in self._held)
 
-    def take_back(self, commits_rest: bool) -> None:
+    def prepare_commit(self, commits_rest: bool) -> None:
         """`commits_rest` also commits what the work has changed since its last commit or rollback."""
         session, self.on_commit = self._session, None
         if self._is_to_commit():
@@ -172,13 +174,13 @@ class Loan:
             for held in (*others, self.home):
                 with held.ours():
                     phase(held.real)
-        self._return()
+        self._unbind()
         self._listeners.call()
 
     def rollback(self) -> None:
         was_used = bool(self._undo) or any(held.is_active for held in self._held)
         try:
-            self._return()
+            self._unbind()
         finally:
             if was_used:
                 # Also without a transaction, objects must forget what was not committed, and listeners their notes.
@@ -190,7 +192,7 @@ class Loan:
     def _may_begin(self) -> bool:
         return getattr(getattr(self._session, "_close_state", None), "name", "") != "CLOSED"
 
-    def _return(self) -> None:
+    def _unbind(self) -> None:
         while self._undo:
             self._undo.pop()()
         try:

@@ -1,6 +1,6 @@
-"""Timeouts for asyncio that count only the time in which the event loop listens.
+"""Timeouts for asyncio that count only the time in which the event loop polls its sockets.
 
-A plain timer also expires if the loop was stalled or busy, while the answer lies unread in a socket.
+A plain timer also expires if the loop was stalled or busy, while the response lies unread in a socket.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ TICKS = 20
 LATE_TICK = 0.2
 
 
-class Patience:
-    """Calls `on_end` after `timeout` seconds of listening without progress."""
+class Timeout:
+    """Calls `on_end` after `timeout` seconds of polling without progress."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout: float, on_end: Callable[[], object], *, is_direct: bool) -> None:
-        """With `is_direct`, one turn of the loop delivers what a socket has. Any other listener may need many."""
+        """With `is_direct`, one turn of the loop delivers what a socket has. Libraries such as httpx may need many."""
         self._loop, self._tick, self._on_end, self._is_direct = loop, timeout / TICKS, on_end, is_direct
         self._left = float(TICKS)
         self._wait()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         self._left = TICKS
 
     def cancel(self) -> None:
@@ -51,13 +51,13 @@ class Patience:
 async def within(timeout: float, work: Callable[[Callable[[], None]], Coroutine[Any, Any, T]], *, is_direct: bool) -> T:
     """Runs `work`, or raises `TimeoutError`. The work gets a function that reports its progress."""
     loop = asyncio.get_running_loop()
-    patience = Patience(loop, timeout, lambda: task.cancel(), is_direct=is_direct)
-    task = loop.create_task(work(patience.renew))
+    timer = Timeout(loop, timeout, lambda: task.cancel(), is_direct=is_direct)
+    task = loop.create_task(work(timer.reset))
     try:
         await asyncio.wait([task])
     finally:
-        patience.cancel()
+        timer.cancel()
         task.cancel()
-    if task.cancelled() and patience.has_ended:
+    if task.cancelled() and timer.has_ended:
         raise TimeoutError
     return task.result()

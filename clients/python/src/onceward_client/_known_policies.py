@@ -1,31 +1,31 @@
-"""What this process has heard of stored policies in the results of its checks. It matters when no node answers."""
+"""Caches what the results of checks reveal about stored policies, for use when no node responds."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from typing import Any, NamedTuple
 
-# With more policies than this, the one that was first heard of is forgotten.
+# With more policies than this, the oldest entry is dropped.
 POLICIES_MAX = 10_000
 
 
-class Heard(NamedTuple):
+class KnownPolicy(NamedTuple):
     #: Whether the policy has `on_unavailable: deny`.
     fails_closed: bool = False
     #: It is false if the policy may be a quota.
     is_rate: bool = False
 
 
-_NOTHING = Heard()
+_NOTHING = KnownPolicy()
 # By cluster and policy. The clients of a process share it.
-_policies: OrderedDict[tuple[str, str], Heard] = OrderedDict()
+_policies: OrderedDict[tuple[str, str], KnownPolicy] = OrderedDict()
 
 
-def heard_of(cluster: str, policy: str) -> Heard:
+def known_policy(cluster: str, policy: str) -> KnownPolicy:
     return _policies.get((cluster, policy), _NOTHING)
 
 
-def hear(cluster: str, policy: str, result: dict[str, Any]) -> None:
+def remember_policy(cluster: str, policy: str, result: dict[str, Any]) -> None:
     known = _policies.get((cluster, policy), _NOTHING)
     fails_closed, is_rate = result.get("on_unavailable") == "deny", known.is_rate
     if "period" in result:
@@ -34,6 +34,6 @@ def hear(cluster: str, policy: str, result: dict[str, Any]) -> None:
         # For an exempt or blocked key, the result of a quota has no period either. But nothing is missing from its limit.
         is_rate = result["remaining"] < result.get("limit", 0)
     if known != (fails_closed, is_rate):
-        _policies[cluster, policy] = Heard(fails_closed, is_rate)
+        _policies[cluster, policy] = KnownPolicy(fails_closed, is_rate)
         if len(_policies) > POLICIES_MAX:
             _policies.popitem(last=False)
