@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 
 from ._calls import Pause, Steps, Unavailable, problem_of
 from ._clock import monotonic
-from ._connections import log
 from ._errors import Fenced, Refused, refusal
+from ._log import log
 from ._messages import with_application
 from ._nodes import Call, Nodes
 from ._transport.exchange import Response

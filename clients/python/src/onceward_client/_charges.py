@@ -14,10 +14,11 @@ from typing import Any, TypeVar
 from ._attempts import BACKGROUND_MAX
 from ._calls import Pause, Steps, Unavailable
 from ._clock import monotonic
-from ._connections import Stop, log
+from ._connections import Stop
 from ._errors import Refused
 from ._known_policies import known_policy
 from ._limits import Check, Decision, Fields, Limit, Limits, decide, is_rate, lease_call, new_id, refund_call, results_of
+from ._log import log
 from ._nodes import TRY_MAX, Call, Nodes
 from ._transport.exchange import Response
 

@@ -20,10 +20,11 @@ from ._errors import Refused
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
 from ._nodes import Call, Nodes, as_name, clean_token
-from ._once import Errors, Outcome, once
+from ._once import Errors, Outcome
 from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
 from ._webhooks import Headers, handle_webhook
+from .receipts._once import once
 from .receipts._sweep import Swept, sweep
 from .receipts._sweeper import stop_sweeping
 
@@ -307,3 +308,15 @@ class AsyncOnceward(_Calls):
 
     async def request(self, method: str, path: str, body: Any = None) -> httpx.Response:
         return await self._connections.run(self._request(method, path, body))
+
+
+def blocking_client(onceward: Onceward) -> Onceward:
+    if not isinstance(onceward, Onceward):
+        raise TypeError("WSGI middleware needs an Onceward")
+    return onceward
+
+
+def async_client(onceward: AsyncOnceward) -> AsyncOnceward:
+    if not isinstance(onceward, AsyncOnceward):
+        raise TypeError("ASGI middleware needs an AsyncOnceward")
+    return onceward

@@ -7,7 +7,6 @@ other's responses. So a child of a fork opens its own connections. Within a proc
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
@@ -18,6 +17,7 @@ import httpx
 
 from ._calls import Steps, take, take_async
 from ._clock import monotonic
+from ._log import log
 from ._transport.exchange import Exchange, Outcome
 from ._transport.node import HEADERS, Node
 from ._transport.queues import TaskQueues, ThreadQueues
@@ -31,7 +31,6 @@ from ._transport.tls import tls_context
 T = TypeVar("T")
 Stop = Callable[[], object]
 
-log = logging.getLogger("onceward")
 
 # The pool has no maximum, so that calls which wait on their node leave connections for the others.
 POOL = httpx.Limits(max_connections=None, max_keepalive_connections=100)

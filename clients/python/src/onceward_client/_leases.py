@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from ._calls import Steps
 from ._charges import Charge
-from ._connections import log
 from ._errors import Refused
 from ._limits import Decision, Limit, Limits, decision_of
+from ._log import log
 from ._nodes import Nodes
 from ._transport.exchange import Response
 

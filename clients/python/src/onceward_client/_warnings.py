@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._connections import log
+from ._log import log
 
 #: Callers choose some subjects, such as a path, so further ones count as one.
 _SUBJECTS_MAX = 200

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from ._calls import Steps
 from ._nodes import Nodes
-from ._once import once
+from ._once import Once
 
 #: The specification recommends five minutes.
 TOLERANCE = 300
@@ -49,8 +49,8 @@ def handle_webhook(
         result = handler(event)
         return _without_result(result) if inspect.isawaitable(result) else None
 
-    outcome = yield from once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **OPTIONS)
-    return not outcome.replayed
+    once = Once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **OPTIONS)
+    return not (yield from once.steps()).replayed
 
 
 async def _without_result(running: Awaitable[Any]) -> None:

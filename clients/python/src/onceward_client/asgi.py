@@ -7,16 +7,17 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ._client import AsyncOnceward
+from ._client import AsyncOnceward, async_client
 from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
-from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.asgi_responses import attempted, leased, to_its_end, with_headers
 from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path
 from ._middleware.buckets import check_middleware, check_resets, limiters_inside
 from ._middleware.cors import layers
 from ._middleware.hang_ups import with_late_disconnect
-from ._middleware.idempotency import Claim, IdempotencyOptions, KeyHandler
+from ._middleware.idempotency import Claim, KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions
 from ._middleware.threads import pass_queue_with_connections
@@ -39,7 +40,7 @@ class RateLimit:
     def __init__(
         self, app: App, onceward: AsyncOnceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
-        self.app, self._onceward = app, checked(onceward)
+        self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
         self._limiter = Limiter.of(onceward._nodes, {"limit": limit, **options}, partial(_cors_of, app))
         # No setup can refuse the layers of a mounted application, so each has a default scope of its own.
@@ -64,7 +65,7 @@ class RateLimit:
         send = with_headers(send, verdict.headers)
         if not verdict.is_open:
             return await self.app(scope, receive, send)
-        async with leased(self._onceward, verdict, scope, send) as send_watched:
+        async with leased(self._onceward._nodes, verdict, scope, send) as send_watched:
             await self.app(scope, with_late_disconnect(receive, verdict), send_watched)
 
 
@@ -82,7 +83,7 @@ class Idempotency:
         account: Callable[[Request], Any],
         **options: Unpack[IdempotencyOptions],
     ) -> None:
-        self.app, self._onceward = app, checked(onceward)
+        self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
         given = {"account": account, **options}
         self._key_handler = KeyHandler.of(onceward._nodes, given, given, partial(_cors_of, app))
@@ -110,7 +111,7 @@ class Idempotency:
         scope, attempt = claim.request.raw, await self._run(self._key_handler.begin(claim, body))
         if isinstance(attempt, Reply):
             return await send_reply(send, attempt)
-        async with attempted(self._onceward, self._key_handler, attempt, scope, body, receive, send) as held:
+        async with attempted(self._key_handler, attempt, scope, body, receive, send) as held:
             await self.app(scope, held.receive, held.send)
 
 

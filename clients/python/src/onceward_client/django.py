@@ -26,8 +26,9 @@ from ._middleware.buckets import buckets_of, check_resets, check_route, keep_apa
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
-from ._middleware.django_views import Client, in_mode, responder, roll_back_decorators, wrapped
-from ._middleware.idempotency import Claim, IdempotencyOptions, KeyHandler
+from ._middleware.django_views import in_mode, responder, roll_back_decorators, wrapped
+from ._middleware.idempotency import Claim, KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import NAMES, merged
 from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 __all__ = ["Idempotency", "RateLimit", "idempotent", "limit"]
 
 T = TypeVar("T")
+Client = Onceward | AsyncOnceward
 View = Callable[..., Any]
 #: The steps that give the response of all that stands further inside.
 Inner = Callable[[], Steps[HttpResponseBase]]
@@ -175,7 +177,7 @@ def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpRespons
         # A method gets its view first, and REST framework's request wraps Django's.
         request = next(one for one in arguments if isinstance(getattr(one, "_request", one), HttpRequest))
         onceward = _client(is_async)
-        inner = partial(responder(), onceward, request, partial(view, *arguments, **named))
+        inner = partial(responder(), onceward._nodes, request, partial(view, *arguments, **named))
         response = onceward._connections.run(steps(onceward, request_of(request), inner, view))
         roll_back_decorators(request)
         return response
@@ -204,7 +206,7 @@ def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, ro
         raise
     verdict.start(head.method, response.status_code, list(response.items()))
     if isinstance(response, StreamingHttpResponse) and verdict.is_open and not verdict.is_completed_by(b""):
-        watch(onceward, response, verdict)
+        watch(onceward._nodes, response, verdict)
     else:
         yield from verdict.end()
     return response
@@ -235,7 +237,7 @@ def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner)
         try:
             response: Any = yield from inner()
             if not getattr(response, "is_rendered", True):
-                response = yield Work(in_mode(onceward, response.render))
+                response = yield Work(in_mode(onceward._nodes, response.render))
             body = yield Work(partial(capture_async if isinstance(onceward, AsyncOnceward) else capture, response))
         except BaseException as error:
             if reply := (yield from key_handler.fail(attempt, error)):
@@ -245,9 +247,7 @@ def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner)
         roll_back_decorators(request)
         reply = yield from key_handler.prepare(attempt, response.status_code, list(response.items()), body)
         roll_back_decorators(request)
-        if reply is None and not (
-            isinstance(onceward, Onceward) and complete_on_commit(onceward, key_handler, attempt, response)
-        ):
+        if reply is None and not (isinstance(onceward, Onceward) and complete_on_commit(key_handler, attempt, response)):
             reply = yield from key_handler.complete(attempt)
     sent: HttpResponseBase = response if reply is None else response_of(reply)
     return sent
@@ -292,7 +292,7 @@ def _per_client(make: Callable[[Client], T]) -> Callable[[Client], T]:
 
 def _adapted(onceward: Client, options: Mapping[str, Any]) -> dict[str, Any]:
     def adapt(function: Callable[..., Any]) -> Callable[..., Any]:
-        fitting = in_mode(onceward, function)
+        fitting = in_mode(onceward._nodes, function)
         return lambda head, *more: fitting(head.raw, *more)
 
     return adapted(options, adapt)

@@ -15,11 +15,11 @@ from fastapi import FastAPI, Request, Response, params
 from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect
 
-from ._client import AsyncOnceward
+from ._client import AsyncOnceward, async_client
 from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
-from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.asgi_responses import attempted, leased, to_its_end, with_headers
 from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path, with_included
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets, check_route
@@ -44,7 +44,7 @@ class Routes:
     """Makes the dependencies. `install` prepares each application that uses them."""
 
     def __init__(self, onceward: AsyncOnceward) -> None:
-        self._onceward = checked(onceward)
+        self._onceward = async_client(onceward)
         self._run = onceward._connections.run
         #: The headers in which a dependency looks for an idempotency key.
         self._key_headers = {b"idempotency-key"}
@@ -80,7 +80,8 @@ class Routes:
                 hooks.expose(scope, COST, verdict.cost)
             if verdict.is_open:
                 hooks.next_receive = with_late_disconnect(hooks.next_receive, verdict)
-                hooks.next_send = await hooks.stack.enter_async_context(leased(self._onceward, verdict, scope, hooks.next_send))
+                watching = leased(limiter.nodes, verdict, scope, hooks.next_send)
+                hooks.next_send = await hooks.stack.enter_async_context(watching)
             return verdict.cost
 
         dependency = _dependency(depend, dependencies)
@@ -112,7 +113,7 @@ class Routes:
             attempt = await self._run(key_handler.begin(claim, await hooks.body(key_handler.max_body_bytes)))
             if isinstance(attempt, Reply):
                 raise _EarlyResponse(attempt)
-            holding = attempted(self._onceward, key_handler, attempt, scope, None, hooks.next_receive, hooks.next_send)
+            holding = attempted(key_handler, attempt, scope, None, hooks.next_receive, hooks.next_send)
             held = await hooks.stack.enter_async_context(holding)
             hooks.next_receive, hooks.next_send = held.receive, held.send
             hooks.expose(scope, ATTEMPT, attempt)

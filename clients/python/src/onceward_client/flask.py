@@ -17,14 +17,15 @@ from typing import TYPE_CHECKING, Any
 from flask import Response, current_app, request, signals
 
 from ._attempts import BODY_BYTES_MAX
-from ._client import Onceward
+from ._client import Onceward, blocking_client
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
 from ._middleware.buckets import check_route, stacked
-from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.environ import expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
 from ._middleware.flask_teardown import Waiting, can_wait, response_of
-from ._middleware.idempotency import IdempotencyOptions, KeyHandler
+from ._middleware.idempotency import KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import merged
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
@@ -43,7 +44,7 @@ _key_handlers: weakref.WeakSet[KeyHandler] = weakref.WeakSet()
 
 def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
-    run = checked(onceward)._connections.run
+    run = blocking_client(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
     check_route(limiter)
 
@@ -89,7 +90,7 @@ def idempotent(
     onceward: Onceward, *, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]
 ) -> Callable[[View], View]:
     """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
-    run = checked(onceward)._connections.run
+    run = blocking_client(onceward)._connections.run
     given = {"account": account, **options}
     key_handler = KeyHandler.of(onceward._nodes, given, _adapted(given))
     if key_handler.database is not None:
@@ -124,7 +125,7 @@ def idempotent(
             if waits:
                 renewing.pop_all()
                 attempt._wait_with(response.status_code, list(response.headers), body)
-                Waiting(onceward, attempt, response.status_code, finish)
+                Waiting(onceward._nodes, attempt, response.status_code, finish)
                 return response
             reply = run(finish)
         if reply is None:

@@ -10,13 +10,14 @@ from http.client import responses
 from typing import TYPE_CHECKING, Any
 
 from ._attempts import BODY_BYTES_MAX
-from ._client import Onceward
+from ._client import Onceward, blocking_client
 from ._middleware.admission import ATTEMPT, WatchedBody
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import check_middleware, check_resets
 from ._middleware.cors import Layer, layers
-from ._middleware.environ import VIEW_STATUS, checked, expose, expose_cost, request_of
-from ._middleware.idempotency import IdempotencyOptions, KeyHandler
+from ._middleware.environ import VIEW_STATUS, expose, expose_cost, request_of
+from ._middleware.idempotency import KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import merged
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.options import adapted, blocking
@@ -40,7 +41,7 @@ class RateLimit:
         self, app: WSGIApplication, onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
         self.app = app
-        self._run = checked(onceward)._connections.run
+        self._run = blocking_client(onceward)._connections.run
         self._limiter = Limiter.of(onceward._nodes, adapted({"limit": limit, **options}, blocking), _cors_layer(app))
         check_resets(self._limiter)
         check_middleware(self._limiter, app)
@@ -87,7 +88,7 @@ class Idempotency:
         **options: Unpack[IdempotencyOptions],
     ) -> None:
         self.app = app
-        self._run = checked(onceward)._connections.run
+        self._run = blocking_client(onceward)._connections.run
         given = {"account": account, **options}
         self._key_handler = KeyHandler.of(onceward._nodes, given, adapted(given, blocking), _cors_layer(app))
         if "flask" in sys.modules:

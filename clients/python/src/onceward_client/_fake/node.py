@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .._connections import log
+from .._log import log
 from . import Json, Reply, problem
 from .keys import Keys
 from .limits import Limits

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from .._attempts import BODY_BYTES_MAX
-from .._client import AsyncOnceward
 from .._commits import Commits
-from .._connections import log
+from .._log import log
+from .._nodes import Nodes
 from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_cleanup import AfterResponse, check_cleanup, response_of_caller
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
@@ -26,12 +26,6 @@ _LIMIT_HEADERS = {name.encode() for name in NAMES}
 
 # An event loop keeps only weak references to its tasks.
 _tasks: set[asyncio.Task[None]] = set()
-
-
-def checked(onceward: AsyncOnceward) -> AsyncOnceward:
-    if not isinstance(onceward, AsyncOnceward):
-        raise TypeError("ASGI middleware needs an AsyncOnceward")
-    return onceward
 
 
 def with_headers(send: Send, of_limit: Headers) -> Send:
@@ -53,9 +47,9 @@ def with_headers(send: Send, of_limit: Headers) -> Send:
 
 
 @asynccontextmanager
-async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, send: Send) -> AsyncIterator[Send]:
+async def leased(nodes: Nodes, admission: Admission, scope: Scope, send: Send) -> AsyncIterator[Send]:
     """Gives the application a `send` that ends the admission before the last bytes leave, or else ends it with the block."""
-    run, has_head, stream = onceward._connections.run, False, None
+    run, has_head, stream = nodes.run, False, None
 
     async def send_watched(message: Message) -> None:
         nonlocal has_head, stream
@@ -95,25 +89,24 @@ async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, se
         raise
     finally:
         if (task := admission.handling and admission.handling.task) and not task.done():
-            task.add_done_callback(lambda _: onceward._nodes.start(admission.end()))
+            task.add_done_callback(lambda _: nodes.start(admission.end()))
         else:
             await run(admission.end())
 
 
 @asynccontextmanager
 async def attempted(
-    onceward: AsyncOnceward, key_handler: KeyHandler, attempt: Attempt, scope: Scope, body: bytes | None, receive: Receive,
-    send: Send,
+    key_handler: KeyHandler, attempt: Attempt, scope: Scope, body: bytes | None, receive: Receive, send: Send
 ) -> AsyncIterator[HeldResponse]:
     """Gives the application a `receive` that begins with `body`, and a `send` that stores its response."""
-    run = onceward._connections.run
+    run = key_handler.nodes.run
     scope[ATTEMPT] = own_state(scope)[ATTEMPT] = attempt
     # A retry may come from a client that reads no compressed responses.
     others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
     scope["headers"] = [*others, (b"accept-encoding", b"identity")]
     remove_bypasses(scope)
     with attempt:
-        held = HeldResponse(onceward, key_handler, attempt, body, receive, send)
+        held = HeldResponse(key_handler, attempt, body, receive, send)
         if key_handler.database is None:
             held.commits.watch()
         try:
@@ -159,10 +152,8 @@ class HeldResponse:
     client gets it first.
     """
 
-    def __init__(
-        self, onceward: AsyncOnceward, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send
-    ) -> None:
-        self._run, self._key_handler, self._attempt = onceward._connections.run, key_handler, attempt
+    def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
+        self._run, self._key_handler, self._attempt = key_handler.nodes.run, key_handler, attempt
         self._request_body, self._receive, self._send = body, receive, send
         self._last: Message | None = None
         self._start: Message = {}
@@ -213,7 +204,7 @@ class HeldResponse:
         is_open_ended = after.is_long or not after.is_known
         if is_open_ended and not (has_receipt or after.has_dependencies):
             return False
-        return await self._run(self._attempt._end_work(status, is_open_ended))
+        return bool(await self._run(self._attempt._end_work(status, is_open_ended)))
 
     async def finish(self) -> None:
         """Stores and sends the response, if one waits."""

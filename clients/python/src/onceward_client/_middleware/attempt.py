@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._attempts import RENEW_MAX, Held, Stored
 from .._calls import Steps, Unavailable
-from .._connections import log
 from .._errors import Fenced, Refused
+from .._log import log
 from .._messages import add_message
 from ..receipts._receipt import Receipt
 from ..receipts._transaction import is_conflict
+from .key_settings import KeySettings
 from .messages import Headers, Reply, Request, problem
 from .stored import to_stored
-
-if TYPE_CHECKING:
-    from .idempotency import KeyHandler
 
 # The client repeats its request at another URL, with the same key.
 REDIRECTS = (307, 308)
@@ -36,21 +34,21 @@ HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it was
 class Attempt:
     """The attempt that holds the key of a request."""
 
-    def __init__(self, held: Held, key_handler: KeyHandler, request: Request) -> None:
+    def __init__(self, held: Held, settings: KeySettings, request: Request) -> None:
         self.account = held.account
         self.key = held.key
         #: The fencing token. It is greater than those of all earlier attempts on this key.
         self.token = held.token
-        self._held, self._key_handler, self._request = held, key_handler, request
+        self._held, self._settings, self._request = held, settings, request
         #: Whether this layer, or one further inside, refuses requests without a key.
-        self._requires_key = bool(key_handler.required)
+        self._requires_key = bool(settings.required)
         self._messages: list[Any] = []
         #: The response that `_complete` is to store.
         self._stored: Stored | None = None
         self._is_released = self._is_kept = self._has_raised = self._has_raised_response = self._has_ended = False
         #: Whether a layer further inside has refused to share it. Unless the handler succeeds anyway, the key is freed.
         self._is_disputed = False
-        self._stop_renewing = held.nodes.start(held.renew(key_handler.lease, RENEW_MAX))
+        self._stop_renewing = held.nodes.start(held.renew(settings.lease, RENEW_MAX))
 
     def publish(self, event_type: str, payload: Any) -> None:
         """Publishes an event to the account's endpoints, in the same step that stores a response below 500.
@@ -85,7 +83,7 @@ class Attempt:
 
     def _is_freed_by(self, status: int) -> bool:
         is_undone = self._is_released or (self._is_disputed and status >= 400)
-        return is_undone or status in REDIRECTS or (status in self._key_handler.frees and not self._is_kept)
+        return is_undone or status in REDIRECTS or (status in self._settings.frees and not self._is_kept)
 
     def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
         """The handler has returned. Returns whether the attempt should wait for the code that cleans up after it."""
@@ -148,8 +146,8 @@ class ReceiptedAttempt(Attempt):
     A success is committed, and a failure is rolled back. A refusal, a 4xx, commits only what the application commits.
     """
 
-    def __init__(self, held: Held, key_handler: KeyHandler, request: Request, receipt: Receipt) -> None:
-        super().__init__(held, key_handler, request)
+    def __init__(self, held: Held, settings: KeySettings, request: Request, receipt: Receipt) -> None:
+        super().__init__(held, settings, request)
         self._receipt, self._route = receipt, f"{request.method} {request.path!r}"
 
     def _is_committed(self) -> bool:
@@ -205,7 +203,7 @@ class ReceiptedAttempt(Attempt):
     def _warn_if_unused(self, status: int) -> None:
         # Most handlers that respond with 4xx have refused the request before their first statement.
         if not (400 <= status < 500 or super()._is_freed_by(status)):
-            self._receipt.warn_if_unused(self._key_handler.warnings, self._route)
+            self._receipt.warn_if_unused(self._settings.warnings, self._route)
 
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         receipt = self._receipt

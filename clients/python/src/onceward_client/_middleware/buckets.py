@@ -10,13 +10,11 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from .._nodes import Nodes
 from .cors import layers
-
-if TYPE_CHECKING:
-    from .._nodes import Nodes
-    from .rate_limit import Limiter
+from .rate_limit import Limiter
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 
 from .._calls import Steps, problem_of, retry_after
 from .._clock import monotonic
-from .._connections import log
 from .._errors import Refused
 from .._known_policies import known_policy
 from .._limits import Check, results_of
+from .._log import log
 from .._nodes import Nodes
 from .._probes import is_known_silent, is_outage, watch
 from .._transport.exchange import Response

@@ -7,14 +7,13 @@ from typing import Any
 
 from django.db import connections
 
-from .._client import Onceward
 from .attempt import Attempt
 from .django_messages import response_of
 from .idempotency import KeyHandler
 from .messages import Reply
 
 
-def complete_on_commit(onceward: Onceward, key_handler: KeyHandler, attempt: Attempt, response: Any) -> bool:
+def complete_on_commit(key_handler: KeyHandler, attempt: Attempt, response: Any) -> bool:
     """Returns false if there is no commit to wait for."""
     waiting = [connection for connection in connections.all(initialized_only=True) if _is_to_commit(connection)]
     if not waiting or attempt._stored is None:
@@ -22,11 +21,11 @@ def complete_on_commit(onceward: Onceward, key_handler: KeyHandler, attempt: Att
 
     def committed() -> None:
         waiting.pop()
-        if not waiting and rollback.detach() and (reply := onceward._connections.run(key_handler.complete(attempt))):
+        if not waiting and rollback.detach() and (reply := key_handler.nodes.run(key_handler.complete(attempt))):
             _replace(response, reply)
 
     # Django has no hook for a rollback, but it drops the callbacks then.
-    rollback = weakref.finalize(committed, lambda: onceward._nodes.start(attempt._rolled_back()))
+    rollback = weakref.finalize(committed, lambda: key_handler.nodes.start(attempt._rolled_back()))
     for connection in waiting:
         connection.on_commit(committed)
         # A callback of the view that raises would drop this one, although the work is committed.

@@ -17,8 +17,8 @@ from django.utils.encoding import force_bytes
 
 from .._attempts import BODY_BYTES_MAX
 from .._calls import Steps
-from .._client import AsyncOnceward, Onceward
 from .._multipart import Body, form_parts, read_up_to
+from .._nodes import Nodes
 from .admission import Admission, WatchedBody
 from .hang_ups import with_late_cancellation
 from .messages import Reply, Request
@@ -109,15 +109,15 @@ async def capture_async(response: Any) -> bytes:
     return bytes(first)
 
 
-def watch(onceward: Onceward | AsyncOnceward, response: Any, admission: Admission) -> None:
+def watch(nodes: Nodes, response: Any, admission: Admission) -> None:
     """Ends the admission when the stream ends, is closed, or is dropped by other middleware."""
-    run: Callable[[Steps[None]], Any] = onceward._connections.run
-    loop = asyncio.get_running_loop() if isinstance(onceward, AsyncOnceward) else None
+    run: Callable[[Steps[None]], Any] = nodes.run
+    loop = asyncio.get_running_loop() if nodes.is_async else None
 
     def abandon() -> None:
         # Any thread may call this, and the event loop may be closed by then.
         if admission.is_open:
-            start, steps = onceward._nodes.start, admission.end()
+            start, steps = nodes.start, admission.end()
             with suppress(RuntimeError):
                 _ = loop.call_soon_threadsafe(start, steps) if loop else start(steps)
 

@@ -16,11 +16,10 @@ from django.db import connections, transaction
 from django.http import Http404, HttpRequest, HttpResponseBase
 
 from .._calls import Steps, Work
-from .._client import AsyncOnceward, Onceward
+from .._nodes import Nodes
 from .admission import ATTEMPT, note_exception
 from .callers import variable_of_caller, variables_of_callers
 
-Client = Onceward | AsyncOnceward
 _NINJA = "ninja.operation"
 _WITHOUT_QUERIES = ("onceward_client.", "contextlib", "django.views.decorators", "django.contrib.auth.decorators")
 _HAS_RAISED = "_onceward_has_raised"
@@ -35,7 +34,7 @@ def wrapped(view: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[.
     return wrapper
 
 
-def responder() -> Callable[[Client, Any, Callable[[], Any]], Steps[Any]]:
+def responder() -> Callable[[Nodes, Any, Callable[[], Any]], Steps[Any]]:
     """Returns the function for the framework that is calling the view."""
     draft = variable_of_caller(_NINJA, "temporal_response") if _NINJA in sys.modules else None
     return _respond if draft is None else partial(_respond_in_ninja, variable_of_caller(_NINJA, "self"), draft)
@@ -61,7 +60,7 @@ def _note_exception(request: Any) -> None:
     state[_HAS_RAISED] = True
 
 
-def _respond_in_ninja(operation: Any, draft: HttpResponseBase, _: Client, request: Any, view: Callable[[], Any]) -> Steps[Any]:
+def _respond_in_ninja(operation: Any, draft: HttpResponseBase, _: Nodes, request: Any, view: Callable[[], Any]) -> Steps[Any]:
     try:
         return operation._result_to_response(request, (yield Work(view)), draft)
     except Exception as error:
@@ -69,7 +68,7 @@ def _respond_in_ninja(operation: Any, draft: HttpResponseBase, _: Client, reques
         return operation.api.on_exception(request, error)
 
 
-def _respond(onceward: Client, request: Any, view: Callable[[], Any]) -> Steps[Any]:
+def _respond(nodes: Nodes, request: Any, view: Callable[[], Any]) -> Steps[Any]:
     """The response of a view as its client would get it, also if an exception stands for it."""
     api_view = None if isinstance(request, HttpRequest) else request.parser_context.get("view")
     try:
@@ -79,7 +78,7 @@ def _respond(onceward: Client, request: Any, view: Callable[[], Any]) -> Steps[A
         if api_view is not None:
             response = api_view.handle_exception(error)
         elif isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation):
-            response = yield Work(partial(in_mode(onceward, _error_response), request, error))
+            response = yield Work(partial(in_mode(nodes, _error_response), request, error))
         else:
             raise
     if api_view is not None:
@@ -95,8 +94,8 @@ def _error_response(request: HttpRequest, error: Exception) -> HttpResponseBase:
     return response_for_exception(request, error)
 
 
-def in_mode(onceward: Client, function: Callable[..., Any]) -> Callable[..., Any]:
+def in_mode(nodes: Nodes, function: Callable[..., Any]) -> Callable[..., Any]:
     """A plain function may use the database, as `request.user` does. So it never runs on the event loop."""
-    if isinstance(onceward, AsyncOnceward):
+    if nodes.is_async:
         return function if iscoroutinefunction(function) else sync_to_async(function)
     return async_to_sync(function) if iscoroutinefunction(function) else function

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .._client import Onceward
 from .._leases import Cost
 from .admission import ATTEMPT, COST
 from .messages import Request
@@ -50,12 +49,6 @@ def expose(environ: WSGIEnvironment, name: str, value: object) -> None:
 
 def expose_cost(environ: WSGIEnvironment) -> None:
     expose(environ, COST, environ.get(COST) or Cost())
-
-
-def checked(onceward: Onceward) -> Onceward:
-    if not isinstance(onceward, Onceward):
-        raise TypeError("WSGI middleware needs an Onceward")
-    return onceward
 
 
 def request_of(environ: WSGIEnvironment) -> Request:

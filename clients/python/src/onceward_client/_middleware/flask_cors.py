@@ -9,7 +9,7 @@ from typing import Any
 
 from flask import Flask, request
 
-from .._connections import log
+from .._log import log
 from .cors import PREFIX, lowered
 from .messages import Headers, Reply, Request
 

@@ -12,7 +12,7 @@ from typing import Any
 from flask import Response, current_app, request, signals
 
 from .._calls import Steps
-from .._client import Onceward
+from .._nodes import Nodes
 from .attempt import HANDLER_FAILED, Attempt
 from .callers import variable_of_caller
 from .messages import Reply
@@ -35,8 +35,8 @@ def response_of(reply: Reply) -> Response:
 class Waiting:
     """Takes the steps of `finish` when the server asks for the first bytes."""
 
-    def __init__(self, onceward: Onceward, attempt: Attempt, status: int, finish: Steps[Reply | None]) -> None:
-        self._onceward, self._attempt, self._finish, self._context = onceward, attempt, finish, copy_context()
+    def __init__(self, nodes: Nodes, attempt: Attempt, status: int, finish: Steps[Reply | None]) -> None:
+        self._nodes, self._attempt, self._finish, self._context = nodes, attempt, finish, copy_context()
         self._status, self.has_response = status, False
         request.environ[_WAITING] = self
         signals.request_finished.connect(_take_response)
@@ -47,7 +47,7 @@ class Waiting:
             if self._attempt._has_ended:
                 reply = None if self.is_failure(response) else HANDLER_FAILED
             else:
-                reply = self._context.run(self._onceward._connections.run, self._finish)
+                reply = self._context.run(self._nodes.run, self._finish)
         if reply is not None:
             with closing(response):
                 cors = [header for header in response.headers if header[0].lower().startswith("access-control-")]
@@ -72,7 +72,7 @@ def _late(kind: type[Response]) -> Any:
         waiting: Waiting = environ[_WAITING]
         body = waiting.send(response, environ, start_response)
         # If a teardown function raises, the server never gets the body.
-        weakref.finalize(body, waiting.fail, waiting._onceward._nodes.start)
+        weakref.finalize(body, waiting.fail, waiting._nodes.start)
         return body
 
     return type(kind.__name__, (kind,), {"__call__": call})
@@ -82,9 +82,9 @@ def _take_response(_: object, response: Any, **__: object) -> None:
     if waiting := request.environ.get(_WAITING):
         waiting.has_response, response.__class__ = True, _late(response.__class__)
         if waiting.is_failure(response):
-            waiting.fail(waiting._onceward._connections.run)
+            waiting.fail(waiting._nodes.run)
 
 
 def _check_request(_: object, exc: BaseException | None = None, **__: object) -> None:
     if (waiting := request.environ.get(_WAITING)) and (exc or not waiting.has_response):
-        waiting.fail(waiting._onceward._connections.run)
+        waiting.fail(waiting._nodes.run)

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from contextlib import aclosing
 
 from .._clock import monotonic
-from .._connections import log
+from .._log import log
 from .admission import Admission
 from .asgi_messages import Message, Receive
 

@@ -6,30 +6,30 @@ An adapter calls `claim`, reads the body, calls `begin`, runs the handler, and c
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, TypedDict
+from typing import Any
 
-from .._attempts import Held, acquire, lease_expiry
+from .._attempts import Held, acquire
 from .._calls import Steps, Unavailable, Work, problem_of
-from .._connections import log
 from .._errors import Refused
+from .._log import log
 from .._multipart import Body
 from .._nodes import Nodes
 from .._transport.exchange import Response
-from .._warnings import Warnings
+from ..receipts._databases import transaction_of
 from ..receipts._receipt import Found, Receipt
 from ..receipts._sweeper import sweep_in_background
-from ..receipts._transaction import Transaction, transaction_of
-from ..receipts._versions import check_sqlalchemy
+from ..receipts._transaction import Transaction
 from . import cors
 from .admission import ATTEMPT, state_of, waive
 from .attempt import IN_PROGRESS, Attempt, ReceiptedAttempt
 from .fingerprint import fingerprint_of
+from .key_settings import IdempotencyOptions, KeySettings
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
-from .options import ARGUMENTS, check_flag, check_function, check_header_name, check_names, check_statuses, is_function, is_number
+from .options import check_names, is_function
 from .stored import replay
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
@@ -49,23 +49,6 @@ NO_ACCOUNT = problem(401, "unauthorized", "the request doesn't say who calls")
 _NOBODY = ["account"]
 
 
-class IdempotencyOptions(TypedDict, total=False):
-    """docs/middleware.md explains them."""
-
-    when: Callable[[Any], Any]
-    scope: str
-    required: bool
-    key_header: str
-    fingerprint: Callable[[Any, bytes], Any]
-    lease: float
-    ttl: float
-    wait: float
-    on_lease_expiry: Literal["hold", "takeover"]
-    frees: Collection[int]
-    max_body_bytes: int
-    database: Any
-
-
 @dataclass(frozen=True)
 class Claim:
     request: Request
@@ -73,29 +56,9 @@ class Claim:
     key: str
 
 
-@dataclass(eq=False)
-class KeyHandler:
-    """The idempotency logic of one middleware or decorator, with its options."""
+class KeyHandler(KeySettings):
+    """The idempotency logic of one middleware or decorator."""
 
-    nodes: Nodes
-    #: The CORS layer that the middleware's own responses would miss.
-    layer: cors.Layer | None
-    account: Callable[[Any], Any]
-    when: Callable[[Any], Any] | None = None
-    scope: str = ""
-    required: bool = False
-    key_header: str = "Idempotency-Key"
-    fingerprint: Callable[[Any, bytes], Any] | None = None
-    lease: float = 30.0
-    ttl: float = 86_400.0
-    wait: float = 5.0
-    on_lease_expiry: str | None = None
-    frees: Collection[int] = (401, 429)
-    max_body_bytes: int = 1 << 20
-    database: Any = None
-    #: The options as the application has given them, before an adapter has wrapped their functions.
-    given: Mapping[str, Any] = field(default_factory=dict)
-    warnings: Warnings = field(default_factory=Warnings)
     _sweeping_process = 0
 
     @classmethod
@@ -106,30 +69,6 @@ class KeyHandler:
         if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
         return cls(nodes, layer, **options, given=given)
-
-    def __post_init__(self) -> None:
-        check_function("account", self.account)
-        if self.when is not None:
-            check_function("when", self.when)
-        if self.fingerprint is not None:
-            check_function("fingerprint", self.fingerprint, ARGUMENTS["fingerprint"])
-        check_header_name("key_header", self.key_header)
-        check_flag("required", self.required)
-        check_statuses("frees", self.frees)
-        self.scope = name_of(self.scope, "scope") or ""
-        self.on_lease_expiry = lease_expiry(self.on_lease_expiry, self.database is not None)
-        if isinstance(self.database, str):
-            transaction_of(self.database, self.nodes.is_async)
-        elif is_function(self.database):
-            check_function("database", self.database)
-        elif not (self.database is None or callable(self.database)):
-            raise TypeError("database must be an alias of Django, a scoped_session, or a function for the session of a request")
-        if callable(self.database):
-            check_sqlalchemy()
-        if not (is_number(self.lease, 0.1, 3_600) and is_number(self.ttl, 1, 365 * 86_400)):
-            raise ValueError("lease must be 0.1 to 3600 seconds, and ttl 1 to 31536000 seconds")
-        if not (is_number(self.wait, 0) and is_number(self.max_body_bytes, 0)):
-            raise ValueError("wait must be 0 or more seconds, and max_body_bytes 0 or more bytes")
 
     def start_sweep(self) -> None:
         """Starts this process's sweep, unless only a request can name the database. The application must be serving."""
@@ -204,17 +143,11 @@ class KeyHandler:
         )
 
     def _differences(self, outer: Attempt, request: Request) -> Steps[list[str]]:
-        own, others = self._compared(), outer._key_handler._compared()
+        own, others = self.compared(), outer._settings.compared()
         if differences := [name for name in own if own[name] != others[name]]:
             return differences
         account = name_of((yield Work(partial(self.account, request))), "account")
         return [] if account == outer.account else _NOBODY if account is None else ["account"]
-
-    def _compared(self) -> dict[str, Any]:
-        names = ("scope", "lease", "ttl", "wait", "on_lease_expiry", "max_body_bytes")
-        functions = {name: self.given.get(name) for name in ("database", "fingerprint")}
-        plain = {name: getattr(self, name) for name in names}
-        return functions | plain | {"key_header": self.key_header.lower(), "frees": set(self.frees)}
 
     def _begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         request = claim.request
@@ -285,7 +218,7 @@ class KeyHandler:
 
 
 def _has_key_of(outer: Attempt, request: Request) -> bool:
-    header = outer._key_handler.key_header.lower()
+    header = outer._settings.key_header.lower()
     return request.headers.get(header) == outer._request.headers.get(header)
 
 

@@ -12,10 +12,10 @@ from typing import Any, TypedDict
 
 from .._calls import Steps, Unavailable, Work
 from .._charges import Charge
-from .._connections import log
 from .._errors import Refused
 from .._leases import COST_MAX, Cost, check_length
 from .._limits import Check, Decision, Fields, decision_of, is_rate, limit_headers, results_of
+from .._log import log
 from .._multipart import digest
 from .._nodes import Call, Nodes
 from .._plain_json import plain_json

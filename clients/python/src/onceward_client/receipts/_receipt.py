@@ -18,8 +18,8 @@ from typing import Any
 from .._attempts import Held, Stored, not_kept
 from .._calls import Steps, Unavailable
 from .._clock import monotonic
-from .._connections import log
 from .._errors import Refused
+from .._log import log
 from .._warnings import Warnings
 from . import _table
 from ._fence import Fence

@@ -8,12 +8,13 @@ from typing import Any
 from urllib.parse import quote
 
 from .._calls import Steps, problem_of
-from .._connections import log
 from .._errors import Refused
+from .._log import log
 from .._messages import with_application
 from .._nodes import Call, Nodes
 from . import _table
-from ._transaction import Transaction, is_conflict, transaction_of
+from ._databases import transaction_of
+from ._transaction import Transaction, is_conflict
 
 # The seconds for which a table says that it has a sweep of its own.
 MARK_TTL = 600

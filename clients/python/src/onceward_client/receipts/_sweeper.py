@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from .._calls import Pause, Steps
 from .._clock import monotonic
-from .._connections import log
+from .._log import log
 from .._nodes import Nodes
 from ._sweep import Swept, sweep_table
 from ._transaction import Transaction

@@ -6,7 +6,7 @@ import re
 import sys
 from functools import cache
 
-from .._connections import log
+from .._log import log
 
 NEWEST_TESTED = (2, 1)
 

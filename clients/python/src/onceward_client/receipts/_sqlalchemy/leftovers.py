@@ -7,7 +7,7 @@ from functools import cache
 from sqlalchemy import inspect
 from sqlalchemy.orm import Session
 
-from ..._connections import log
+from ..._log import log
 
 _ROWS = (
     "the handler has added, deleted or flushed rows since the last commit or rollback of its session, and nothing has committed "
