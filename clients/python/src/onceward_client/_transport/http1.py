@@ -1,26 +1,54 @@
-"""As much of HTTP/1.1 (RFC 9112) as a client of the nodes needs, without any I/O.
-
-A general parser like h11 costs more for each call than the whole rest of a check.
-"""
+"""One request and its response in HTTP/1.1, without any I/O. httptools parses the response."""
 
 from __future__ import annotations
 
-import re
+from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from .exchange import Exchange, Outcome
 from .failures import Cause
 
+# httptools has no limit of its own. This one also bounds what it buffers between two parts of a body, such as trailers.
 HEAD_BYTES_MAX = 64 << 10
 
-_FIELDS = rb"(?:\r\n[-!#$%&'*+.^_`|~0-9A-Za-z]+:[^\0\n-\r]*)*"
-_HEAD = re.compile(rb"HTTP/1\.[01] (?!101)[1-9][0-9][0-9](?: [^\0\n-\r]*)?" + _FIELDS)
-_CHUNK = re.compile(rb"([0-9A-Fa-f]{1,16})(?:;[^\n\r]*)?[ \t]*")
-_LAST_CHUNK = re.compile(_CHUNK.pattern + _FIELDS)
-_UNTIL_CLOSED, _CHUNKED = -1, -2
+
+class _Malformed(HttpParserError):
+    """A response that httptools accepts, but a client of the nodes doesn't."""
 
 
-class Garbled(Exception):
-    """The peer doesn't speak HTTP/1.1."""
+class _Events:
+    """The callbacks of httptools. They only collect: it would wrap whatever the exchange's listeners raise."""
+
+    status = 0
+    is_complete = keeps_alive = False
+    parser: HttpResponseParser
+
+    def __init__(self) -> None:
+        self.headers: dict[str, str] = {}
+        self.chunks: list[bytes] = []
+        self.on_body = self.chunks.append
+
+    def on_message_begin(self) -> None:
+        if self.is_complete:
+            raise _Malformed("bytes follow the response")
+
+    def on_header(self, raw_name: bytes, raw_value: bytes) -> None:
+        # Trailers are reported in the same way.
+        if not self.status:
+            headers, name, value = self.headers, raw_name.decode().lower(), raw_value.decode("latin-1").rstrip(" \t")
+            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+
+    def on_headers_complete(self) -> None:
+        status = self.parser.get_status_code()
+        if status < 100 or status == 101 or self.headers.get("transfer-encoding", "chunked").lower() != "chunked":
+            raise _Malformed("its status or transfer encoding is not supported")
+        if status < 200:
+            self.headers = {}
+        else:
+            self.status = status
+            self.keeps_alive = self.parser.should_keep_alive() and self.parser.get_http_version() == "1.1"
+
+    def on_message_complete(self) -> None:
+        self.is_complete = self.status > 0
 
 
 class RoundTrip:
@@ -28,11 +56,16 @@ class RoundTrip:
 
     def __init__(self, exchange: Exchange, is_kept: bool) -> None:
         self._exchange, self._is_kept = exchange, is_kept
-        self._buffer = b""
-        # The bytes that the body lacks, or else how it ends.
-        self._left = 0
+        self._events = _Events()
+        self._events.parser = HttpResponseParser(self._events)
+        # How many more bytes may arrive without ending the head or adding to the body.
+        self._bytes_left = HEAD_BYTES_MAX
         #: Whether the connection can carry another exchange after the response.
         self.is_reusable = False
+
+    def __del__(self) -> None:
+        # The parser and its callbacks refer to each other, so only the garbage collector would free them.
+        del self._events.parser
 
     def request(self, timeout_ms: int) -> bytes:
         exchange = self._exchange
@@ -45,24 +78,24 @@ class RoundTrip:
 
     def feed(self, data: bytes) -> Outcome | None:
         """Takes what was received, or no bytes for the end of the connection. Returns `None` while more is to come."""
-        exchange = self._exchange
+        exchange, events = self._exchange, self._events
         if not data:
-            return exchange.response() if self._left == _UNTIL_CLOSED else self.broken(None)
-        self._buffer += data
+            has_no_length = "content-length" not in events.headers and "transfer-encoding" not in events.headers
+            return exchange.response() if events.status and has_no_length else self.broken(None)
         try:
-            if not (exchange.status or self._read_head()):
-                return None
-            if not self._read_body():
-                if exchange.on_begun is not None:
-                    exchange.on_begun()
-                return None
-        except (Garbled, ValueError) as error:
-            self.is_reusable = False
-            return exchange.failure(Cause.MALFORMED, error)
+            self._parse(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            if not events.is_complete:
+                return exchange.failure(Cause.MALFORMED, error)
+            events.keeps_alive = False
+        if not events.is_complete:
+            if events.status and exchange.on_begun is not None:
+                exchange.on_begun()
+            return None
         # Some proxies send 408 when they close an unused connection.
-        if exchange.status == 408 and self._is_kept:
+        if events.status == 408 and self._is_kept:
             return self.broken(None)
-        self.is_reusable &= not self._buffer
+        self.is_reusable = events.keeps_alive
         return exchange.response()
 
     def broken(self, error: BaseException | None) -> Outcome:
@@ -70,77 +103,26 @@ class RoundTrip:
         is_stale = self._is_kept and self._exchange.status in (0, 408)
         return self._exchange.failure(Cause.STALE if is_stale else Cause.BROKEN, error)
 
-    def _read_head(self) -> bool:
-        status = 0
-        while status < 200:
-            head, end, rest = self._buffer.partition(b"\r\n\r\n")
-            if len(head) > HEAD_BYTES_MAX or not b"HTTP/1.".startswith(head[:7]):
-                raise Garbled(head[:20])
-            if not end:
-                return False
-            headers = _headers(head)
-            status, self._buffer, length = int(head[9:12]), rest, _length(headers)
-        self._left = 0 if status in (204, 304) else length
-        is_closed = self._left == _UNTIL_CLOSED or "close" in headers.get("connection", "").lower()
-        self.is_reusable = head.startswith(b"HTTP/1.1") and not is_closed
-        self._exchange.receive_head(status, headers)
-        return True
+    def _parse(self, data: bytes) -> None:
+        while data:
+            part, data = data[: self._bytes_left], data[self._bytes_left :]
+            self._bytes_left -= len(part)
+            try:
+                self._events.parser.feed_data(part)
+            except HttpParserCallbackError as error:
+                # A signal handler may raise during a callback, as for Ctrl-C or a worker's timeout.
+                raise error.__context__ or error from None
+            finally:
+                self._deliver()
+            if not self._bytes_left:
+                raise _Malformed(f"its head or trailers have more than {HEAD_BYTES_MAX} bytes")
 
-    def _read_body(self) -> bool:
-        if self._left == _CHUNKED:
-            return self._read_chunks()
-        if self._left == _UNTIL_CLOSED:
-            chunk, self._buffer = self._buffer, b""
-        else:
-            chunk, self._buffer = self._buffer[: self._left], self._buffer[self._left :]
-            self._left -= len(chunk)
-        self._exchange.receive(chunk)
-        return self._left == 0
-
-    def _read_chunks(self) -> bool:
-        while (line_end := self._buffer.find(b"\r\n")) >= 0:
-            size = int(_match(_CHUNK, self._buffer[:line_end])[1], 16)
-            if size == 0:
-                # Trailers may follow, and an empty line ends them.
-                last, end, rest = self._buffer.partition(b"\r\n\r\n")
-                if not end:
-                    break
-                _match(_LAST_CHUNK, last)
-                self._buffer = rest
-                return True
-            start, stop = line_end + 2, line_end + 2 + size
-            if len(self._buffer) < stop + 2:
-                return False
-            if self._buffer[stop : stop + 2] != b"\r\n":
-                raise Garbled("a chunk is longer than its size")
-            chunk, self._buffer = self._buffer[start:stop], self._buffer[stop + 2 :]
-            self._exchange.receive(chunk)
-        if len(self._buffer) > HEAD_BYTES_MAX:
-            raise Garbled(self._buffer[:20])
-        return False
-
-
-def _match(pattern: re.Pattern[bytes], text: bytes) -> re.Match[bytes]:
-    if found := pattern.fullmatch(text):
-        return found
-    raise Garbled(text[:20])
-
-
-def _headers(head: bytes) -> dict[str, str]:
-    headers: dict[str, str] = {}
-    for line in _match(_HEAD, head)[0].decode("latin-1").split("\r\n")[1:]:
-        name, _, value = line.partition(":")
-        name, value = name.lower(), value.strip(" \t")
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    return headers
-
-
-def _length(headers: dict[str, str]) -> int:
-    """Returns the length of the body, or how it ends. Any doubt is an error, because a rest would pass for the next response."""
-    coding, lengths = headers.get("transfer-encoding"), headers.get("content-length")
-    if lengths is None and (coding is None or coding.lower() == "chunked"):
-        return _UNTIL_CLOSED if coding is None else _CHUNKED
-    length, *others = {one.strip(" \t") for one in (lengths or "").split(",")}
-    if coding is not None or others or not length.isdecimal():
-        raise Garbled(f"content-length {lengths!r} with transfer-encoding {coding!r}")
-    return int(length)
+    def _deliver(self) -> None:
+        exchange, events = self._exchange, self._events
+        if events.status and not exchange.status:
+            self._bytes_left = HEAD_BYTES_MAX
+            exchange.receive_head(events.status, events.headers)
+        if events.chunks:
+            self._bytes_left = HEAD_BYTES_MAX
+            exchange.receive(b"".join(events.chunks))
+            events.chunks.clear()
