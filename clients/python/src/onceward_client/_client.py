@@ -17,6 +17,7 @@ from ._calls import Steps
 from ._charges import check
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
+from ._fail_open import OnFailOpen
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
 from ._nodes import Call, Nodes, as_name, clean_token
@@ -63,10 +64,12 @@ class Onceward(_Calls):
         deadline: float = 5.0,
         transport: httpx.BaseTransport | None = None,
         proxy: str | None = None,
+        on_fail_open: OnFailOpen | None = None,
     ) -> None:
         token = clean_token(token)
         self._connections = Connections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=False)
+        is_direct = transport is None and proxy is None
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=False, on_fail_open=on_fail_open)
         self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     def close(self) -> None:
@@ -216,10 +219,12 @@ class AsyncOnceward(_Calls):
         deadline: float = 5.0,
         transport: httpx.AsyncBaseTransport | None = None,
         proxy: str | None = None,
+        on_fail_open: OnFailOpen | None = None,
     ) -> None:
         token = clean_token(token)
         self._connections = AsyncConnections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=True)
+        is_direct = transport is None and proxy is None
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=True, on_fail_open=on_fail_open)
         self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     async def close(self) -> None:

@@ -98,7 +98,7 @@ class Check(Call):
 
     def __init__(self, nodes: Nodes, limits: Sequence[Fields], request_id: str | None = None, lease: float | None = None) -> None:
         Call.__init__(self, "POST", CHECK_PATH, None, limits[0][:2] if limits else ())
-        self._cluster = nodes.cluster
+        self._cluster, self.limits = nodes.cluster, limits
         # The stored policies, by their index.
         self._stored: dict[int, str] = {}
         checks: list[str] = []

@@ -15,6 +15,7 @@ from uuid import UUID
 from ._calls import Steps, Unavailable, repeat
 from ._clock import monotonic
 from ._connections import AsyncConnections, Connections
+from ._fail_open import OnFailOpen, checked_hook
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
 from ._transport.exchange import CHECK_PATH, JSON, RAW, SHED, Exchange, Outcome, Response
@@ -85,6 +86,7 @@ class Nodes:
         *,
         is_direct: bool,
         is_async: bool,
+        on_fail_open: OnFailOpen | None,
     ) -> None:
         if not (isinstance(deadline, int | float) and deadline >= 0):
             raise ValueError("deadline must be a number of seconds, like 5")
@@ -102,6 +104,7 @@ class Nodes:
         self.run: Callable[[Steps[Any]], Any] = connections.run
         self.warnings = Warnings()
         self.is_async = is_async
+        self.on_fail_open = checked_hook(on_fail_open, is_async)
         #: Whether a `FakeCluster` responds.
         self.is_fake = False
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from .._calls import Steps, problem_of, retry_after
 from .._clock import monotonic
 from .._errors import Refused
+from .._fail_open import report_fail_open
 from .._known_policies import known_policy
 from .._limits import Check, results_of
 from .._log import log
@@ -92,9 +93,11 @@ class Checker:
                 passes = self._fails_open()
                 effect = "pass unchecked" if passes else "get 503"
                 self._log_throttled(logging.WARNING, f"no node answers about a limit, so requests {effect}", reasons)
-                if passes:
-                    return None
-                raise Undecided
+                if not passes:
+                    raise Undecided
+                if nodes.on_fail_open is not None:
+                    yield from report_fail_open(nodes.on_fail_open, [limit[0] for limit in call.limits])
+                return None
             if outcome.has_retry_after or not outcome.are_losses:
                 break
         self._log_throttled(logging.WARNING, "no node decides about a limit, so requests get 503", reasons)
