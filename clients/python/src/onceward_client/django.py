@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
@@ -44,6 +44,7 @@ __all__ = ["Idempotency", "RateLimit", "idempotent", "limit"]
 T = TypeVar("T")
 Client = Onceward | AsyncOnceward
 View = Callable[..., Any]
+V = TypeVar("V", bound=View)
 #: The steps that give the response of all that stands further inside.
 Inner = Callable[[], Steps[HttpResponseBase]]
 
@@ -120,7 +121,7 @@ class Idempotency(_Middleware):
         note_exception(vars(request))
 
 
-def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
+def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[V], V]:
     """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
     limiter = limiter_of(_client(is_async=False))
@@ -144,7 +145,7 @@ def _pattern_of(*urls: Any) -> str:
         return " " + "".join(str(url.pattern) for url in urls)
 
 
-def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:
+def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[V], V]:
     """Runs a view, or a method of one, once for each `Idempotency-Key` of an account. Its `Attempt` is `request.onceward`."""
     key_handler_of = _per_client(lambda onceward: _key_handler(onceward, {"account": account, **options}))
     return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, key_handler_of(onceward), head, inner))
@@ -166,7 +167,7 @@ def _start_sweeps(**_: object) -> None:
             sweep_in_background(_client(is_async=False)._nodes, DjangoTransaction(alias, is_async=False, is_in_request=False))
 
 
-def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: View) -> View:
+def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: V) -> V:
     if isinstance(view, type):
         raise TypeError("decorate a method of this class, or the result of its as_view()")
     if hasattr(view, "_ninja_operation"):
@@ -185,7 +186,7 @@ def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpRespons
     async def run_async(*arguments: Any, **named: Any) -> Any:
         return await run(*arguments, **named)
 
-    return wrapped(view, run_async if is_async else run)
+    return cast(V, wrapped(view, run_async if is_async else run))
 
 
 def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, route: str = "") -> Steps[HttpResponseBase]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI, Request, Response, params
 from starlette.middleware import Middleware
@@ -26,11 +26,15 @@ from ._middleware.buckets import Buckets, check_route
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
-from ._middleware.rate_limit import Limiter
+from ._middleware.rate_limit import Limiter, LimitOptions
 from ._middleware.threads import pass_queue_with_connections
 from ._multipart import Body, form_parts
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 __all__ = ["Routes"]
 
@@ -58,13 +62,13 @@ class Routes:
         app.user_middleware.append(hooked)
         app.add_exception_handler(_EarlyResponse, _respond)
 
-    def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
+    def limit(self, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.RateLimit`. Its value is the request's `Cost`, if it has leases.
 
         Its rates have buckets of their own for each route, unless `scope` names shared ones.
         """
-        options, dependencies = _resolved({"limit": limit, **options})
-        limiter = Limiter.of(self._onceward._nodes, options)
+        resolved, dependencies = _resolved({"limit": limit, **options})
+        limiter = Limiter.of(self._onceward._nodes, resolved)
         check_route(limiter)
 
         async def depend(hooks: _Hooks, scope: Scope) -> Any:
@@ -88,11 +92,13 @@ class Routes:
         vars(dependency)[_LIMITER] = limiter
         return dependency
 
-    def idempotent(self, *, account: Any, **options: Any) -> Callable[..., Awaitable[Any]]:
+    def idempotent(
+        self, *, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]
+    ) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.Idempotency`. Its value is the `Attempt`, or `None` without a key."""
         database, given = options.get("database"), {"account": account, **options}
-        options, dependencies = _resolved(given)
-        key_handler = KeyHandler.of(self._onceward._nodes, given, options)
+        resolved, dependencies = _resolved(given)
+        key_handler = KeyHandler.of(self._onceward._nodes, given, resolved)
         self._key_headers.add(key_handler.key_header.lower().encode())
         if key_handler.database is not None:
             self._with_receipts.append(key_handler)

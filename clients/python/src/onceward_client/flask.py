@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial, wraps
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol
 
 from flask import Response, current_app, request, signals
 
@@ -37,12 +37,18 @@ if TYPE_CHECKING:
 
 __all__ = ["idempotent", "limit"]
 
-View = Callable[..., Any]
+P = ParamSpec("P")
 
 _key_handlers: weakref.WeakSet[KeyHandler] = weakref.WeakSet()
 
 
-def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
+class _Decorator(Protocol):
+    """A decorated view keeps its parameters. It returns a `Response`, also if it was a coroutine function."""
+
+    def __call__(self, view: Callable[P, Any], /) -> Callable[P, Response]: ...
+
+
+def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> _Decorator:
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
     run = blocking_client(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
@@ -76,7 +82,10 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
             run(verdict.end())
         return response
 
-    return lambda view: stacked(limiter, _decorator(partial(around, getattr(view, "__name__", "")))(view))
+    def decorate(view: Callable[P, Any]) -> Callable[P, Response]:
+        return stacked(limiter, _decorator(partial(around, getattr(view, "__name__", "")))(view))
+
+    return decorate
 
 
 def _route(name: str) -> str:
@@ -88,7 +97,7 @@ def _route(name: str) -> str:
 
 def idempotent(
     onceward: Onceward, *, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]
-) -> Callable[[View], View]:
+) -> _Decorator:
     """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
     run = blocking_client(onceward)._connections.run
     given = {"account": account, **options}
@@ -142,10 +151,10 @@ def _start_sweeps(_: object, **__: object) -> None:
         key_handler.start_sweep()
 
 
-def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable[[View], View]:
-    def decorate(view: View) -> View:
+def _decorator(around: Callable[[Callable[[], Response]], Response]) -> _Decorator:
+    def decorate(view: Callable[P, Any]) -> Callable[P, Response]:
         @wraps(view)
-        def decorated(*arguments: Any, **named: Any) -> Response:
+        def decorated(*arguments: P.args, **named: P.kwargs) -> Response:
             def respond() -> Response:
                 try:
                     result = current_app.ensure_sync(view)(*arguments, **named)
