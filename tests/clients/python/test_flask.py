@@ -3,11 +3,12 @@
 import gc
 import io
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 from wsgiref.util import setup_testing_defaults
 from wsgiref.validate import validator
 
 import pytest
-from flask import Flask, Request, abort, g, request, send_file
+from flask import Flask, Request, abort, copy_current_request_context, g, request, send_file
 from flask_cors import CORS, cross_origin
 from mock_node import wait_until
 
@@ -271,3 +272,38 @@ def test_a_sub_request_never_frees_the_key_of_its_handler(app, fake, other):
     app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
     assert [app.test_client().post("/", headers=KEYED).text for _ in range(2)] == ["paid"] * 2
     assert runs == ["200 OK" if "HTTP_IDEMPOTENCY_KEY" in other else "refused"]
+
+
+def test_a_view_below_an_async_decorator_waits_for_the_clean_up_too(app, fake, decorators):
+    view = decorators.idempotent(fake, account=ann)(lambda: ("paid", 201))
+
+    @app.post("/")
+    async def in_another_thread():
+        return view()
+
+    failures = [app.response_class(status=503)]
+    app.after_request(lambda response: failures.pop() if failures else response)
+    assert [app.test_client().post("/", headers=KEYED).status_code // 100 for _ in range(2)] == [5, 5]
+
+
+def test_a_view_in_a_copy_of_its_context_is_refused_before_it_runs(app, fake, decorators):
+    ran = []
+    view = decorators.idempotent(fake, account=ann)(lambda: ran.append(1) or "paid")
+
+    @app.post("/")
+    def in_another_thread():
+        with ThreadPoolExecutor() as threads:
+            return threads.submit(copy_current_request_context(view)).result()
+
+    app.testing = True
+    with pytest.raises(RuntimeError, match="put idempotent above"):
+        app.test_client().post("/", headers=KEYED)
+    assert ran == [] and app.test_client().post("/").text == "paid"
+
+
+def test_a_test_can_call_a_view_itself(app, fake, decorators):
+    view = decorators.idempotent(fake, account=ann)(lambda: "paid")
+    app.post("/")(view)
+    for call, replayed in (app.full_dispatch_request, None), (view, "true"):
+        with app.test_request_context(method="POST", headers=KEYED):
+            assert call().headers.get("idempotent-replayed") == replayed

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ._client import AsyncOnceward, async_client
+from ._internals import check_internals
 from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
@@ -42,6 +43,7 @@ class RateLimit:
     ) -> None:
         self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
+        check_internals("starlette")
         self._limiter = Limiter.of(onceward._nodes, {"limit": limit, **options}, partial(_cors_of, app))
         # No setup can refuse the layers of a mounted application, so each has a default scope of its own.
         self._route = (mount := mount_path()) and f"{mount}{len(limiters_inside(self._limiter, app))}"
@@ -85,6 +87,7 @@ class Idempotency:
     ) -> None:
         self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
+        check_internals("starlette", "fastapi", "contextlib")
         given = {"account": account, **options}
         self._key_handler = KeyHandler.of(onceward._nodes, given, given, partial(_cors_of, app))
         watch_responses(app)

@@ -16,6 +16,7 @@ from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect
 
 from ._client import AsyncOnceward, async_client
+from ._internals import check_internals
 from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
@@ -48,6 +49,7 @@ class Routes:
     """Makes the dependencies. `install` prepares each application that uses them."""
 
     def __init__(self, onceward: AsyncOnceward) -> None:
+        check_internals("starlette", "fastapi", "contextlib")
         self._onceward = async_client(onceward)
         self._run = onceward._connections.run
         #: The headers in which a dependency looks for an idempotency key.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial, wraps
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol
@@ -23,7 +23,7 @@ from ._middleware.buckets import check_route, stacked
 from ._middleware.environ import expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
-from ._middleware.flask_teardown import Waiting, can_wait, response_of
+from ._middleware.flask_teardown import Waiting, can_wait, response_of, watch_requests
 from ._middleware.idempotency import KeyHandler
 from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import merged
@@ -102,11 +102,10 @@ def idempotent(
     run = blocking_client(onceward)._connections.run
     given = {"account": account, **options}
     key_handler = KeyHandler.of(onceward._nodes, given, _adapted(given))
+    watch_requests()
     if key_handler.database is not None:
         _key_handlers.add(key_handler)
-        # An old Flask lacks signals.
-        with suppress(RuntimeError):
-            signals.request_started.connect(_start_sweeps)
+        signals.request_started.connect(_start_sweeps)
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
@@ -114,6 +113,7 @@ def idempotent(
         claim = run(key_handler.claim(request_of(environ)))
         if claim is None:
             return view()
+        may_wait = can_wait()
         attempt = claim if isinstance(claim, Reply) else run(key_handler.begin(claim, _body(key_handler.max_body_bytes)))
         if isinstance(attempt, Reply):
             return response_of(attempt)
@@ -125,7 +125,7 @@ def idempotent(
                 body = _capture(response)
                 # The rest of a long stream must not run in the transaction of a receipt.
                 is_whole = key_handler.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
-                waits = run(attempt._end_work(response.status_code)) and is_whole and can_wait()
+                waits = run(attempt._end_work(response.status_code)) and is_whole and may_wait
             except BaseException as error:
                 if reply := run(key_handler.fail(attempt, error)):
                     return response_of(reply)

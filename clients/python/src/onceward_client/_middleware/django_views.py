@@ -16,6 +16,7 @@ from django.db import connections, transaction
 from django.http import Http404, HttpRequest, HttpResponseBase
 
 from .._calls import Steps, Work
+from .._internals import check_internals
 from .._nodes import Nodes
 from .admission import ATTEMPT, note_exception
 from .callers import variable_of_caller, variables_of_callers
@@ -27,7 +28,9 @@ _HAS_RAISED = "_onceward_has_raised"
 
 def wrapped(view: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[..., Any]:
     wrapper = wraps(view)(wrapper)
+    check_internals("contextlib")
     if _NINJA in sys.modules:
+        check_internals("ninja")
         # Ninja would look for the names in annotations in the wrapper's module.
         with suppress(Exception):
             vars(wrapper)["__signature__"] = inspect.signature(view, eval_str=True)

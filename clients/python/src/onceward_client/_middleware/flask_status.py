@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 from flask import after_this_request, request, signals
@@ -12,9 +11,8 @@ from .environ import VIEW_STATUS
 
 
 def watch_views() -> None:
-    # An old Flask lacks signals.
-    with suppress(RuntimeError):
-        signals.request_started.connect(_watch)
+    """A Flask before 2.3 raises `RuntimeError` unless blinker is installed."""
+    signals.request_started.connect(_watch)
 
 
 def _watch(_: object, **__: object) -> None:

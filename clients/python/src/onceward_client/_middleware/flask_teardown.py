@@ -9,20 +9,51 @@ from contextvars import copy_context
 from functools import cache
 from typing import Any
 
-from flask import Response, current_app, request, signals
+from flask import Response, current_app, g, request, signals
 
 from .._calls import Steps
+from .._internals import check_internals
 from .._nodes import Nodes
 from .attempt import HANDLER_FAILED, Attempt
 from .callers import variable_of_caller
 from .messages import Reply
 
 _WAITING = "onceward.waiting"
+# The environ of a request that a server has sent has a weak reference to its `g` under this name.
+_SERVED = "onceward.served"
+_DETACHED = (
+    "a decorator runs this view in a copy of its request context, so its response can't wait for Flask's clean-up: put "
+    "idempotent above that decorator"
+)
+
+
+def watch_requests() -> None:
+    """Prepares `can_wait`. A Flask before 2.3 raises `RuntimeError` unless blinker is installed."""
+    check_internals("flask")
+    signals.request_started.connect(_note_server)
 
 
 def can_wait() -> bool:
-    """It can't if a test calls the view itself, or an old Flask lacks signals."""
-    return variable_of_caller("flask.app", "start_response") is not None and hasattr(signals.request_finished, "receivers")
+    """Whether a server will ask for the response's body after the clean-up. None will if a test calls the view itself."""
+    if _is_called_by_server():
+        return True
+    # The view may run in another thread, as it does below an `async` decorator.
+    served = request.environ.get(_SERVED)
+    if served is not None and served() is not _globals():
+        raise RuntimeError(_DETACHED)
+    return served is not None
+
+
+def _is_called_by_server() -> bool:
+    return variable_of_caller("flask.app", "start_response") is not None
+
+
+def _note_server(_: object, **__: object) -> None:
+    request.environ[_SERVED] = weakref.ref(_globals()) if _is_called_by_server() else None
+
+
+def _globals() -> object:
+    return g._get_current_object()
 
 
 def response_of(reply: Reply) -> Response:

@@ -15,6 +15,7 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
+from .._internals import check_internals
 from ._django_blocks import is_own, watch_blocks
 from ._fence import check_fences
 from ._statements import is_write, may_have_written, normalized, savepoint_in
@@ -31,6 +32,7 @@ class DjangoTransaction(Transaction):
     def __init__(self, alias: str, is_async: bool, is_in_request: bool) -> None:
         if alias not in connections:
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
+        check_internals("contextlib")
         super().__init__(connections[alias].vendor)
         self._alias, self._is_async, self._is_in_request = alias, is_async, is_in_request
         self.database = alias

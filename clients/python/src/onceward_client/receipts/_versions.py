@@ -6,6 +6,7 @@ import re
 import sys
 from functools import cache
 
+from .._internals import check_internals
 from .._log import log
 
 NEWEST_TESTED = (2, 1)
@@ -13,6 +14,7 @@ NEWEST_TESTED = (2, 1)
 
 def check_sqlalchemy() -> None:
     """It does nothing unless the application has imported SQLAlchemy."""
+    check_internals("sqlalchemy")
     _check(getattr(sys.modules.get("sqlalchemy"), "__version__", ""))
 
 

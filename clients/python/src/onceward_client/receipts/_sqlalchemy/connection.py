@@ -19,7 +19,9 @@ BUFFERED: Any = {"stream_results": False, "yield_per": None}
 
 
 def binds_of(session: Session) -> Mapping[Any, Bind]:
-    return getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    """The attribute is private before SQLAlchemy 2.1."""
+    binds: Mapping[Any, Bind] = getattr(session, "_Session__binds" if hasattr(session, "_Session__binds") else "binds")
+    return binds
 
 
 class RealTransaction:
