@@ -17,13 +17,15 @@ from ._calls import Steps
 from ._charges import check
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
+from ._fail_open import OnFailOpen
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
 from ._nodes import Call, Nodes, as_name, clean_token
-from ._once import Errors, Outcome, once
+from ._once import Errors, Outcome
 from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
 from ._webhooks import Headers, handle_webhook
+from .receipts._once import once
 from .receipts._sweep import Swept, sweep
 from .receipts._sweeper import stop_sweeping
 
@@ -35,20 +37,20 @@ class _Calls:
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None) -> Steps[str]:
         message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
-        answer = yield from self._nodes.ask(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
+        answer = yield from self._nodes.request(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
         if answer.status_code != 202:
             raise Refused(answer)
         return str(answer.json()["id"])
 
     def _put_policy(self, name: str, policy: dict[str, Any]) -> Steps[None]:
-        answer = yield from self._nodes.ask(Call("PUT", f"/v1/policies/{quote(name, safe='')}", policy))
+        answer = yield from self._nodes.request(Call("PUT", f"/v1/policies/{quote(name, safe='')}", policy))
         if answer.status_code not in (200, 201, 202):
             raise Refused(answer)
 
     def _request(self, method: str, path: str, body: Any) -> Steps[httpx.Response]:
         call = Call(method, path, body)
         call.needs_httpx = True
-        return (yield from self._nodes.ask(call)).response
+        return (yield from self._nodes.request(call)).httpx_response
 
 
 class Onceward(_Calls):
@@ -62,10 +64,12 @@ class Onceward(_Calls):
         deadline: float = 5.0,
         transport: httpx.BaseTransport | None = None,
         proxy: str | None = None,
+        on_fail_open: OnFailOpen | None = None,
     ) -> None:
         token = clean_token(token)
         self._connections = Connections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=False)
+        is_direct = transport is None and proxy is None
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=False, on_fail_open=on_fail_open)
         self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     def close(self) -> None:
@@ -107,11 +111,11 @@ class Onceward(_Calls):
 
     def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
         """Lets the reservations and slots of a check last for `lease` seconds from now."""
-        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
+        return self._connections.run(decide(self._nodes.request(lease_call(limits, request_id, lease))))
 
     def settle_lease(self, limits: Limits, request_id: str) -> Decision:
         """Frees the slots of a check, and puts the costs of `limits` in the place of its estimates."""
-        return self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
+        return self._connections.run(decide(self._nodes.request(lease_call(limits, request_id))))
 
     def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         """Tells what a key has used of its limit, and takes nothing."""
@@ -215,10 +219,12 @@ class AsyncOnceward(_Calls):
         deadline: float = 5.0,
         transport: httpx.AsyncBaseTransport | None = None,
         proxy: str | None = None,
+        on_fail_open: OnFailOpen | None = None,
     ) -> None:
         token = clean_token(token)
         self._connections = AsyncConnections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=True)
+        is_direct = transport is None and proxy is None
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=True, on_fail_open=on_fail_open)
         self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
 
     async def close(self) -> None:
@@ -247,10 +253,10 @@ class AsyncOnceward(_Calls):
             await self._connections.run(reservation._settle(self._nodes.deadline))
 
     async def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
-        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id, lease))))
+        return await self._connections.run(decide(self._nodes.request(lease_call(limits, request_id, lease))))
 
     async def settle_lease(self, limits: Limits, request_id: str) -> Decision:
-        return await self._connections.run(decide(self._nodes.ask(lease_call(limits, request_id))))
+        return await self._connections.run(decide(self._nodes.request(lease_call(limits, request_id))))
 
     async def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
         return await self._connections.run(usage(self._nodes, policy, key, plan))
@@ -307,3 +313,15 @@ class AsyncOnceward(_Calls):
 
     async def request(self, method: str, path: str, body: Any = None) -> httpx.Response:
         return await self._connections.run(self._request(method, path, body))
+
+
+def blocking_client(onceward: Onceward) -> Onceward:
+    if not isinstance(onceward, Onceward):
+        raise TypeError("WSGI middleware needs an Onceward")
+    return onceward
+
+
+def async_client(onceward: AsyncOnceward) -> AsyncOnceward:
+    if not isinstance(onceward, AsyncOnceward):
+        raise TypeError("ASGI middleware needs an AsyncOnceward")
+    return onceward

@@ -7,16 +7,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ._client import AsyncOnceward
+from ._client import AsyncOnceward, async_client
+from ._internals import check_internals
 from ._middleware.admission import ATTEMPT, COST
 from ._middleware.asgi_cleanup import storing_at_shutdown, watch_responses
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, read, request_of, send_reply, text
-from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.asgi_responses import attempted, leased, to_its_end, with_headers
 from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path
 from ._middleware.buckets import check_middleware, check_resets, limiters_inside
 from ._middleware.cors import layers
 from ._middleware.hang_ups import with_late_disconnect
-from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
+from ._middleware.idempotency import Claim, KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions
 from ._middleware.threads import pass_queue_with_connections
@@ -28,7 +30,7 @@ __all__ = ["Idempotency", "RateLimit"]
 
 
 class RateLimit:
-    """Answers 429 to requests and WebSocket handshakes over a limit, and adds the `RateLimit` headers to all responses.
+    """Sends 429 to requests and WebSocket handshakes over a limit, and adds the `RateLimit` headers to all responses.
 
     With `reserve`, the `Cost` of a request is `request.state.onceward_cost`.
     """
@@ -39,8 +41,9 @@ class RateLimit:
     def __init__(
         self, app: App, onceward: AsyncOnceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
-        self.app, self._onceward = app, checked(onceward)
+        self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
+        check_internals("starlette")
         self._limiter = Limiter.of(onceward._nodes, {"limit": limit, **options}, partial(_cors_of, app))
         # No setup can refuse the layers of a mounted application, so each has a default scope of its own.
         self._route = (mount := mount_path()) and f"{mount}{len(limiters_inside(self._limiter, app))}"
@@ -64,7 +67,7 @@ class RateLimit:
         send = with_headers(send, verdict.headers)
         if not verdict.is_open:
             return await self.app(scope, receive, send)
-        async with leased(self._onceward, verdict, scope, send) as send_watched:
+        async with leased(self._onceward._nodes, verdict, scope, send) as send_watched:
             await self.app(scope, with_late_disconnect(receive, verdict), send_watched)
 
 
@@ -82,40 +85,41 @@ class Idempotency:
         account: Callable[[Request], Any],
         **options: Unpack[IdempotencyOptions],
     ) -> None:
-        self.app, self._onceward = app, checked(onceward)
+        self.app, self._onceward = app, async_client(onceward)
         self._run = onceward._connections.run
+        check_internals("starlette", "fastapi", "contextlib")
         given = {"account": account, **options}
-        self._keeper = Keeper.of(onceward._nodes, given, given, partial(_cors_of, app))
+        self._key_handler = KeyHandler.of(onceward._nodes, given, given, partial(_cors_of, app))
         watch_responses(app)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._setup_error is not None:
             return await fail_startup(self._setup_error, scope, receive, send)
-        self._keeper.start_sweep()
+        self._key_handler.start_sweep()
         if scope["type"] != "http":
             return await self.app(scope, storing_at_shutdown(receive), send)
-        if self._keeper.database is not None:
+        if self._key_handler.database is not None:
             pass_queue_with_connections()
         own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)
-        claim = await self._run(self._keeper.claim(request_of(scope)))
+        claim = await self._run(self._key_handler.claim(request_of(scope)))
         if claim is None:
             return await self.app(scope, receive, send)
         if isinstance(claim, Reply):
             return await send_reply(send, claim)
-        body = await read(receive, self._keeper.max_body_bytes)
+        body = await read(receive, self._key_handler.max_body_bytes)
         if body is not None:
             await to_its_end(self._once(claim, body, receive, send), scope)
 
     async def _once(self, claim: Claim, body: bytes, receive: Receive, send: Send) -> None:
-        scope, attempt = claim.request.raw, await self._run(self._keeper.begin(claim, body))
+        scope, attempt = claim.request.raw, await self._run(self._key_handler.begin(claim, body))
         if isinstance(attempt, Reply):
             return await send_reply(send, attempt)
-        async with attempted(self._onceward, self._keeper, attempt, scope, body, receive, send) as held:
+        async with attempted(self._key_handler, attempt, scope, body, receive, send) as held:
             await self.app(scope, held.receive, held.send)
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
-    """Refuses the handshake of a WebSocket. A server that can't send a response to it answers 403."""
+    """Refuses the handshake of a WebSocket. A server that can't send a response to it sends 403."""
     if (await receive())["type"] != "websocket.connect":
         return
     if "websocket.http.response" in (scope.get("extensions") or ()):
@@ -125,7 +129,7 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, reply: Reply) -> N
 
 
 async def _cors_of(app: App, request: Request, status: int) -> Reply | None:
-    """Lets a copy of Starlette's `CORSMiddleware` answer around an empty response, if the application has one."""
+    """Lets a copy of Starlette's `CORSMiddleware` run around an empty response, if the application has one."""
     found = (layer for layer in layers(app) if any(kind.__name__ == "CORSMiddleware" for kind in type(layer).__mro__))
     cors, sent = copy.copy(next(found, None)), []
     if cors is None or request.raw["type"] != "http":

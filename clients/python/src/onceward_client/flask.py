@@ -9,22 +9,23 @@ from __future__ import annotations
 import io
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial, wraps
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol
 
 from flask import Response, current_app, request, signals
 
 from ._attempts import BODY_BYTES_MAX
-from ._client import Onceward
+from ._client import Onceward, blocking_client
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
 from ._middleware.buckets import check_route, stacked
-from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.environ import expose, expose_cost, request_of
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.flask_order import watch_order
-from ._middleware.flask_teardown import Waiting, can_wait, response_of
-from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.flask_teardown import Waiting, can_wait, response_of, watch_requests
+from ._middleware.idempotency import KeyHandler
+from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import merged
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
@@ -36,14 +37,20 @@ if TYPE_CHECKING:
 
 __all__ = ["idempotent", "limit"]
 
-View = Callable[..., Any]
+P = ParamSpec("P")
 
-_keepers: weakref.WeakSet[Keeper] = weakref.WeakSet()
+_key_handlers: weakref.WeakSet[KeyHandler] = weakref.WeakSet()
 
 
-def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
+class _Decorator(Protocol):
+    """A decorated view keeps its parameters. It returns a `Response`, also if it was a coroutine function."""
+
+    def __call__(self, view: Callable[P, Any], /) -> Callable[P, Response]: ...
+
+
+def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> _Decorator:
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
-    run = checked(onceward)._connections.run
+    run = blocking_client(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
     check_route(limiter)
 
@@ -75,7 +82,10 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
             run(verdict.end())
         return response
 
-    return lambda view: stacked(limiter, _decorator(partial(around, getattr(view, "__name__", "")))(view))
+    def decorate(view: Callable[P, Any]) -> Callable[P, Response]:
+        return stacked(limiter, _decorator(partial(around, getattr(view, "__name__", "")))(view))
+
+    return decorate
 
 
 def _route(name: str) -> str:
@@ -87,24 +97,24 @@ def _route(name: str) -> str:
 
 def idempotent(
     onceward: Onceward, *, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]
-) -> Callable[[View], View]:
+) -> _Decorator:
     """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
-    run = checked(onceward)._connections.run
+    run = blocking_client(onceward)._connections.run
     given = {"account": account, **options}
-    keeper = Keeper.of(onceward._nodes, given, _adapted(given))
-    if keeper.database is not None:
-        _keepers.add(keeper)
-        # An old Flask lacks signals.
-        with suppress(RuntimeError):
-            signals.request_started.connect(_start_sweeps)
+    key_handler = KeyHandler.of(onceward._nodes, given, _adapted(given))
+    watch_requests()
+    if key_handler.database is not None:
+        _key_handlers.add(key_handler)
+        signals.request_started.connect(_start_sweeps)
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
         expose(environ, ATTEMPT, environ.get(ATTEMPT))
-        claim = run(keeper.claim(request_of(environ)))
+        claim = run(key_handler.claim(request_of(environ)))
         if claim is None:
             return view()
-        attempt = claim if isinstance(claim, Reply) else run(keeper.begin(claim, _body(keeper.max_body_bytes)))
+        may_wait = can_wait()
+        attempt = claim if isinstance(claim, Reply) else run(key_handler.begin(claim, _body(key_handler.max_body_bytes)))
         if isinstance(attempt, Reply):
             return response_of(attempt)
         expose(environ, ATTEMPT, attempt)
@@ -114,17 +124,17 @@ def idempotent(
                 response = view()
                 body = _capture(response)
                 # The rest of a long stream must not run in the transaction of a receipt.
-                is_whole = keeper.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
-                waits = run(attempt._end_work(response.status_code)) and is_whole and can_wait()
+                is_whole = key_handler.database is None or not response.is_streamed or len(body) <= BODY_BYTES_MAX
+                waits = run(attempt._end_work(response.status_code)) and is_whole and may_wait
             except BaseException as error:
-                if reply := run(keeper.fail(attempt, error)):
+                if reply := run(key_handler.fail(attempt, error)):
                     return response_of(reply)
                 raise
-            finish = keeper.finish(attempt, response.status_code, list(response.headers), body)
+            finish = key_handler.finish(attempt, response.status_code, list(response.headers), body)
             if waits:
                 renewing.pop_all()
                 attempt._wait_with(response.status_code, list(response.headers), body)
-                Waiting(onceward, attempt, response.status_code, finish)
+                Waiting(onceward._nodes, attempt, response.status_code, finish)
                 return response
             reply = run(finish)
         if reply is None:
@@ -137,14 +147,14 @@ def idempotent(
 
 def _start_sweeps(_: object, **__: object) -> None:
     """Not before a request: a decorator also runs in commands, and in a server that has yet to fork."""
-    for keeper in list(_keepers):
-        keeper.start_sweep()
+    for key_handler in list(_key_handlers):
+        key_handler.start_sweep()
 
 
-def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable[[View], View]:
-    def decorate(view: View) -> View:
+def _decorator(around: Callable[[Callable[[], Response]], Response]) -> _Decorator:
+    def decorate(view: Callable[P, Any]) -> Callable[P, Response]:
         @wraps(view)
-        def decorated(*arguments: Any, **named: Any) -> Response:
+        def decorated(*arguments: P.args, **named: P.kwargs) -> Response:
             def respond() -> Response:
                 try:
                     result = current_app.ensure_sync(view)(*arguments, **named)

@@ -2,7 +2,7 @@
 
 A node knows the bucket of an inline rate only by the rate and the key, which begins with the scope. So two limiters with an
 equal rate in the same scope must both name that scope. Otherwise one would use up the other's tokens, or reset its count.
-Only the setup refuses a limiter, never a request: such a server would pass its health check and then answer 500.
+Only the setup refuses a limiter, never a request: such a server would pass its health check and then respond with 500.
 """
 
 from __future__ import annotations
@@ -10,13 +10,11 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from .._nodes import Nodes
 from .cors import layers
-
-if TYPE_CHECKING:
-    from .._nodes import Nodes
-    from .rate_limit import Limiter
+from .rate_limit import Limiter
 
 F = TypeVar("F", bound=Callable[..., Any])
 

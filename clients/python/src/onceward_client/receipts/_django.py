@@ -15,6 +15,7 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
+from .._internals import check_internals
 from ._django_blocks import is_own, watch_blocks
 from ._fence import check_fences
 from ._statements import is_write, may_have_written, normalized, savepoint_in
@@ -31,6 +32,7 @@ class DjangoTransaction(Transaction):
     def __init__(self, alias: str, is_async: bool, is_in_request: bool) -> None:
         if alias not in connections:
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
+        check_internals("contextlib")
         super().__init__(connections[alias].vendor)
         self._alias, self._is_async, self._is_in_request = alias, is_async, is_in_request
         self.database = alias
@@ -59,7 +61,7 @@ class DjangoTransaction(Transaction):
         self._depth = len(connection.atomic_blocks)
         self.is_inner = self._depth > 1
 
-    def lend(self, row: Mapping[str, Any]) -> None:
+    def start_work(self, row: Mapping[str, Any]) -> None:
         # With a single database, no query can miss the transaction.
         self._was_used = len(connections.settings) == 1
         # Django's `execute_wrapper` removes the last of the list.
@@ -156,7 +158,7 @@ class DjangoTransaction(Transaction):
         if self._block is not None:
             self._connection.settings_dict = self._settings | {"ATOMIC_REQUESTS": False}
 
-    def take_back(self) -> None:
+    def prepare_commit(self) -> None:
         self._stop_watching()
         if self._connection.needs_rollback:
             raise RuntimeError(
