@@ -4,7 +4,7 @@ import { addCredits, history } from "./src/billing.js";
 import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
-import { asName, Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
+import { asName, Call, Nodes, nodesOfClients, refusal, requestedWaitMs } from "./src/nodes.js";
 import { once } from "./src/once/once.js";
 import { handleWebhook } from "./src/once/webhooks.js";
 import { withDefaults } from "./src/options.js";
@@ -139,6 +139,6 @@ export class Onceward {
   }
 
   async request(method, path, body) {
-    return (await this.#nodes.request(new Call(method, path, body))).toResponse(path);
+    return (await this.#nodes.request(new Call(method, path, body, undefined, requestedWaitMs(path, body)))).toResponse(path);
   }
 }

@@ -54,7 +54,7 @@ export class Call {
    * @param {string} path
    * @param {unknown} body
    * @param {string} [routingKey] Calls with the same routing key go to the leader of its shard.
-   * @param {number} [waitMs] How long the node may long-poll for the end of another attempt. Each try may take that much longer.
+   * @param {number} [waitMs] How long the node may long-poll for a message or an outcome. Each try may take that much longer.
    */
   constructor(method, path, body, routingKey, waitMs = 0) {
     this.method = method;
@@ -92,6 +92,17 @@ export class Call {
 
 /** @type {(path: string, body: object, account: string, waitMs?: number) => Call} A call about a key or its messages. */
 export const callOnKey = (path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true });
+
+/**
+ * Returns how long a user's own call asks its node to wait. The node refuses a `wait_ms` that is wrong or too long.
+ * @param {string} path
+ * @param {any} body
+ * @returns {number}
+ */
+export function requestedWaitMs(path, body) {
+  const waitMs = String(new URLSearchParams(path.split("?")[1]).get("wait_ms") ?? body?.wait_ms);
+  return /^\d{1,5}$/.test(waitMs) ? Number(waitMs) : 0;
+}
 
 export class Nodes {
   /** @type {Set<AbortController>} The running settlements and refunds of checks whose outcome is unknown. `close` cancels them. */

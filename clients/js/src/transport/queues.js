@@ -45,6 +45,7 @@ class Queue {
 export class Queues {
   #begin = new Queue();
   #waitingBegin = new Queue();
+  #longPoll = new Queue();
   #lease = new Queue();
   #other = new Queue();
 
@@ -54,6 +55,7 @@ export class Queues {
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;
+    if (waitMs) return this.#longPoll;
     return /\/(extend|settle|refund|complete|abandon)$/.test(path) ? this.#lease : this.#other;
   }
 }

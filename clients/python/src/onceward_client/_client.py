@@ -20,7 +20,7 @@ from ._errors import Refused
 from ._fail_open import OnFailOpen
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
-from ._nodes import Call, Nodes, as_name, clean_token
+from ._nodes import Call, Nodes, as_name, clean_token, requested_wait
 from ._once import Errors, Outcome
 from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
@@ -48,7 +48,7 @@ class _Calls:
             raise Refused(answer)
 
     def _request(self, method: str, path: str, body: Any) -> Steps[httpx.Response]:
-        call = Call(method, path, body)
+        call = Call(method, path, body, wait=requested_wait(path, body))
         call.needs_httpx = True
         return (yield from self._nodes.request(call)).httpx_response
 

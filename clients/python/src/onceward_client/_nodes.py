@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from json.encoder import encode_basestring
 from typing import Any
+from urllib.parse import parse_qs
 from uuid import UUID
 
 from ._calls import Steps, Unavailable, repeat
@@ -74,6 +75,13 @@ class Call:
         if response.status_code in SHED:
             return not RETRIED_IF_SHED.fullmatch(self.path)
         return response.status_code < 500
+
+
+def requested_wait(path: str, body: Any) -> float:
+    """Returns the seconds that a user's own call asks its node to wait. The node refuses a `wait_ms` that is wrong or too long."""
+    in_body = body.get("wait_ms") if isinstance(body, dict) else None
+    wait_ms = parse_qs(path.partition("?")[2]).get("wait_ms", [str(in_body)])[0]
+    return int(wait_ms) / 1000 if re.fullmatch("[0-9]{1,5}", wait_ms) else 0.0
 
 
 class Nodes:

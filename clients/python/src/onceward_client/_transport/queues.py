@@ -50,6 +50,8 @@ class TaskQueues:
 def _queue_key(exchange: Exchange) -> tuple[str, str]:
     if exchange.path.endswith("/begin"):
         return exchange.node.name, "waiting begin" if exchange.wait else "begin"
+    if exchange.wait:
+        return exchange.node.name, "long poll"
     return exchange.node.name, "lease" if exchange.path.endswith(_OF_LEASES) else "other"
 
 
