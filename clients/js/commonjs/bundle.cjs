@@ -1358,6 +1358,7 @@ var Queues = class {
   }
   #begin = new Queue();
   #waitingBegin = new Queue();
+  #longPoll = new Queue();
   #lease = new Queue();
   #other = new Queue();
   /**
@@ -1366,6 +1367,7 @@ var Queues = class {
    */
   of({ path, waitMs }) {
     if (path.endsWith("/begin")) return waitMs ? this.#waitingBegin : this.#begin;
+    if (waitMs) return this.#longPoll;
     return /\/(extend|settle|refund|complete|abandon)$/.test(path) ? this.#lease : this.#other;
   }
 };
@@ -1443,7 +1445,7 @@ var Call = class {
    * @param {string} path
    * @param {unknown} body
    * @param {string} [routingKey] Calls with the same routing key go to the leader of its shard.
-   * @param {number} [waitMs] How long the node may long-poll for the end of another attempt. Each try may take that much longer.
+   * @param {number} [waitMs] How long the node may long-poll for a message or an outcome. Each try may take that much longer.
    */
   constructor(method, path, body, routingKey, waitMs = 0) {
     this.method = method;
@@ -1476,6 +1478,11 @@ ${raw}`;
   }
 };
 var callOnKey = /* @__PURE__ */ __name((path, body, account, waitMs) => Object.assign(new Call("POST", path, body, account, waitMs), { canBeShed: true }), "callOnKey");
+function requestedWaitMs(path, body) {
+  const waitMs = String(new URLSearchParams(path.split("?")[1]).get("wait_ms") ?? body?.wait_ms);
+  return /^\d{1,5}$/.test(waitMs) ? Number(waitMs) : 0;
+}
+__name(requestedWaitMs, "requestedWaitMs");
 var Nodes = class {
   static {
     __name(this, "Nodes");
@@ -5067,7 +5074,7 @@ var Onceward = class {
     if (!answer.ok) throw refusal(answer);
   }
   async request(method, path, body) {
-    return (await this.#nodes.request(new Call(method, path, body))).toResponse(path);
+    return (await this.#nodes.request(new Call(method, path, body, void 0, requestedWaitMs(path, body)))).toResponse(path);
   }
 };
 
