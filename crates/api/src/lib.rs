@@ -143,7 +143,7 @@ impl App {
     pub fn record_shadow_error_as_denial(&self, item: &CheckItem, reason: DenialReason) {
         // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
-            CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().supports(Capability::UncheckedShadows)));
+            CheckOutcome::Denied(self.service.format().supports(Capability::UncheckedShadows).then_some(reason));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
         let checked =
             CheckedItem { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };

@@ -115,6 +115,7 @@ impl Connection {
         Connection { requests, driver, connected_at: Instant::now() }
     }
 
+    #[expect(clippy::result_large_err, reason = "the error gives the request back, and is handled at once")]
     pub(crate) async fn send(&mut self, request: OutgoingRequest) -> Result<Response<Incoming>, SendError> {
         let mut is_rewritten = false;
         let sent = match &mut self.requests {

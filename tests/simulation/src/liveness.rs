@@ -63,7 +63,8 @@ pub async fn run(controls: &ClusterHandle, mut draw: SeededRng) {
 
 /// Injects a random fault into a node or its links, adds it to `fault`, and returns its description.
 fn inject_fault(controls: &ClusterHandle, node: NodeId, fault: &mut LastingFault, draw: &mut SeededRng) -> Vec<String> {
-    let (mut ways, common) = (links_of(controls, node), Some(LinkFault::draw(draw)).filter(|_| draw.chance(60)));
+    let (mut ways, fault) = (links_of(controls, node), LinkFault::draw(draw));
+    let common = draw.chance(60).then_some(fault);
     let (_, other) = ways[2 * draw.below(ways.len() as u64 / 2) as usize];
     match draw.below(9) {
         0 => {

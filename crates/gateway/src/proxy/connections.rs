@@ -49,6 +49,7 @@ impl UpstreamConnection {
     }
 
     /// Sends a request. The error returns the request if no part of it was sent.
+    #[expect(clippy::result_large_err, reason = "the error gives the request back, and is handled at once")]
     pub async fn send(&mut self, request: Request<Body>) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
         self.is_private |= authenticates_connection(request.headers());
         self.driver.drive_until(self.requests.try_send_request(request)).await

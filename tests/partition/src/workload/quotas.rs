@@ -44,7 +44,8 @@ async fn check_new_keys(client: &mut Client) {
     for item in &items {
         meters::read_usage(client, item.clone()).await;
     }
-    let request_id = Some(client.unique("r")).filter(|_| client.rng.chance(50));
+    let id = client.unique("r");
+    let request_id = client.rng.chance(50).then_some(id);
     let tries = if request_id.is_some() { client.rng.between(1, meters::TRIES) } else { 1 };
     client.call_with_retries(ClientCall::Spend { items: items.clone(), request_id, lease_ms: None }, tries).await;
     for item in items {

@@ -183,7 +183,7 @@ pub fn event_type(name: &str) -> Bytes {
 
 /// Returns the ids that follow the tag of a row key, in order.
 pub fn parse_ids(key: &[u8]) -> impl Iterator<Item = Id> {
-    key.get(1..).unwrap_or_default().chunks_exact(Id::LEN).filter_map(Id::from_slice)
+    key.get(1..).unwrap_or_default().as_chunks::<{ Id::LEN }>().0.iter().filter_map(|id| Id::from_slice(id))
 }
 
 /// Decodes the key of a pending delivery.

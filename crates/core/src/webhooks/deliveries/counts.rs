@@ -157,7 +157,7 @@ pub(crate) fn tally(
     time: Range<u64>,
     before: Option<MessageId>,
 ) -> Result<Tally, RowsError> {
-    let (after_wall_ms, before_wall_ms) = (Some(time.start), Some(time.end).filter(|_| before.is_none()));
+    let (after_wall_ms, before_wall_ms) = (Some(time.start), before.is_none().then_some(time.end));
     let filter = MessageFilter { after_wall_ms, before_wall_ms, ..MessageFilter::default() };
     let Range { start, end } = seek::message_id_range(rows, endpoint.app, &filter)?;
     let end = before.map_or(interval_containing(end).end, |before| before.0);

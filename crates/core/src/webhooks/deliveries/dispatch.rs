@@ -224,7 +224,7 @@ pub fn pending_delivery(
     let payload = payload::read(rows, endpoint.app, message)?.ok_or_else(gone)?;
     let ExtraAttempts { tries: resent, scheduled, .. } = delivery.resends;
     Ok(Some(PendingDelivery {
-        sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
+        sequence: (endpoint.app != AppId::OPERATIONAL).then_some(delivery.sequence),
         skipped: sequence_gap_before(rows, endpoint, delivery.sequence)?,
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),

@@ -147,7 +147,8 @@ impl History {
     }
 
     fn id(&mut self) -> Option<String> {
-        Some(self.request_id()).filter(|_| !self.dice.one_in(4))
+        let id = self.request_id();
+        (!self.dice.one_in(4)).then_some(id)
     }
 
     fn items(&mut self) -> Vec<CheckItem> {
@@ -207,7 +208,7 @@ impl History {
             21 => Command::Spend(SpendCommand { items: vec![CheckItem::new(policy, key, cost)] }),
             22..24 => Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },
             24..32 => {
-                let settle = LeaseAction::Settle { cost: Some(cost).filter(|_| !self.dice.one_in(5)) };
+                let settle = LeaseAction::Settle { cost: (!self.dice.one_in(5)).then_some(cost) };
                 let action = self.dice.pick(&[settle, settle, LeaseAction::Extend { lease_us: 60 * SECOND }]);
                 LeaseCommand {
                     request_id: self.request_id(),

@@ -397,7 +397,7 @@ pub fn queries() -> Vec<Query> {
         endpoint: Some(endpoint.clone()),
     };
     let of_type = |backwards| WebhookQuery::EventTypes {
-        cursor: Some(name("invoice.paid")).filter(|_| backwards),
+        cursor: backwards.then(|| name("invoice.paid")),
         backwards,
         descending: true,
         include_archived: false,

@@ -163,7 +163,7 @@ impl RequestEditor {
             JsonPosition::Background => {
                 self.is_background |= !FALSE_VALUES.contains(&value) && !IMAGE_BACKGROUNDS.contains(&value)
             }
-            JsonPosition::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),
+            JsonPosition::Options => self.options = (held.len() <= USAGE_TEXT_BYTES_MAX).then(|| value.to_vec()),
             _ => {}
         }
         if !is_last {
