@@ -63,8 +63,8 @@ pub async fn run(controls: &ClusterHandle, mut draw: SeededRng) {
 
 /// Injects a random fault into a node or its links, adds it to `fault`, and returns its description.
 fn inject_fault(controls: &ClusterHandle, node: NodeId, fault: &mut LastingFault, draw: &mut SeededRng) -> Vec<String> {
-    let (mut ways, fault) = (links_of(controls, node), LinkFault::draw(draw));
-    let common = draw.chance(60).then_some(fault);
+    let (mut ways, drawn) = (links_of(controls, node), LinkFault::draw(draw));
+    let common = draw.chance(60).then_some(drawn);
     let (_, other) = ways[2 * draw.below(ways.len() as u64 / 2) as usize];
     match draw.below(9) {
         0 => {

@@ -78,7 +78,7 @@ class Call:
 
 
 def requested_wait(path: str, body: Any) -> float:
-    """Returns the seconds that a user's own call asks its node to wait. The node refuses a `wait_ms` that is wrong or too long."""
+    """Returns the seconds that a user's own call asks its node to wait. The node refuses a wrong `wait_ms`."""
     in_body = body.get("wait_ms") if isinstance(body, dict) else None
     wait_ms = parse_qs(path.partition("?")[2]).get("wait_ms", [str(in_body)])[0]
     return int(wait_ms) / 1000 if re.fullmatch("[0-9]{1,5}", wait_ms) else 0.0
