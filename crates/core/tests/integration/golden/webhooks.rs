@@ -396,7 +396,7 @@ pub fn queries() -> Vec<Query> {
         status_code_class: Some(5),
         endpoint: Some(endpoint.clone()),
     };
-    let of_type = |backwards| WebhookQuery::EventTypes {
+    let of_type = |backwards: bool| WebhookQuery::EventTypes {
         cursor: backwards.then(|| name("invoice.paid")),
         backwards,
         descending: true,
