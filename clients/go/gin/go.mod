@@ -1,9 +1,9 @@
 module onceward/gin
 
-go 1.25.0
+go 1.26.0
 
 require (
-	github.com/gin-gonic/gin v1.12.0
+	github.com/gin-gonic/gin v1.13.0
 	onceward v0.0.0
 )
 

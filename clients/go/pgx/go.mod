@@ -1,9 +1,9 @@
 module onceward/pgx
 
-go 1.25.0
+go 1.26.0
 
 require (
-	github.com/jackc/pgx/v5 v5.10.0
+	github.com/jackc/pgx/v5 v5.14.1
 	github.com/jackc/puddle/v2 v2.2.2
 	onceward v0.0.0
 )

@@ -123,7 +123,7 @@ func (t guardedTx) QueryRow(ctx context.Context, statement string, arguments ...
 func (t guardedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	release, err := t.guard.acquire()
 	if err != nil {
-		return refusedBatch{err}
+		return refusedBatch{err: err}
 	}
 	return guardedBatch{t.Tx.SendBatch(ctx, batch), release}
 }

@@ -3,6 +3,7 @@ package oncewardpgx
 import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 )
 
 // guardedRows hold their guard until pgx closes them, which it also does after the last row and after an error.
@@ -75,10 +76,13 @@ func (refusedRows) Next() bool                                   { return false 
 func (refusedRows) CommandTag() pgconn.CommandTag                { return pgconn.CommandTag{} }
 func (refusedRows) FieldDescriptions() []pgconn.FieldDescription { return nil }
 func (refusedRows) RawValues() [][]byte                          { return nil }
+func (refusedRows) TypeMap() *pgtype.Map                         { return nil }
 func (refusedRows) Conn() *pgx.Conn                              { return nil }
 
 // A refusedBatch is the result of a batch that the guard has refused.
 type refusedBatch struct {
+	// BatchResults is nil, like Rows above.
+	pgx.BatchResults
 	err error
 }
 
@@ -86,3 +90,4 @@ func (b refusedBatch) Exec() (pgconn.CommandTag, error) { return pgconn.CommandT
 func (b refusedBatch) Query() (pgx.Rows, error)         { return refusedRows{err: b.err}, b.err }
 func (b refusedBatch) QueryRow() pgx.Row                { return refusedRows{err: b.err} }
 func (b refusedBatch) Close() error                     { return b.err }
+func (refusedBatch) Tx() pgx.Tx                         { return nil }
