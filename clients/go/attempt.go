@@ -34,9 +34,7 @@ type directives struct {
 	isReleased, isKept bool
 	// isRefusedInside is true if an inner layer with other options has refused the request, so that no handler ran.
 	isRefusedInside bool
-	// isStatusUnseen is true if the status is the middleware's own, because it has seen none of the handler.
-	isStatusUnseen bool
-	failure        error
+	failure         error
 }
 
 type attemptKey struct{}
@@ -164,7 +162,7 @@ func (a *Attempt) finish(response storedResponse) *problem {
 		instead, response = a.problemAfter(directives.failure), toStored(handlerFailed.reply())
 	}
 	frees := a.frees(directives, response.Status)
-	if len(directives.events) > 0 && (frees || (response.Status >= 500 && !directives.isStatusUnseen)) {
+	if len(directives.events) > 0 && (frees || response.Status >= 500) {
 		a.held.warn("onceward: the events of a failed request are not published", "status", response.Status)
 		directives.events = nil
 	}

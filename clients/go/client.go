@@ -40,8 +40,8 @@ type Config struct {
 	// HTTPClient replaces the client's own connections, for a proxy or for tracing. It excludes TLSConfig, and must
 	// have no Timeout.
 	HTTPClient *http.Client
-	// OnFailOpen is for your metrics. A limiter calls it with the policies and rates of its check, for each request that it
-	// lets pass unchecked because no node has responded. The request waits for it. A panic is only logged.
+	// OnFailOpen is for your metrics. A limiter calls it for each request that passes policies or rates unchecked, with
+	// their names: while all nodes are down, or by on_unavailable: allow. The request waits for it. A panic is only logged.
 	OnFailOpen func(policies []string)
 }
 

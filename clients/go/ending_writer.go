@@ -20,6 +20,8 @@ type endingWriter struct {
 	request *http.Request
 	// beforeEnd is called once.
 	beforeEnd func()
+	// With doubtsEngine, a status that may hide a panic counts as unseen.
+	doubtsEngine bool
 
 	status int
 	// remaining is the number of bytes after which the client has the whole response, or negative if only its end tells.
@@ -35,21 +37,22 @@ type endingWriter struct {
 // serveAndSettle runs a handler, and calls settle even if it panics. The status is 0 if it is unknown.
 func (l *limiter) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
 	hasFailed := false
-	ending := &endingWriter{ResponseWriter: w, request: r}
+	ending := &endingWriter{ResponseWriter: w, request: r, doubtsEngine: l.Resets != nil}
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
 			status = 0
 		}
 		// A handler may fail because its client has left.
-		settle(status, hasFailed && !ending.hasBody && status != 0 && status != http.StatusSwitchingProtocols && !hasLeft(r))
+		hasFailedEarly := hasFailed && !ending.hasBody && status != 0 && status != http.StatusSwitchingProtocols
+		settle(status, (hasFailedEarly || (ending.status == 0 && hasHandlerError(w))) && !hasLeft(r))
 	}
 	hasReturned := false
 	defer func() {
 		if !hasReturned {
 			// The server, or middleware further outside, makes a 500 of a panic.
 			ending.noteStatus(http.StatusInternalServerError)
-		} else if ending.status == 0 && (l.Counts != nil || l.Resets != nil) && r.Context().Err() == nil {
+		} else if ending.status == 0 && (l.Counts != nil || l.Resets != nil) && r.Context().Err() == nil && !hasHandlerError(w) {
 			l.client.logUnseenStatus(r, "it counts for its limit, and resets nothing")
 		}
 		// A stream that ends at its deadline was cut off by the server.
@@ -93,7 +96,7 @@ func (w *endingWriter) noteStatus(status int) {
 }
 
 func (w *endingWriter) WriteHeader(status int) {
-	if !isInterim(status) {
+	if !isInterim(status) && !(w.doubtsEngine && isStatusOfGinsEngine(status)) {
 		w.noteStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)

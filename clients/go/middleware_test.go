@@ -123,16 +123,20 @@ func TestTheHookIsCalledForEachRequestThatFailsOpen(t *testing.T) {
 		calls = append(calls, policies)
 		panic("the hook is broken")
 	}
+	degraded := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Onceward-Node", "1")
+		_, _ = w.Write([]byte(`{"allowed": true, "results": [{"allowed": true, "degraded": "local"}, {"allowed": true, "degraded": "allowed"}]}`))
+	}))
 	for _, story := range []struct {
 		node       string
 		failClosed bool
 		status     int
-	}{{down.URL, false, 200}, {down.URL, false, 200}, {down.URL, true, 503}, {nodes[0], false, 200}} {
+	}{{down.URL, false, 200}, {down.URL, false, 200}, {down.URL, true, 503}, {nodes[0], false, 200}, {degraded, false, 200}} {
 		client := must(onceward.New(onceward.Config{Nodes: []string{story.node}, OnFailOpen: hook, Logger: slog.New(slog.NewTextHandler(log, nil))}))
 		options := onceward.RateLimitOptions{Limits: []string{"200 per day; 50/h"}, Key: newUser(), FailClosed: story.failClosed}
 		response := httptest.NewRecorder()
 		client.RateLimit(options)(counting()).ServeHTTP(response, post("/", ""))
 		same(t, []any{story.status}, response.Code)
 	}
-	same(t, []any{[][]string{{"200 per day", "50/h"}, {"200 per day", "50/h"}}, 2}, calls, log.count("the hook is broken"))
+	same(t, []any{[][]string{{"200 per day", "50/h"}, {"200 per day", "50/h"}, {"50/h"}}, 3}, calls, log.count("the hook is broken"))
 }

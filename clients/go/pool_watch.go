@@ -13,8 +13,8 @@ const (
 	exhaustedMax  = 5 * time.Second
 	poolLookEvery = 250 * time.Millisecond
 
-	poolAdvice = "Work that holds a receipt's connection may be waiting for a second one. Run its statements in its Tx, " +
-		"or give receipts a pool of their own"
+	poolAdvice = "If work that holds a receipt's connection waits for a second one, run its statements in its Tx, or give " +
+		"receipts a pool of their own. If the work is only slow, enlarge the pool"
 )
 
 var errPoolExhausted = errors.New("its caller has left, and the pool of its Database is exhausted")

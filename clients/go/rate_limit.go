@@ -57,7 +57,7 @@ type admission struct {
 	outer *admission
 	// isWaived is true if later middleware has kept the request from its handler.
 	isWaived atomic.Bool
-	// hasFailedBeforeBody is true if the response has failed between its status and the first byte of its body.
+	// hasFailedBeforeBody is true if the response has failed before the first byte of its body.
 	hasFailedBeforeBody atomic.Bool
 	settled             sync.Once
 }
@@ -102,6 +102,7 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		l.refuse(w, r, decision, err)
 		return
 	}
+	a.reportFailOpen(uncheckedItems(items, decision))
 	maps.Copy(w.Header(), limitHeaders(w.Header(), decision))
 	if a.charges != nil {
 		a.charges.renewFor(leaseRenewMax)
@@ -129,14 +130,27 @@ func (a *admission) failsOpen(items []item, outage error) bool {
 		}
 		a.client.log().WarnContext(a.request.Context(), "onceward: no node responds, so this limit's requests "+effect, "error", outage)
 	}
-	if failsOpen && a.client.onFailOpen != nil {
+	if failsOpen {
 		a.reportFailOpen(items)
 	}
 	return failsOpen
 }
 
+// uncheckedItems returns the items that a node has let pass because of on_unavailable: allow.
+func uncheckedItems(items []item, decision Decision) (unchecked []item) {
+	for index, result := range decision.Results[:min(len(items), len(decision.Results))] {
+		if result.Degraded == "allowed" {
+			unchecked = append(unchecked, items[index])
+		}
+	}
+	return unchecked
+}
+
 // reportFailOpen calls the hook, whose panic must not fail the request.
 func (a *admission) reportFailOpen(items []item) {
+	if len(items) == 0 || a.client.onFailOpen == nil {
+		return
+	}
 	defer func() {
 		if cause := recover(); cause != nil {
 			a.client.log().ErrorContext(a.request.Context(), "onceward: OnFailOpen has panicked", "error", cause)

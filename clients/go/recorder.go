@@ -40,7 +40,7 @@ type recorder struct {
 	// isUnkept is true if body doesn't have the whole response.
 	isUnkept                            bool
 	isStreaming, isReplaced, isHijacked bool
-	// isStatusOfEngine is true if the status of a receipt is a router's default, and may hide a panic.
+	// isStatusOfEngine is true if a router has added the status after the handler, so that it may hide a panic.
 	isStatusOfEngine bool
 	// mustAbort is true if a stream has begun that must not pass for a whole response.
 	mustAbort bool
@@ -84,7 +84,7 @@ func (r *recorder) WriteHeader(status int) {
 		r.ResponseWriter.WriteHeader(status)
 	} else if r.status == 0 {
 		r.status, r.head = status, r.Header().Clone()
-		r.isStatusOfEngine = status == http.StatusOK && r.attempt.hasOpenReceipt() && isCalledByGinsEngine()
+		r.isStatusOfEngine = isStatusOfGinsEngine(status)
 	}
 }
 

@@ -17,28 +17,43 @@ func (c *Client) logUnseenStatus(r *http.Request, effect string) {
 	}
 }
 
+// hasHandlerError returns whether an adapter knows that the handler has failed with an error whose response is written
+// later. It says so with a method of the writer that it passes to the middleware.
+func hasHandlerError(w http.ResponseWriter) bool {
+	switch w := w.(type) {
+	case interface{ HasHandlerError() bool }:
+		return w.HasHandlerError()
+	case interface{ Unwrap() http.ResponseWriter }:
+		return hasHandlerError(w.Unwrap())
+	}
+	return false
+}
+
 // endWithoutStatus ends the attempt of a handler that has returned without a status.
 func (r *recorder) endWithoutStatus() {
 	attempt, request, w := r.attempt, r.stream.request, r.ResponseWriter
-	hasFailed := false
-	attempt.direct(func(d *directives) { d.isStatusUnseen, hasFailed = true, d.failure != nil })
+	var given directives
+	attempt.direct(func(d *directives) { given = *d })
+	statusOfEngine, hasError := r.status, hasHandlerError(w)
 	r.status, r.head = http.StatusInternalServerError, r.earlier
 	switch {
-	case hasFailed || request.Context().Err() != nil:
+	case given.failure != nil || request.Context().Err() != nil || (hasError && attempt.held.tx != nil):
 		// The reason is known, and the client gets a 500 or the problem of its failure.
-	case attempt.held.tx != nil:
-		attempt.held.client.logUnseenStatus(request, "its receipt is rolled back")
+	case !hasError && (attempt.held.tx != nil || len(given.events) > 0):
+		attempt.held.client.logUnseenStatus(request, "it gets 500, and neither its receipt nor its events are stored")
 		if hasWrittenHead(w) {
 			// The handler may have told its client of a success.
 			defer abortResponse(w)
 		}
 	default:
-		attempt.held.client.logUnseenStatus(request, "its retries get 409")
+		if !hasError {
+			attempt.held.client.logUnseenStatus(request, "its retries get 409")
+		}
 		// The router knows what the first client gets.
-		if instead := attempt.finish(notKept(r.status)); instead == nil {
-			r.isBypassed = true
-		} else {
+		if instead := attempt.finish(notKept(r.status)); instead != nil {
 			r.replace(instead)
+		} else if r.isBypassed = true; statusOfEngine != 0 {
+			w.WriteHeader(statusOfEngine)
 		}
 		return
 	}
@@ -46,10 +61,13 @@ func (r *recorder) endWithoutStatus() {
 	r.release()
 }
 
-// isCalledByGinsEngine returns whether the status that is being written is the one that Gin adds after its last handler.
-// That reaches the middleware if it wraps a whole engine, and is 200 even after a panic that Gin's Recovery has taken for
-// a broken connection.
-func isCalledByGinsEngine() bool {
+// isStatusOfGinsEngine returns whether the status that is being written is a success that Gin adds after its last handler.
+// That reaches the middleware if it wraps a whole engine, even after a panic that Gin's Recovery has taken for a broken
+// connection.
+func isStatusOfGinsEngine(status int) bool {
+	if status >= http.StatusBadRequest {
+		return false
+	}
 	var counters [16]uintptr
 	frames := runtime.CallersFrames(counters[:runtime.Callers(3, counters[:])])
 	for callee, hasMore := "", true; hasMore; {

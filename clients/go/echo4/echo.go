@@ -35,8 +35,12 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 				c.SetResponse(response)
 			}()
 			middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if c.SetRequest(r); w == http.ResponseWriter(response) {
+					// The middleware doesn't watch the response, so an error is left to outer middleware.
+					err = next(c)
+					return
+				}
 				inner := echo.NewResponse(w, c.Echo())
-				c.SetRequest(r)
 				c.SetResponse(inner)
 				if err = next(c); err != nil && !inner.Committed {
 					c.Error(err)

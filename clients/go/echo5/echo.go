@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"reflect"
 
 	"github.com/labstack/echo/v5"
 
@@ -35,8 +36,12 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 				c.SetResponse(response)
 			}()
 			middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if c.SetRequest(r); reflect.ValueOf(w).Comparable() && w == response {
+					// The middleware doesn't watch the response, so an error is left to outer middleware.
+					err = next(c)
+					return
+				}
 				inner := echo.NewResponse(w, c.Logger())
-				c.SetRequest(r)
 				c.SetResponse(inner)
 				if err = next(c); err != nil && !inner.Committed {
 					c.Echo().HTTPErrorHandler(c, err)

@@ -24,7 +24,8 @@ func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		request, outer := c.Request, c.Writer
 		copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
-		hasPassed, hasReturned := false, false
+		given := &givenWriter{ResponseWriter: outer, c: c, errorsBefore: len(c.Errors)}
+		hasPassed, hasReturned, isFinal := false, false, false
 		defer func() {
 			// net/http removes only the uploads of the original request.
 			request.MultipartForm = cmp.Or(request.MultipartForm, c.Request.MultipartForm, copied.MultipartForm)
@@ -36,26 +37,37 @@ func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 		}()
 		middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			hasPassed = true
-			serveRest(c, w, r)
-		})).ServeHTTP(upgrader{outer}, copied)
+			isFinal = serveRest(c, given, w, r)
+		})).ServeHTTP(given, copied)
 		if hasReturned = true; !hasPassed {
 			c.Abort()
+		} else if isFinal && given.hasStatus {
+			outer.WriteHeaderNow()
 		}
 	}
 }
 
-// serveRest runs the later handlers, and passes on a status that they have set without a body.
-func serveRest(c *gin.Context, w http.ResponseWriter, r *http.Request) {
-	errorsBefore, outer := len(c.Errors), c.Writer
-	if c.Request = r; w == (upgrader{outer}) {
+// serveRest runs the later handlers, and passes on a status that they have set without a body. It returns whether earlier
+// handlers must keep the middleware's status. They may change only one that they could change without it.
+func serveRest(c *gin.Context, given *givenWriter, w http.ResponseWriter, r *http.Request) (isFinal bool) {
+	if c.Request = r; w == http.ResponseWriter(given) {
 		c.Next()
-		return
+		return false
 	}
-	inner := &writer{ResponseWriter: outer, next: w, status: outer.Status(), size: unwritten}
+	inner := &writer{ResponseWriter: given.ResponseWriter, next: w, status: given.Status(), size: unwritten}
 	c.Writer = inner
 	c.Next()
-	// After c.Error, as for a body that can't be rendered, an earlier handler may still choose the status.
-	if inner.status >= http.StatusBadRequest || (inner.hasStatus && len(c.Errors) == errorsBefore) {
+	switch hasError := given.HasHandlerError(); {
+	case inner.Written():
+		return true
+	case inner.status >= http.StatusBadRequest || (inner.hasStatus && !hasError):
 		inner.WriteHeaderNow()
+	case hasError:
+		// After c.Error, as for a body that can't be rendered, an earlier handler may still choose the status.
+		given.ResponseWriter.WriteHeader(inner.status)
+	default:
+		// If the middleware fails a handler that has set nothing, no earlier one may make a success of that.
+		return true
 	}
+	return false
 }

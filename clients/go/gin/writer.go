@@ -75,14 +75,23 @@ func (w *writer) CloseNotify() <-chan bool {
 	return w.ResponseWriter.CloseNotify()
 }
 
-// An upgrader is Gin's writer as the middleware gets it. It doesn't hold a 101 back, which a hijack would then lose.
-type upgrader struct {
+// A givenWriter is Gin's writer as the middleware gets it.
+type givenWriter struct {
 	gin.ResponseWriter
+	c            *gin.Context
+	errorsBefore int
+	// hasStatus is true once the middleware has written a status.
+	hasStatus bool
 }
 
-func (w upgrader) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *givenWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-func (w upgrader) WriteHeader(status int) {
+// HasHandlerError tells the middleware that a later handler has called c.Error.
+func (w *givenWriter) HasHandlerError() bool { return len(w.c.Errors) > w.errorsBefore }
+
+// WriteHeader doesn't hold a 101 back, which a hijack would then lose.
+func (w *givenWriter) WriteHeader(status int) {
+	w.hasStatus = true
 	if w.ResponseWriter.WriteHeader(status); status == http.StatusSwitchingProtocols {
 		w.WriteHeaderNow()
 	}

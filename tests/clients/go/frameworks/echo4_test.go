@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/labstack/echo/v4"
 	"github.com/labstack/echo/v4/middleware"
@@ -72,4 +73,20 @@ func TestEchosOwnAdapterNeverMakesASuccessOfAnError(t *testing.T) {
 	if !strings.Contains(log.String(), "README") {
 		t.Errorf("the log has no advice: %s", &log)
 	}
+}
+
+func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
+	with, app := newLayers(t, io.Discard), echo.New()
+	app.Use(func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) error {
+			if errors.Is(next(c), io.EOF) {
+				return echo.ErrNotFound
+			}
+			return nil
+		}
+	})
+	user := func(*http.Request) string { return with.user }
+	limited := with.client.RateLimit(onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Timeout: 30 * time.Second})
+	app.POST("/", func(echo.Context) error { return io.EOF }, oncewardecho.Wrap(limited))
+	expect(t, app, "/", "404", "429")
 }

@@ -1,12 +1,14 @@
 package frameworks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -31,6 +33,7 @@ func inGin(with layers, adapt func(routers.Middleware) gin.HandlerFunc) *gin.Eng
 	engine.POST("/json", counts, keyed, func(c *gin.Context) { c.Status(500); c.JSON(201, 17) })
 	engine.POST("/empty", keyed, func(c *gin.Context) { c.Status(204) })
 	engine.POST("/error", keyed, func(c *gin.Context) { c.Status(201); _ = c.Error(errors.New("broken")) })
+	engine.POST("/aborted", counts, keyed, func(c *gin.Context) { _ = c.AbortWithError(403, errors.New("no")) })
 	engine.POST("/panic", keyed, func(c *gin.Context) { c.JSON(201, 17); panic("broken") })
 	engine.POST("/reset", keyed, func(*gin.Context) { panic(&net.OpError{Err: os.NewSyscallError("read", syscall.ECONNRESET)}) })
 	engine.POST("/chat", keyed, func(c *gin.Context) {
@@ -62,6 +65,7 @@ func TestGinHasItsResponsesReplayedAndCounted(t *testing.T) {
 	expect(t, app, "/empty", "204", "again 204")
 	expect(t, app, "/nowhere", "404 404 page not found", "again 404")
 	expect(t, app, "/error", "418 late", "409")
+	expect(t, app, "/aborted", "403", "again 403")
 	expect(t, app, "/panic", "500", "again 500")
 	expect(t, app, "/reset", "500", "again 500")
 	expect(t, app, "/chat", "200 run 1", "again 200 run 1")
@@ -102,4 +106,64 @@ func TestAWholeEngineStreamsBehindBoth(t *testing.T) {
 	user := func(*http.Request) string { return with.user }
 	counted := onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Counts: []int{200}, Timeout: 30 * time.Second}
 	expect(t, with.client.RateLimit(counted)(engine), "/chat", "200 run 2", "429")
+}
+
+func publish(c *gin.Context) {
+	_ = onceward.AttemptOf(c.Request.Context()).Publish("payment.created", gin.H{})
+}
+
+func expectNoEvents(t *testing.T, with layers) {
+	t.Helper()
+	var page struct{ Data []any }
+	if _ = with.client.Call(context.Background(), "GET", "/api/v1/app/"+with.user+"/msg", nil, &page); len(page.Data) > 0 {
+		t.Errorf("%d events are published", len(page.Data))
+	}
+}
+
+func TestAnErrorThatGinWritesLatePublishesAndCostsNothing(t *testing.T) {
+	var log strings.Builder
+	with := newLayers(t, &log)
+	app, user := inGin(with, oncewardgin.Wrap), func(*http.Request) string { return with.user }
+	if err := with.client.PutPolicy(context.Background(), with.user, map[string]any{"algorithm": "calendar", "rate": "9/month"}); err != nil {
+		t.Fatal(err)
+	}
+	estimate := map[string]func(*http.Request) int64{with.user: func(*http.Request) int64 { return 5 }}
+	reserves := oncewardgin.Wrap(with.client.RateLimit(onceward.RateLimitOptions{Key: user, Reserve: estimate, Timeout: 30 * time.Second}))
+	fail := func(c *gin.Context) { _ = c.Error(errors.New("broken")) }
+	app.POST("/event", oncewardgin.Wrap(with.keyed), publish, fail)
+	app.POST("/estimate", reserves, fail)
+	app.POST("/guess", oncewardgin.Wrap(with.counts), fail)
+	expect(t, app, "/event", "418 late", "409")
+	expect(t, app, "/estimate", "418 late", "418 late")
+	expect(t, app, "/guess", "418 late", "418 late", "429")
+	if expectNoEvents(t, with); strings.Contains(log.String(), "README") {
+		t.Errorf("the log has needless advice: %s", &log)
+	}
+}
+
+func TestGinSendsNoSuccessForAHandlerWhoseEventsAreDropped(t *testing.T) {
+	with, engine := newLayers(t, io.Discard), gin.New()
+	engine.Use(func(c *gin.Context) { c.Next(); c.JSON(200, "an envelope") })
+	engine.POST("/", oncewardgin.Wrap(with.keyed), publish)
+	expect(t, engine, "/", "500", "again 500")
+	expectNoEvents(t, with)
+}
+
+func TestGinKeepsAStatusThatComesWithAnError(t *testing.T) {
+	with, engine := newLayers(t, io.Discard), gin.New()
+	engine.POST("/", oncewardgin.Wrap(with.keyed), func(c *gin.Context) { _ = c.Error(errors.New("no mail")); c.Status(202) })
+	expect(t, engine, "/", "202", "409")
+}
+
+func TestAPanicThatAWholeEngineHidesIsNoSuccess(t *testing.T) {
+	with, engine := newLayers(t, io.Discard), gin.New()
+	reset := func(*gin.Context) { panic(&net.OpError{Err: os.NewSyscallError("read", syscall.ECONNRESET)}) }
+	engine.Use(gin.RecoveryWithWriter(io.Discard))
+	engine.POST("/event", func(c *gin.Context) { c.Status(201) }, publish, reset)
+	engine.POST("/plain", func(c *gin.Context) { c.Status(201) }, reset)
+	expect(t, with.keyed(engine), "/event", "500", "again 500")
+	expect(t, with.keyed(engine), "/plain", "201", "409")
+	engine.POST("/login", reset)
+	expect(t, with.resets(engine), "/login", "200", "200", "429")
+	expectNoEvents(t, with)
 }
