@@ -179,7 +179,8 @@ fn dev_applies_its_file_before_announcing_readiness_and_exits_if_the_file_is_inv
     assert!(status == 3 && said.contains("onceward.yaml:2: policies.api.rate"), "{said}");
     assert_eq!(user.temporary_data(), [] as [PathBuf; 0]);
     fs::write(&file, "policies:\n  api: {rate: 1/s}").unwrap();
-    let _dev = user.dev(&args[1..]);
+    let dev = user.dev(&args[1..]);
+    assert!(dev.welcome.starts_with("1 node is ready"), "programs read the first line: {}", dev.welcome);
     assert_eq!(user.run_with_output(&["diff", "-f", args[4]]).0, 0);
 }
 

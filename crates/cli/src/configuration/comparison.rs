@@ -18,7 +18,7 @@ use crate::{
     client::{ApiRequest, Client},
     error::CliError,
     escape::escape_single_line,
-    output::{join_non_empty, print, print_notice, truncate_chars},
+    output::{join_non_empty, print_notice, truncate_chars},
 };
 
 /// The extra timeout for a comparison. A node may have to read a thousand event types and compile their schemas.
@@ -117,8 +117,12 @@ impl ConfigurationDiff {
         ))
     }
 
-    /// Prints the changes to standard output, and the warnings and notices to standard error.
-    pub fn print(&self, configuration: &Configuration) -> Result<(), CliError> {
+    /// Prints the changes with `print`, and the warnings and notices to standard error.
+    pub fn print(
+        &self,
+        configuration: &Configuration,
+        print: fn(&str) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         self.warnings
             .iter()
             .for_each(|warning| print_notice(&format!("warning: {}", warning.text(configuration, ": "))));

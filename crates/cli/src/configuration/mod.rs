@@ -59,7 +59,7 @@ pub struct RunFlags {
 pub async fn diff(FileArgs { files, flags, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, flags)?;
     let comparison = ConfigurationDiff::fetch(&target.connect().await?, &configuration, flags, true).await?;
-    comparison.print(&configuration)?;
+    comparison.print(&configuration, print)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
         return Ok(ExitCode::SUCCESS);
@@ -69,12 +69,18 @@ pub async fn diff(FileArgs { files, flags, target }: FileArgs) -> Result<ExitCod
 
 pub async fn run_apply(FileArgs { files, flags, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, flags)?;
-    apply(&target.connect().await?, &configuration, flags).await
+    apply(&target.connect().await?, &configuration, flags, print).await
 }
 
-pub async fn apply(client: &Client, configuration: &Configuration, flags: RunFlags) -> Result<ExitCode, CliError> {
+/// Makes the changes, and reports them with `print`.
+pub async fn apply(
+    client: &Client,
+    configuration: &Configuration,
+    flags: RunFlags,
+    print: fn(&str) -> Result<(), CliError>,
+) -> Result<ExitCode, CliError> {
     let comparison = ConfigurationDiff::fetch(client, configuration, flags, false).await?;
-    comparison.print(configuration)?;
+    comparison.print(configuration, print)?;
     let changes = &comparison.changes;
     if changes.is_empty() {
         print(NO_DIFFERENCE)?;

@@ -351,8 +351,13 @@ async fn serve(
         }
         settings::check_shard_count(&settings, &client).await?;
         if let Some(configuration) = configuration {
+            // Programs read the URLs from the first line of standard output.
+            let print = |text: &str| {
+                print_notice(text);
+                Ok(())
+            };
             // If the user declines a deletion, the cluster runs with what it has.
-            let _status = configuration::apply(&client, configuration, RunFlags::default()).await?;
+            let _status = configuration::apply(&client, configuration, RunFlags::default(), print).await?;
         }
         Ok::<(), CliError>(())
     };
