@@ -6,7 +6,7 @@ export type Middleware = <Params, ResBody, ReqBody, Query, Locals extends Record
   request: Request<Params, ResBody, ReqBody, Query, Locals>,
   response: Response<ResBody, Locals>,
   next: NextFunction,
-) => Promise<void>;
+) => unknown;
 
 /** Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses. */
 export function rateLimit(onceward: Onceward, limit: string | string[], options?: LimitOptions<Request>): Middleware;

@@ -195,8 +195,8 @@ type Item<T> = unknown extends T ? T : T extends undefined | Function | symbol ?
 export type ReadBack<T> = unknown extends T ? T
   : T extends Json | undefined | void | bigint | Date | Uint8Array ? T
   : T extends Function | symbol ? undefined
-  : T extends Map<infer K, infer V> ? Map<Item<K>, Item<V>>
-  : T extends Set<infer V> ? Set<Item<V>>
+  : T extends ReadonlyMap<infer K, infer V> ? Map<Item<K>, Item<V>>
+  : T extends ReadonlySet<infer V> ? Set<Item<V>>
   : T extends { toJSON(...args: any[]): infer J } ? ReadBack<J>
   : T extends readonly unknown[] ? { [I in keyof T]: Item<T[I]> }
   : { [K in keyof T as K extends symbol ? never : 0 extends 1 & T[K] ? K : T[K] extends Function ? never : K]: ReadBack<T[K]> };

@@ -406,7 +406,7 @@ var HttpTransport = class {
   }
   /** @param {http.AgentOptions} options */
   #newAgent(options) {
-    const agent = new this.#module.Agent(options);
+    const agent = new this.#module.Agent({ ...options, proxyEnv: { NO_PROXY: "*" } });
     if (this.#module === import_node_https.default) agent.createConnection = (target) => import_node_tls.default.connect(
       /** @type {tls.ConnectionOptions} */
       target
@@ -475,14 +475,15 @@ var HttpTransport = class {
    * @returns {http.ClientRequest}
    */
   #request({ method, path, body, trace }, headers, exchange, onlyAddress) {
-    const { origin, pathname, port } = this.#base;
+    const { origin, pathname, port, protocol } = this.#base;
     const lookup = /* @__PURE__ */ __name((_name, _options, done) => {
       const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
       found.then((all) => done(null, all.map((address) => ({ address, family: (0, import_node_net2.isIP)(address) }))), (error) => done(error, []));
     }, "lookup");
     const options = {
+      protocol,
       host: this.#name,
-      port,
+      port: port || (protocol === "https:" ? 443 : 80),
       servername: (0, import_node_net2.isIP)(this.#name) ? void 0 : this.#name.replace(/\.$/, ""),
       method,
       // Unusual paths are encoded as `fetch` does it.
@@ -493,7 +494,7 @@ var HttpTransport = class {
       autoSelectFamily: true,
       autoSelectFamilyAttemptTimeout: CONNECT_MAX_MS
     };
-    const request = this.#module.request(options);
+    const request = new import_node_http.default.ClientRequest(options);
     return request.reusedSocket ? request : request.on("socket", (socket) => this.#watchConnect(socket, exchange.isProbe));
   }
   /**
@@ -506,6 +507,11 @@ var HttpTransport = class {
     if (!socket.connecting) return;
     let tries = 0;
     socket.on("connectionAttempt", (address) => (tries++, peers.set(socket, address)));
+    socket.once("connectionAttemptTimeout", (address) => {
+      const errors = [{ code: "ETIMEDOUT", address }, {}];
+      const giveUp = /* @__PURE__ */ __name(() => socket.connecting && socket.destroy(Object.assign(new Error("no address accepts a connection"), { errors })), "giveUp");
+      setTimeout2(() => setTimeout2(giveUp, 1).unref(), CONNECT_MAX_MS * (this.#addresses.known.length - tries + 1)).unref();
+    });
     socket.once("connect", () => tries > 1 && !isProbe && this.#addresses.prefer(String(peers.get(socket))));
   }
 };
@@ -4250,6 +4256,8 @@ var Limiter = class {
     if (refund) admission.onWaiver(refund);
     if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
+      const unchecked = nodes.onFailOpen ? limits.filter((_, at) => outcome.json.results[at]?.degraded === "allowed") : [];
+      if (unchecked.length > 0) void this.#callHook(unchecked);
       return admission;
     }
     admission.reset = void 0;

@@ -29,13 +29,13 @@ pub struct BinaryAnswer {
 /// `Retry-After`. If the request has its own key or timeout, those are used, and the timeout applies to each try. A
 /// streaming body is read into memory first.
 ///
-/// A final response whose body is no text gives [`Error::Refused`] with its status and the code `not_text`, although the
-/// API has taken the request. [`send_once_binary`] returns any body.
+/// A final response whose body is no text gives [`Error::Unavailable`], because the request may have taken effect.
+/// [`send_once_binary`] returns any body.
 pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {
     let (text, bytes) = send_with_retries(http, request, deadline).await?;
     if text.body.contains(char::REPLACEMENT_CHARACTER) && text.body.as_bytes() != bytes {
-        let detail = "the API has responded, but not with text: use send_once_binary".to_owned();
-        return Err(Error::Refused { status: text.status, code: "not_text".to_owned(), detail });
+        let why = format!("the API has responded with {}, but not with text: use send_once_binary", text.status);
+        return Err(Error::Unavailable(why));
     }
     Ok(text)
 }

@@ -62,10 +62,17 @@ for (const [name, stack] of Object.entries(STACKS)) {
   });
 }
 
-test("onFailOpen is not called for a 503, a degraded result, or a request that isn't limited", async (t) => {
+test("onFailOpen gets the policies that a node has let pass unchecked", async (t) => {
+  const calls = [];
+  const mock = await mockNode(t, () => ({ ...ADMITTED, results: [{ allowed: true, degraded: "allowed" }] }));
+  assert.equal(await limited(new Onceward(mock.url, { onFailOpen: (policies) => calls.push(policies) }), PATIENT)(), 200);
+  assert.deepEqual(calls, [["api"]]);
+});
+
+test("onFailOpen is not called for a 503, a node's local share, or a request that isn't limited", async (t) => {
   logged(t);
   const onFailOpen = t.mock.fn();
-  const mock = await mockNode(t, (key) => (key === "busy" ? BUSY : { ...ADMITTED, results: [{ allowed: true, degraded: "allowed" }] }));
+  const mock = await mockNode(t, (key) => (key === "busy" ? BUSY : { ...ADMITTED, results: [{ allowed: true, degraded: "local" }] }));
   const status = (url, options, key) => limited(new Onceward(url, { onFailOpen }), { ...PATIENT, ...options })(key);
   const statuses = [await status(DEAD, { failOpen: false }), await status(DEAD, { when: () => false }), await status(mock.url, {}, "busy"), await status(mock.url)];
   assert.deepEqual([statuses, onFailOpen.mock.callCount()], [[503, 200, 503, 200], 0]);

@@ -34,6 +34,15 @@ test("each call has the trace of its own caller, also after a wait", async (t) =
   assert.deepEqual([seen.toSorted(), parents.toSorted()], [traces.toSorted(), traces.toSorted()]);
 });
 
+test("calls to the nodes bypass a proxy that is forced on node:http", async (t) => {
+  const mock = await mockNode(t, () => ADMITTED);
+  const code = `import http from "node:http";
+    const { request } = http;
+    http.request = (options) => request({ ...options, agent: undefined, port: new URL("${DEAD}").port });
+    console.log((await new Onceward("${mock.url}", { deadlineMs: 20_000 }).check("api", "ann")).allowed);`;
+  assert.equal(await printed(code), "true\n");
+});
+
 test("without a node, calls end under fake timers", async () => {
   const code = `import timers from "@sinonjs/fake-timers"; import { limited } from "./kit.mjs";
     timers.install({ toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "performance", "Date"] });

@@ -37,10 +37,18 @@ def test_each_limiter_of_a_request_calls_it(dead: str) -> None:
     assert calls == [["api"], ["1/s"]]
 
 
-def test_a_503_and_a_degraded_result_do_not_call_it(limited: Start, mock_node: Start, dead: str) -> None:
+def test_it_gets_the_policies_that_a_node_has_let_pass_unchecked(limited: Start, mock_node: Start) -> None:
+    calls: list[list[str]] = []
+    node = mock_node()
+    node.decide = lambda _: decision(True, degraded="allowed")
+    assert limited([node.url], ["api"], client={"on_fail_open": calls.append}, timeout=30).get() == 200
+    assert calls == [["api"]]
+
+
+def test_a_503_and_a_local_share_do_not_call_it(limited: Start, mock_node: Start, dead: str) -> None:
     calls: list[list[str]] = []
     busy, degraded, client = mock_node(), mock_node(), {"on_fail_open": calls.append}
-    busy.instead, degraded.decide = lambda _: (503, {"code": "overloaded"}), lambda _: decision(True, degraded="allowed")
+    busy.instead, degraded.decide = lambda _: (503, {"code": "overloaded"}), lambda _: decision(True, degraded="local")
     assert limited([dead], client=client, fail_open=False).get() == 503
     assert [limited([node.url], client=client, timeout=30).get() for node in (busy, degraded)] == [503, 200]
     assert calls == []

@@ -76,6 +76,8 @@ export class Limiter {
     if (refund) admission.onWaiver(refund);
     if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
+      const unchecked = nodes.onFailOpen ? limits.filter((_, at) => outcome.json.results[at]?.degraded === "allowed") : [];
+      if (unchecked.length > 0) void this.#callHook(unchecked);
       return admission;
     }
     admission.reset = undefined;

@@ -7,7 +7,7 @@ import http from "node:http";
 import https from "node:https";
 import { isIP } from "node:net";
 import tls from "node:tls";
-import { performance } from "#clock";
+import { performance, setTimeout } from "#clock";
 import { Addresses } from "./addresses.js";
 import { connect as connectWithFetch } from "./fetch.js";
 
@@ -69,7 +69,8 @@ class HttpTransport {
 
   /** @param {http.AgentOptions} options */
   #newAgent(options) {
-    const agent = new this.#module.Agent(options);
+    // Deno would take a proxy from the environment.
+    const agent = new this.#module.Agent({ ...options, proxyEnv: { NO_PROXY: "*" } });
     // Deno's own function would need --allow-sys.
     if (this.#module === https) agent.createConnection = (target) => tls.connect(/** @type {tls.ConnectionOptions} */ (target));
     return agent;
@@ -140,7 +141,7 @@ class HttpTransport {
    * @returns {http.ClientRequest}
    */
   #request({ method, path, body, trace }, headers, exchange, onlyAddress) {
-    const { origin, pathname, port } = this.#base;
+    const { origin, pathname, port, protocol } = this.#base;
     /** @type {LookupFunction} */
     const lookup = (_name, _options, done) => {
       const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
@@ -148,8 +149,9 @@ class HttpTransport {
     };
     /** @type {https.RequestOptions & { autoSelectFamily: true, autoSelectFamilyAttemptTimeout: number }} */
     const options = {
+      protocol,
       host: this.#name,
-      port,
+      port: port || (protocol === "https:" ? 443 : 80),
       servername: isIP(this.#name) ? undefined : this.#name.replace(/\.$/, ""),
       method,
       // Unusual paths are encoded as `fetch` does it.
@@ -160,7 +162,8 @@ class HttpTransport {
       autoSelectFamily: true,
       autoSelectFamilyAttemptTimeout: CONNECT_MAX_MS,
     };
-    const request = this.#module.request(options);
+    // Libraries like global-agent replace http.request, to send all requests through the application's proxy.
+    const request = new http.ClientRequest(options);
     return request.reusedSocket ? request : request.on("socket", (socket) => this.#watchConnect(socket, exchange.isProbe));
   }
 
@@ -174,6 +177,12 @@ class HttpTransport {
     if (!socket.connecting) return;
     let tries = 0;
     socket.on("connectionAttempt", (address) => (tries++, peers.set(socket, address)));
+    socket.once("connectionAttemptTimeout", (address) => {
+      // An address that was only late has been given up. If no other accepts the connection, it gets more time.
+      const errors = [{ code: "ETIMEDOUT", address }, {}];
+      const giveUp = () => socket.connecting && socket.destroy(Object.assign(new Error("no address accepts a connection"), { errors }));
+      setTimeout(() => setTimeout(giveUp, 1).unref(), CONNECT_MAX_MS * (this.#addresses.known.length - tries + 1)).unref();
+    });
     socket.once("connect", () => tries > 1 && !isProbe && this.#addresses.prefer(String(peers.get(socket))));
   }
 }

@@ -85,8 +85,14 @@ impl LimitChecker {
                 return Err(Problem::unavailable("a policy denies while its shard is unavailable"));
             }
             (CheckOutcome::Answered(_), Some(Decision { allowed: false, .. })) => return Ok((decision, None)),
-            (CheckOutcome::Answered(_), _) => charges.keep_renewing(RENEW_MAX),
-            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => self.call_hook(limits),
+            (CheckOutcome::Answered(_), Some(Decision { results, .. })) => {
+                charges.keep_renewing(RENEW_MAX);
+                let unchecked = limits.iter().zip(results).filter(|(_, it)| it.degraded.as_deref() == Some("allowed"));
+                self.call_hook(unchecked.map(|(limit, _)| limit));
+            }
+            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => {
+                self.call_hook(limits.iter())
+            }
             _ => return Err(Problem::unavailable("the limit can't be checked now")),
         }
         Ok((decision, (!charges.is_empty()).then_some(charges)))
@@ -107,10 +113,10 @@ impl LimitChecker {
         fails_open
     }
 
-    fn call_hook(&self, limits: &[Limit<'_>]) {
+    fn call_hook<'l>(&self, unchecked: impl Iterator<Item = &'l Limit<'l>>) {
         let Some(hook) = &self.onceward.on_fail_open else { return };
-        let policies: Vec<&str> = limits.iter().map(|limit| limit.policy).collect();
-        if catch_unwind(AssertUnwindSafe(|| hook(&policies))).is_err() {
+        let policies: Vec<&str> = unchecked.map(|limit| limit.policy).collect();
+        if !policies.is_empty() && catch_unwind(AssertUnwindSafe(|| hook(&policies))).is_err() {
             error!("the function of with_on_fail_open has panicked");
         }
     }

@@ -168,7 +168,7 @@ async fn decide(shared: MockState, mode: MockMode, index: usize, key: String) ->
     } else {
         let allowed = !key.starts_with("empty");
         let wait_ms = if key.ends_with("no-wait") { 0 } else { 60_000 };
-        let degraded = key.ends_with("degraded").then_some("local");
+        let degraded = key.ends_with("degraded").then_some("local").or((key == "unchecked").then_some("allowed"));
         line["status"] = json!(if allowed { 200 } else { 429 });
         line["results"] =
             json!([{ "allowed": allowed, "limit": key.len(), "retry_after_ms": wait_ms, "degraded": degraded }]);

@@ -135,10 +135,10 @@ async fn hook_is_called_for_each_request_that_fails_open_and_for_no_other() {
         panic!("a broken hook");
     });
     let (open, closed) = (app(limit(&onceward).and("1/s")), app(limit(&onceward).fail_open(false)));
-    assert_eq!(status(&closed, "ann").await, 200);
+    assert_eq!([status(&closed, "ann").await, status(&closed, "unchecked").await], [200; 2]);
     node.set(MockMode::Gone);
     assert_eq!([status(&open, "ann").await, status(&closed, "ann").await, status(&open, "bob").await], [200, 503, 200]);
-    assert_eq!(*calls.lock().unwrap(), ["api 1/s"; 2]);
+    assert_eq!(*calls.lock().unwrap(), ["api", "api 1/s", "api 1/s"]);
 }
 
 #[tokio::test]

@@ -95,7 +95,7 @@ async fn send_once_binary_returns_the_exact_response_bytes_and_send_once_refuses
     let request = http.post(format!("http://{}", listener.local_addr().unwrap())).build().unwrap();
     tokio::spawn(axum::serve(listener, Router::new().fallback(async || Vec::from_iter(0..=u8::MAX))).into_future());
     let error = send_once(&http, request.try_clone().unwrap(), WAIT_MAX).await.unwrap_err();
-    assert!(error.to_string().starts_with("200 not_text"), "{error}");
+    assert!(matches!(&error, onceward_client::Error::Unavailable(why) if why.contains("send_once_binary")), "{error}");
     assert_eq!(send_once_binary(&http, request, WAIT_MAX).await.unwrap().body, Vec::from_iter(0..=u8::MAX));
 }
 

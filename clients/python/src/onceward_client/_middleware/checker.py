@@ -68,6 +68,12 @@ class _Refusals:
         self.holds_until = 0.0
 
 
+def _unchecked(call: Check, response: Response) -> list[str]:
+    """The policies that a node has let pass because of `on_unavailable: allow`."""
+    results = results_of(response) if response.status_code == 200 else []
+    return [limit[0] for limit, result in zip(call.limits, results, strict=False) if result.get("degraded") == "allowed"]
+
+
 class Checker:
     def __init__(self, nodes: Nodes, timeout: float, fail_open: bool | None, policies: Sequence[str]) -> None:
         self._nodes, self._timeout, self._fail_open, self._policies = nodes, timeout, fail_open, policies
@@ -83,6 +89,8 @@ class Checker:
         for rounds_left in reversed(range(ROUNDS_MAX)):
             outcome = yield from self._request_each(call)
             if isinstance(outcome, Response):
+                if nodes.on_fail_open is not None and (unchecked := _unchecked(call, outcome)):
+                    yield from report_fail_open(nodes.on_fail_open, unchecked)
                 return self._decided(call, outcome, None if has_lease else now)
             if outcome.may_be_election and rounds_left and monotonic() - now < ELECTION_MAX:
                 continue

@@ -22,8 +22,8 @@ _WAITING = "onceward.waiting"
 # The environ of a request that a server has sent has a weak reference to its `g` under this name.
 _SERVED = "onceward.served"
 _DETACHED = (
-    "a decorator runs this view in a copy of its request context, so its response can't wait for Flask's clean-up: put "
-    "idempotent above that decorator"
+    "a decorator runs this view in a new app context or a copied request context, so its response can't wait for "
+    "Flask's clean-up: put idempotent above that decorator"
 )
 
 
