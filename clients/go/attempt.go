@@ -34,7 +34,9 @@ type directives struct {
 	isReleased, isKept bool
 	// isRefusedInside is true if an inner layer with other options has refused the request, so that no handler ran.
 	isRefusedInside bool
-	failure         error
+	// mayBeDone is true if the status is the middleware's own, because it has seen neither a status nor an error of the handler.
+	mayBeDone bool
+	failure   error
 }
 
 type attemptKey struct{}
@@ -162,7 +164,7 @@ func (a *Attempt) finish(response storedResponse) *problem {
 		instead, response = a.problemAfter(directives.failure), toStored(handlerFailed.reply())
 	}
 	frees := a.frees(directives, response.Status)
-	if len(directives.events) > 0 && (frees || response.Status >= 500) {
+	if len(directives.events) > 0 && (frees || (response.Status >= 500 && !directives.mayBeDone)) {
 		a.held.warn("onceward: the events of a failed request are not published", "status", response.Status)
 		directives.events = nil
 	}

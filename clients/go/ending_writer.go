@@ -96,7 +96,7 @@ func (w *endingWriter) noteStatus(status int) {
 }
 
 func (w *endingWriter) WriteHeader(status int) {
-	if !isInterim(status) && !(w.doubtsEngine && isStatusOfGinsEngine(status)) {
+	if !isInterim(status) && !(w.doubtsEngine && status == http.StatusOK && isCalledByGinsEngine()) {
 		w.noteStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)

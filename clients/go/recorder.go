@@ -84,7 +84,9 @@ func (r *recorder) WriteHeader(status int) {
 		r.ResponseWriter.WriteHeader(status)
 	} else if r.status == 0 {
 		r.status, r.head = status, r.Header().Clone()
-		r.isStatusOfEngine = isStatusOfGinsEngine(status)
+		// A handler may set another success before it fails. That is doubted only if its work can be rolled back.
+		isDoubted := status == http.StatusOK || (status < http.StatusMultipleChoices && r.attempt.hasOpenReceipt())
+		r.isStatusOfEngine = isDoubted && isCalledByGinsEngine()
 	}
 }
 

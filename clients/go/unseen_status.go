@@ -32,15 +32,14 @@ func hasHandlerError(w http.ResponseWriter) bool {
 // endWithoutStatus ends the attempt of a handler that has returned without a status.
 func (r *recorder) endWithoutStatus() {
 	attempt, request, w := r.attempt, r.stream.request, r.ResponseWriter
-	var given directives
-	attempt.direct(func(d *directives) { given = *d })
-	statusOfEngine, hasError := r.status, hasHandlerError(w)
+	hasFailed, hasError := false, hasHandlerError(w)
+	attempt.direct(func(d *directives) { d.mayBeDone, hasFailed = !hasError, d.failure != nil })
 	r.status, r.head = http.StatusInternalServerError, r.earlier
 	switch {
-	case given.failure != nil || request.Context().Err() != nil || (hasError && attempt.held.tx != nil):
+	case hasFailed || request.Context().Err() != nil || (hasError && attempt.held.tx != nil):
 		// The reason is known, and the client gets a 500 or the problem of its failure.
-	case !hasError && (attempt.held.tx != nil || len(given.events) > 0):
-		attempt.held.client.logUnseenStatus(request, "it gets 500, and neither its receipt nor its events are stored")
+	case attempt.held.tx != nil:
+		attempt.held.client.logUnseenStatus(request, "its receipt is rolled back")
 		if hasWrittenHead(w) {
 			// The handler may have told its client of a success.
 			defer abortResponse(w)
@@ -50,10 +49,10 @@ func (r *recorder) endWithoutStatus() {
 			attempt.held.client.logUnseenStatus(request, "its retries get 409")
 		}
 		// The router knows what the first client gets.
-		if instead := attempt.finish(notKept(r.status)); instead != nil {
+		if instead := attempt.finish(notKept(r.status)); instead == nil {
+			r.isBypassed = true
+		} else {
 			r.replace(instead)
-		} else if r.isBypassed = true; statusOfEngine != 0 {
-			w.WriteHeader(statusOfEngine)
 		}
 		return
 	}
@@ -61,13 +60,10 @@ func (r *recorder) endWithoutStatus() {
 	r.release()
 }
 
-// isStatusOfGinsEngine returns whether the status that is being written is a success that Gin adds after its last handler.
+// isCalledByGinsEngine returns whether the status that is being written is the one that Gin adds after its last handler.
 // That reaches the middleware if it wraps a whole engine, even after a panic that Gin's Recovery has taken for a broken
 // connection.
-func isStatusOfGinsEngine(status int) bool {
-	if status >= http.StatusBadRequest {
-		return false
-	}
+func isCalledByGinsEngine() bool {
 	var counters [16]uintptr
 	frames := runtime.CallersFrames(counters[:runtime.Callers(3, counters[:])])
 	for callee, hasMore := "", true; hasMore; {

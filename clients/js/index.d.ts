@@ -173,8 +173,8 @@ export interface Options {
   /** Sends the calls. Default: `node:http` on Node.js, Bun and Deno, and the global `fetch` elsewhere. */
   fetch?: typeof fetch;
   /**
-   * Called for each limiter that lets a request pass unchecked because no node has responded, with the policies or rates of
-   * that check. The request doesn't wait for it, and what it throws is logged.
+   * Called for each limiter that lets a request pass policies or rates unchecked, with their names: while no node responds,
+   * or by `on_unavailable: allow`. The request doesn't wait for it, and what it throws is logged.
    */
   onFailOpen?: (limits: string[]) => unknown;
 }

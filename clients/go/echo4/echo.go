@@ -28,18 +28,22 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 		return func(c echo.Context) (err error) {
 			request, response := c.Request(), c.Response()
 			copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
+			isWatched := false
 			defer func() {
 				// net/http removes only the uploads of the original request.
 				request.MultipartForm = cmp.Or(request.MultipartForm, c.Request().MultipartForm, copied.MultipartForm)
-				c.SetRequest(request)
-				c.SetResponse(response)
+				if isWatched {
+					c.SetRequest(request)
+					c.SetResponse(response)
+				}
 			}()
 			middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if c.SetRequest(r); w == http.ResponseWriter(response) {
-					// The middleware doesn't watch the response, so an error is left to outer middleware.
+					// The middleware doesn't watch the response, so the request and an error are left to outer middleware.
 					err = next(c)
 					return
 				}
+				isWatched = true
 				inner := echo.NewResponse(w, c.Echo())
 				c.SetResponse(inner)
 				if err = next(c); err != nil && !inner.Committed {

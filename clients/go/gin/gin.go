@@ -19,25 +19,32 @@ func Context(r *http.Request) *gin.Context {
 }
 
 // Wrap adapts the result of RateLimit or Idempotency. The later handlers write through it, and find their attempt and
-// their transaction in c.Request.Context(). Earlier handlers get their own request and writer back.
+// their transaction in c.Request.Context(). If the middleware watches the response, earlier handlers get their own request
+// and writer back.
 func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		request, outer := c.Request, c.Writer
 		copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
 		given := &givenWriter{ResponseWriter: outer, c: c, errorsBefore: len(c.Errors)}
-		hasPassed, hasReturned, isFinal := false, false, false
+		var hasPassed, hasReturned, isWatched, isFinal bool
 		defer func() {
 			// net/http removes only the uploads of the original request.
 			request.MultipartForm = cmp.Or(request.MultipartForm, c.Request.MultipartForm, copied.MultipartForm)
-			c.Request, c.Writer = request, outer
+			if isWatched {
+				c.Request, c.Writer = request, outer
+			}
 			if !hasReturned && !outer.Written() {
 				// Recovery sets no status for a panic that looks like a broken connection, and Gin would send 200.
 				outer.WriteHeader(http.StatusInternalServerError)
 			}
 		}()
 		middleware(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			hasPassed = true
-			isFinal = serveRest(c, given, w, r)
+			c.Request, hasPassed = r, true
+			if isWatched = w != http.ResponseWriter(given); isWatched {
+				isFinal = serveRest(c, given, w)
+			} else {
+				c.Next()
+			}
 		})).ServeHTTP(given, copied)
 		if hasReturned = true; !hasPassed {
 			c.Abort()
@@ -49,22 +56,22 @@ func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 
 // serveRest runs the later handlers, and passes on a status that they have set without a body. It returns whether earlier
 // handlers must keep the middleware's status. They may change only one that they could change without it.
-func serveRest(c *gin.Context, given *givenWriter, w http.ResponseWriter, r *http.Request) (isFinal bool) {
-	if c.Request = r; w == http.ResponseWriter(given) {
-		c.Next()
-		return false
-	}
-	inner := &writer{ResponseWriter: given.ResponseWriter, next: w, status: given.Status(), size: unwritten}
+func serveRest(c *gin.Context, given *givenWriter, w http.ResponseWriter) (isFinal bool) {
+	inner := &writer{ResponseWriter: given.ResponseWriter, c: c, next: w, status: given.Status(), size: unwritten}
 	c.Writer = inner
 	c.Next()
 	switch hasError := given.HasHandlerError(); {
 	case inner.Written():
 		return true
-	case inner.status >= http.StatusBadRequest || (inner.hasStatus && !hasError):
+	case inner.status >= http.StatusBadRequest:
 		inner.WriteHeaderNow()
+	case inner.hasStatus && inner.errorsAtStatus == len(c.Errors):
+		// The handler has chosen a success, although it may have noted an error before.
+		inner.WriteHeaderNow()
+		return hasError
 	case hasError:
 		// After c.Error, as for a body that can't be rendered, an earlier handler may still choose the status.
-		given.ResponseWriter.WriteHeader(inner.status)
+		given.ResponseWriter.WriteHeader(http.StatusInternalServerError)
 	default:
 		// If the middleware fails a handler that has set nothing, no earlier one may make a success of that.
 		return true

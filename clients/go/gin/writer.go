@@ -15,10 +15,12 @@ const unwritten = -1
 type writer struct {
 	// The embedded writer is the one outside the middleware. It supplies Pusher.
 	gin.ResponseWriter
+	c            *gin.Context
 	next         http.ResponseWriter
 	status, size int
-	// hasStatus is true once a handler has set the status.
-	hasStatus bool
+	// hasStatus is true once a handler has set the status, and errorsAtStatus is the number of c's errors at that time.
+	hasStatus      bool
+	errorsAtStatus int
 }
 
 func (w *writer) Header() http.Header { return w.next.Header() }
@@ -32,7 +34,7 @@ func (w *writer) Unwrap() http.ResponseWriter { return w.next }
 func (w *writer) WriteHeader(status int) {
 	// Gin passes -1 to keep the status.
 	if status > 0 && !w.Written() {
-		w.status, w.hasStatus = status, true
+		w.status, w.hasStatus, w.errorsAtStatus = status, true, len(w.c.Errors)
 	}
 }
 

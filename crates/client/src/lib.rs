@@ -141,8 +141,8 @@ impl Onceward {
         Onceward { transport: self.transport.with_http(&http), ..self }
     }
 
-    /// Sets a function for your metrics. A limit's layer calls it with its policies for each request that it lets pass
-    /// unchecked because no node responds. If the function panics, the request still passes.
+    /// Sets a function for your metrics. A limit's layer calls it with the policies that a request passes unchecked,
+    /// while no node responds or by `on_unavailable: allow`. If the function panics, the request still passes.
     #[cfg(feature = "axum")]
     pub fn with_on_fail_open(self, hook: impl Fn(&[&str]) + Send + Sync + 'static) -> Onceward {
         Onceward { on_fail_open: Some(Arc::new(hook)), ..self }

@@ -66,7 +66,7 @@ test("onFailOpen gets the policies that a node has let pass unchecked", async (t
   const calls = [];
   const mock = await mockNode(t, () => ({ ...ADMITTED, results: [{ allowed: true, degraded: "allowed" }] }));
   assert.equal(await limited(new Onceward(mock.url, { onFailOpen: (policies) => calls.push(policies) }), PATIENT)(), 200);
-  assert.deepEqual(calls, [["api"]]);
+  assert.deepEqual(calls, [["1/hour"]]);
 });
 
 test("onFailOpen is not called for a 503, a node's local share, or a request that isn't limited", async (t) => {

@@ -10,7 +10,7 @@ from functools import partial
 from ._calls import Steps, Work
 from ._log import log
 
-#: Gets the policies and rates of the check.
+#: Gets the policies and rates that were not checked.
 OnFailOpen = Callable[[list[str]], object]
 
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -79,7 +80,7 @@ func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
 	with, app := newLayers(t, io.Discard), echo.New()
 	app.Use(func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
-			if errors.Is(next(c), io.EOF) {
+			if errors.Is(next(c), io.EOF) && c.Request().Host == "replaced" {
 				return echo.ErrNotFound
 			}
 			return nil
@@ -87,6 +88,9 @@ func TestAPlainLimitLeavesErrorsToEchosOuterMiddleware(t *testing.T) {
 	})
 	user := func(*http.Request) string { return with.user }
 	limited := with.client.RateLimit(onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Timeout: 30 * time.Second})
-	app.POST("/", func(echo.Context) error { return io.EOF }, oncewardecho.Wrap(limited))
+	app.POST("/", func(c echo.Context) error {
+		c.SetRequest(httptest.NewRequest("POST", "http://replaced/", nil))
+		return io.EOF
+	}, oncewardecho.Wrap(limited))
 	expect(t, app, "/", "404", "429")
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"syscall"
@@ -141,29 +142,48 @@ func TestAnErrorThatGinWritesLatePublishesAndCostsNothing(t *testing.T) {
 	}
 }
 
-func TestGinSendsNoSuccessForAHandlerWhoseEventsAreDropped(t *testing.T) {
-	with, engine := newLayers(t, io.Discard), gin.New()
+func TestNoEarlierHandlerMakesASuccessOfTheMiddlewaresFailure(t *testing.T) {
+	engine := gin.New()
 	engine.Use(func(c *gin.Context) { c.Next(); c.JSON(200, "an envelope") })
-	engine.POST("/", oncewardgin.Wrap(with.keyed), publish)
-	expect(t, engine, "/", "500", "again 500")
-	expectNoEvents(t, with)
+	// So do receipts, after a handler without a status.
+	fails := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			next.ServeHTTP(httptest.NewRecorder(), r)
+			w.WriteHeader(500)
+		})
+	}
+	engine.POST("/", oncewardgin.Wrap(fails), func(*gin.Context) {})
+	expect(t, engine, "/", "500")
 }
 
-func TestGinKeepsAStatusThatComesWithAnError(t *testing.T) {
+func TestInGinTheLaterOfAStatusAndAnErrorDecides(t *testing.T) {
 	with, engine := newLayers(t, io.Discard), gin.New()
-	engine.POST("/", oncewardgin.Wrap(with.keyed), func(c *gin.Context) { _ = c.Error(errors.New("no mail")); c.Status(202) })
-	expect(t, engine, "/", "202", "409")
+	accept, fail := func(c *gin.Context) { c.Status(202) }, func(c *gin.Context) { _ = c.Error(errors.New("no mail")) }
+	engine.POST("/failed", oncewardgin.Wrap(with.keyed), accept, publish, fail)
+	expect(t, engine, "/failed", "500", "409")
+	expectNoEvents(t, with)
+	app := inGin(with, oncewardgin.Wrap)
+	app.POST("/accepted", oncewardgin.Wrap(with.keyed), fail, accept)
+	expect(t, app, "/accepted", "202", "again 202")
+}
+
+func TestAPlainLimitLeavesGinsRequestAsItsHandlersHaveSetIt(t *testing.T) {
+	with, engine := newLayers(t, io.Discard), gin.New()
+	user := func(*http.Request) string { return with.user }
+	limited := with.client.RateLimit(onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Timeout: 30 * time.Second})
+	engine.Use(func(c *gin.Context) { c.Next(); c.String(200, c.Request.Host) }, oncewardgin.Wrap(limited))
+	engine.POST("/", func(c *gin.Context) { c.Request = httptest.NewRequest("POST", "http://replaced/", nil) })
+	expect(t, engine, "/", "200 replaced")
 }
 
 func TestAPanicThatAWholeEngineHidesIsNoSuccess(t *testing.T) {
 	with, engine := newLayers(t, io.Discard), gin.New()
 	reset := func(*gin.Context) { panic(&net.OpError{Err: os.NewSyscallError("read", syscall.ECONNRESET)}) }
 	engine.Use(gin.RecoveryWithWriter(io.Discard))
-	engine.POST("/event", func(c *gin.Context) { c.Status(201) }, publish, reset)
-	engine.POST("/plain", func(c *gin.Context) { c.Status(201) }, reset)
-	expect(t, with.keyed(engine), "/event", "500", "again 500")
-	expect(t, with.keyed(engine), "/plain", "201", "409")
+	engine.POST("/plain", reset)
+	engine.POST("/empty", func(c *gin.Context) { c.Status(204) })
+	expect(t, with.keyed(engine), "/empty", "204", "again 204")
+	expect(t, with.keyed(engine), "/plain", "200", "409")
 	engine.POST("/login", reset)
 	expect(t, with.resets(engine), "/login", "200", "200", "429")
-	expectNoEvents(t, with)
 }
