@@ -128,9 +128,12 @@ async fn query_all_shards(
     query: &BansQuery,
     deadline: tokio::time::Instant,
 ) -> Result<BansPage, ServiceError> {
+    // Keys are spread evenly, so twice its share of the page is nearly always enough from each shard.
+    let shards = data_shard_count(app);
+    let share = BansQuery { limit: query.limit.min(2 * query.limit / u32::from(shards) + 8), ..query.clone() };
     let read = async |shard| -> Result<BansPage, ServiceError> {
-        let answer = app.service.query(ShardId(shard), query::Query::Bans(query.clone()), deadline).await?;
+        let answer = app.service.query(ShardId(shard), query::Query::Bans(share.clone()), deadline).await?;
         answer.try_into().map_err(|_| ServiceError::Unknown)
     };
-    Ok(BansPage::merged(try_join_all((1..=data_shard_count(app)).map(read)).await?, query.limit as usize))
+    Ok(BansPage::merged(try_join_all((1..=shards).map(read)).await?, query.limit as usize))
 }

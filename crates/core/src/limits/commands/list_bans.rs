@@ -48,8 +48,10 @@ impl BansQuery {
         let (now, limit) = (now.max(read_clock(rows)?), (self.limit as usize).clamp(1, BANS_MAX));
         let texts = Vec::from_iter(self.texts.iter().map(|text| text.to_lowercase()));
         let (mut bans, mut chains) = (Vec::new(), PolicyChainCache::default());
-        let found = rows.scan(Table::State, &prefix, self.after.as_deref(), BANS_SEARCHED_MAX)?;
-        let mut more_after = found.last().filter(|_| found.len() == BANS_SEARCHED_MAX).map(|(row, _)| row.clone());
+        // Without a search, nearly every row of the index is listed. One more shows whether the page is the last.
+        let rows_max = if texts.is_empty() { limit + 1 } else { BANS_SEARCHED_MAX };
+        let found = rows.scan(Table::State, &prefix, self.after.as_deref(), rows_max)?;
+        let mut more_after = found.last().filter(|_| found.len() == rows_max).map(|(row, _)| row.clone());
         for (row, _) in &found {
             let (policy, key) =
                 keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "names no ban"))?;
