@@ -207,19 +207,38 @@ impl KeyPattern {
     }
 }
 
-/// Returns a generator that begins and completes new keys, only for the accounts that `fits` accepts.
-pub fn begin_complete_requests_for_accounts(
+/// A source of records whose keys haven't been used before.
+pub struct NewRecords {
     run: RecordSettings,
     numbers: Rc<Cell<u32>>,
-    fits: impl Fn(&str) -> bool,
-) -> Box<dyn RequestGenerator> {
-    let is_fit: Vec<bool> = (0..run.accounts).map(|number| fits(&Record::new(run, number).account)).collect();
-    let next = move || {
-        let number =
-            std::iter::repeat_with(|| next_number(&numbers)).find(|number| is_fit[*number as usize % is_fit.len()]);
-        Some((number?, String::new()))
-    };
-    Box::new(BeginCompleteRequests::new(run, next))
+    /// For each account, whether its records are wanted.
+    is_wanted: Vec<bool>,
+}
+
+impl NewRecords {
+    /// `fits` must accept at least one account.
+    pub fn of_accounts(run: RecordSettings, numbers: Rc<Cell<u32>>, fits: impl Fn(&str) -> bool) -> NewRecords {
+        let is_wanted = (0..run.accounts).map(|number| fits(&Record::new(run, number).account)).collect();
+        NewRecords { run, numbers, is_wanted }
+    }
+
+    fn next_number(&self) -> u32 {
+        loop {
+            let number = next_number(&self.numbers);
+            if self.is_wanted[number as usize % self.is_wanted.len()] {
+                return number;
+            }
+        }
+    }
+
+    pub fn take(&self, count: usize) -> Vec<Record> {
+        (0..count).map(|_| Record::new(self.run, self.next_number())).collect()
+    }
+
+    /// Returns a generator that begins and completes one record after the other.
+    pub fn into_requests(self) -> Box<dyn RequestGenerator> {
+        Box::new(BeginCompleteRequests::new(self.run, move || Some((self.next_number(), String::new()))))
+    }
 }
 
 /// Creates `count` completed records. `more` returns extra JSON fields for the `begin` of each.

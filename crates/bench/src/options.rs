@@ -62,7 +62,7 @@ pub struct Options {
     #[arg(required_if_eq("systems", "onceward-other"), help_heading = "Comparing")]
     pub other: Option<PathBuf>,
     /// Changes the defaults to a full comparison: all systems that are installed, the workloads from `many-keys` to
-    /// `pairs-to-leader`, 64 and 256 connections, latency at 1000/s, 5000/s and half of the maximum, a killed leader,
+    /// `pair-batches-to-leader`, 64 and 256 connections, latency at 1000/s, 5000/s and half of the maximum, a killed leader,
     /// and a plot
     #[arg(long, help_heading = "Comparing")]
     pub compare: bool,

@@ -132,7 +132,7 @@ impl TrialGroup {
             (false, _) => named,
             (true, false) => vec![Workload::ManyKeys, Workload::OneKey, Workload::TwoShards],
             (true, true) => {
-                Workload::value_variants().iter().copied().filter(|it| *it <= Workload::PairsToLeader).collect()
+                Workload::value_variants().iter().copied().filter(|it| *it <= Workload::PairBatchesToLeader).collect()
             }
         };
         let systems = match (options.systems.is_empty(), compare) {

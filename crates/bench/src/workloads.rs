@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::{
     generator::RequestGenerator,
-    idempotency::{KeyPattern, RecordSettings, begin_complete_requests_for_accounts, next_number},
+    idempotency::{KeyPattern, NewRecords, RecordSettings, next_number},
     keys::{Xorshift, Zipf},
     measurement::RandomKeyRequests,
     options::Options,
@@ -44,12 +44,16 @@ pub enum Workload {
     AllDenied,
     /// Many keys, with 32 independent checks in each request: a batch, or a pipeline of Redis
     Batches,
+    /// Batches of checks, each sent to the node that leads the shards of its keys
+    BatchesToLeader,
     /// A new idempotency key begun and completed
     Pairs,
     /// Pairs, each sent to the node that leads its shard
     PairsToLeader,
     /// 32 new idempotency keys begun in one request and completed in another: batches, or statements of 32 rows
     PairBatches,
+    /// Pair batches, each sent to the node that leads the shards of its accounts
+    PairBatchesToLeader,
     /// Begins of completed idempotency keys, drawn evenly from 10 000 or from a tenth of --keys
     Replays,
     /// All connections begin the same idempotency key and wait for the one that got it, then the next key
@@ -95,6 +99,8 @@ impl Workload {
             Workload::PairsToLeader => "pairs sent to the leader",
             Workload::PairBatches => "pairs in batches of 32",
             Workload::Batches => "checks in batches of 32",
+            Workload::PairBatchesToLeader => "pairs in batches sent to the leader",
+            Workload::BatchesToLeader => "checks in batches sent to the leader",
             Workload::Replays => "replays",
             Workload::HotKey => "one idempotency key for all",
             Workload::Fastapi => "FastAPI",
@@ -122,6 +128,8 @@ impl Workload {
         match self {
             Workload::SentToLeader => Some(Workload::ManyKeys),
             Workload::PairsToLeader => Some(Workload::Pairs),
+            Workload::BatchesToLeader => Some(Workload::Batches),
+            Workload::PairBatchesToLeader => Some(Workload::PairBatches),
             _ => None,
         }
     }
@@ -141,10 +149,16 @@ impl Workload {
     /// all systems would take too long.
     pub fn is_default_for(self, system: System) -> bool {
         match self {
-            Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {
+            Workload::TenMillionKeys
+            | Workload::TwoLimits
+            | Workload::TwoShards
+            | Workload::Batches
+            | Workload::BatchesToLeader => {
                 system.is_default_onceward() || matches!(system, System::Redis | System::RedisReplicated)
             }
-            Workload::SentToLeader | Workload::PairsToLeader => system != System::OncewardLogged,
+            Workload::SentToLeader | Workload::PairsToLeader | Workload::PairBatchesToLeader => {
+                system != System::OncewardLogged
+            }
             _ => true,
         }
     }
@@ -157,6 +171,7 @@ impl Workload {
             | Workload::Pairs
             | Workload::PairsToLeader
             | Workload::PairBatches
+            | Workload::PairBatchesToLeader
             | Workload::Replays
             | Workload::HotKey => {
                 matches!(status, 200 | 201)
@@ -209,17 +224,25 @@ impl Workload {
                     let used_up = keys.numbers.clone();
                     check_requests(system, &SMALL_LIMIT, move || first + next_denied_key(&used_up, &mut draw))
                 }
-                Workload::Batches => {
+                Workload::BatchesToLeader if !leaders.is_empty() => {
+                    let (protocol, request) = system.build_check_batch(&TYPICAL_LIMIT)?;
+                    let mut ours =
+                        move || draw_matching(&mut many, |key| led[shards.shard_of_key(&TYPICAL_LIMIT, key)]);
+                    Box::new(RandomKeyRequests::new(protocol, request, move |keys| keys.fill_with(&mut ours)))
+                }
+                Workload::Batches | Workload::BatchesToLeader => {
                     let (protocol, request) = system.build_check_batch(&TYPICAL_LIMIT)?;
                     Box::new(RandomKeyRequests::new(protocol, request, move |keys| keys.fill_with(&mut many)))
                 }
                 Workload::PairsToLeader if !leaders.is_empty() => {
-                    begin_complete_requests_for_accounts(keys.run, keys.numbers.clone(), |account| {
-                        led[shards.shard_of_account(account)]
-                    })
+                    let fits = |account: &str| led[shards.shard_of_account(account)];
+                    NewRecords::of_accounts(keys.run, keys.numbers.clone(), fits).into_requests()
                 }
                 Workload::Pairs | Workload::PairsToLeader => idempotency(KeyPattern::New)?,
-                Workload::PairBatches => system.begin_complete_batches(keys.run, keys.numbers.clone())?,
+                Workload::PairBatches | Workload::PairBatchesToLeader => {
+                    let fits = |account: &str| led.is_empty() || led[shards.shard_of_account(account)];
+                    system.begin_complete_batches(NewRecords::of_accounts(keys.run, keys.numbers.clone(), fits))?
+                }
                 Workload::Replays => idempotency(KeyPattern::Completed { count, seed })?,
                 Workload::HotKey => idempotency(KeyPattern::Shared)?,
                 Workload::Fastapi

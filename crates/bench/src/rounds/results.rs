@@ -13,11 +13,13 @@ use crate::{generator::LoadStats, plan::Rate, systems::System, usage::ResourceUs
 
 /// Pairs of workloads to compare on the same system. The tables show the first one's throughput divided by the second
 /// one's.
-const WORKLOAD_RATIOS: [(Workload, Workload); 7] = [
+const WORKLOAD_RATIOS: [(Workload, Workload); 9] = [
     (Workload::ManyKeys, Workload::OneKey),
     (Workload::ColdKeys, Workload::OneKey),
     (Workload::SentToLeader, Workload::ManyKeys),
     (Workload::PairsToLeader, Workload::Pairs),
+    (Workload::BatchesToLeader, Workload::Batches),
+    (Workload::PairBatchesToLeader, Workload::PairBatches),
     (Workload::TwoLimits, Workload::ManyKeys),
     (Workload::TwoShards, Workload::ManyKeys),
     (Workload::TenMillionKeys, Workload::ColdKeys),

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     connection::{Connection, Protocol, body, build_check_request, post_request},
     generator::RequestGenerator,
-    idempotency::{KeyPattern, Record, RecordSettings, next_number, number_after},
+    idempotency::{KeyPattern, NewRecords, Record, RecordSettings, number_after},
     keys::KEY_PLACEHOLDER,
     options::Options,
     usage::ResourceMeter,
@@ -205,8 +205,7 @@ fn parse_batch_statuses(status: u16, response: &[u8], statuses: &mut Vec<u16>) {
 }
 
 struct BeginCompleteBatches {
-    run: RecordSettings,
-    numbers: Rc<Cell<u32>>,
+    new_records: NewRecords,
     records: Vec<Record>,
     /// The fencing tokens of the current batch, set between its `begin` and its `complete`. A failed `begin` has 0, so
     /// its completion fails too.
@@ -226,7 +225,7 @@ impl RequestGenerator for BeginCompleteBatches {
                 bodies.map(|body| format!(r#"{{"complete":{body}}}"#)).collect()
             }
             None => {
-                self.records = (0..BATCH).map(|_| Record::new(self.run, next_number(&self.numbers))).collect();
+                self.records = self.new_records.take(BATCH);
                 self.records.iter().map(|record| format!(r#"{{"begin":{}}}"#, record.begin_body(""))).collect()
             }
         };
@@ -293,8 +292,8 @@ impl RunningSystem for TargetCluster {
         Some(pattern.requests(run, numbers))
     }
 
-    fn begin_complete_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
-        let pairs = BeginCompleteBatches { run, numbers, records: Vec::new(), tokens: None, request: Vec::new() };
+    fn begin_complete_batches(&self, new_records: NewRecords) -> Option<Box<dyn RequestGenerator>> {
+        let pairs = BeginCompleteBatches { new_records, records: Vec::new(), tokens: None, request: Vec::new() };
         self.has_key_batches.then(|| Box::new(pairs) as _)
     }
 

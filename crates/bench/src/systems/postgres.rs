@@ -16,7 +16,7 @@ use super::{
 use crate::{
     connection::{Connection, Protocol},
     generator::RequestGenerator,
-    idempotency::{KeyPattern, Record, RecordSettings, next_number},
+    idempotency::{KeyPattern, NewRecords, Record, RecordSettings, next_number},
     keys::KEY_PLACEHOLDER,
     usage::ResourceMeter,
 };
@@ -174,8 +174,8 @@ impl RunningSystem for Postgres {
         }
     }
 
-    fn begin_complete_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
-        Some(Box::new(BeginCompleteBatches { run, numbers, records: Vec::new(), begun: false, request: Vec::new() }))
+    fn begin_complete_batches(&self, new_records: NewRecords) -> Option<Box<dyn RequestGenerator>> {
+        Some(Box::new(BeginCompleteBatches { new_records, records: Vec::new(), begun: false, request: Vec::new() }))
     }
 }
 
@@ -214,8 +214,7 @@ impl RequestGenerator for BeginCompleteStatements {
 }
 
 struct BeginCompleteBatches {
-    run: RecordSettings,
-    numbers: Rc<Cell<u32>>,
+    new_records: NewRecords,
     records: Vec<Record>,
     begun: bool,
     request: Vec<u8>,
@@ -233,7 +232,7 @@ impl RequestGenerator for BeginCompleteBatches {
 
     fn next(&mut self) -> &[u8] {
         if !self.begun {
-            self.records = (0..BATCH).map(|_| Record::new(self.run, next_number(&self.numbers))).collect();
+            self.records = self.new_records.take(BATCH);
         }
         let lines = |value: fn(&Record) -> String| Vec::from_iter(self.records.iter().map(value)).join("\n");
         let (accounts, keys) = (lines(|it| it.account.clone()), lines(|it| it.key.clone()));

@@ -8,7 +8,7 @@ use super::{apps::AppMiddleware, onceward::TargetCluster};
 use crate::{
     connection::Protocol,
     generator::RequestGenerator,
-    idempotency::{KeyPattern, RecordSettings},
+    idempotency::{KeyPattern, NewRecords, RecordSettings},
     keys::{KEY_BYTES, write_key},
     usage::ResourceMeter,
 };
@@ -114,11 +114,7 @@ pub trait RunningSystem {
     }
 
     /// Returns a generator that begins [`BATCH`] new keys in one request, and completes them in the next.
-    fn begin_complete_batches(
-        &self,
-        _run: RecordSettings,
-        _numbers: Rc<Cell<u32>>,
-    ) -> Option<Box<dyn RequestGenerator>> {
+    fn begin_complete_batches(&self, _new_records: NewRecords) -> Option<Box<dyn RequestGenerator>> {
         None
     }
 
