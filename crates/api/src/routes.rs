@@ -72,13 +72,12 @@ pub fn routes(app: &App) -> Routes {
         idempotency::read::read_key => Permission::Keys, Unaudited;
         idempotency::delete::release_key => Unbound(Permission::Policies), Change(AuditSection::Services);
         idempotency::delete::delete_key => Unbound(Permission::Policies), Change(AuditSection::Services);
+        idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX;
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
-    let others =
-        others.with_snake_case_aliases(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
-    let handlers = idempotency::batch::BatchHandlers::new(app, &others);
-    let others = others
-        .merge(routes! { handlers; idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX; });
+    let has_messages =
+        |path: &str| ["/v1/idempotency/complete", "/v1/idempotency/settle", "/v1/idempotency-batch"].contains(&path);
+    let others = others.with_snake_case_aliases(has_messages);
     let webhooks = webhooks::routes(app).with_snake_case_aliases(|_| true);
     check.with_openapi_modifier(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
 }

@@ -43,4 +43,4 @@ pub use frontend::FrontendState;
 pub use listener::{Listener, ServeError};
 pub use pages::PageRouter;
 pub use request_id::{REQUEST_ID, TRACEPARENT, from_headers as request_id_of};
-pub use routes::{BatchItemHandler, InBatch, Operation, Routes};
+pub use routes::{Operation, Routes};

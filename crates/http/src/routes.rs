@@ -11,11 +11,10 @@ use axum::{
     body::{Body, HttpBody},
     extract::Request,
     handler::Handler,
-    http::{HeaderValue, Method, Uri, header},
+    http::{Method, Uri},
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
@@ -67,24 +66,6 @@ pub(crate) struct Route {
 }
 
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
-
-/// An extension of the requests inside a batch, by which their handlers can tell them from single calls.
-#[derive(Clone, Copy)]
-pub struct InBatch;
-
-/// A handle for calling an operation's handler directly, for the requests inside a batch.
-pub struct BatchItemHandler(ErasedHandler);
-
-impl BatchItemHandler {
-    /// Calls the handler with a JSON body, and with the caller and the deadline of `context`. No permission is checked.
-    pub fn call(&self, context: Arc<RequestContext>, body: Bytes) -> BoxFuture<'static, Response> {
-        let mut request = Request::new(body.into());
-        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        request.extensions_mut().insert(context);
-        request.extensions_mut().insert(InBatch);
-        self.0(request)
-    }
-}
 
 /// The routes that one or more front ends serve on the node's HTTP port. An operation that isn't listed here cannot be
 /// reached.
@@ -152,11 +133,6 @@ impl Routes {
         let shortcut = self.routes.first().cloned();
         assert!(shortcut.iter().all(|route| route.operation.audited == AuditMode::Unaudited), "the router audits");
         Routes { shortcut, ..self }
-    }
-
-    pub fn batch_item_handler(&self, path: &str) -> BatchItemHandler {
-        let route = self.routes.iter().find(|route| route.operation.path == path).expect("the path has a route");
-        BatchItemHandler(route.handler.clone())
     }
 
     pub fn operations(&self) -> impl Iterator<Item = Operation> {

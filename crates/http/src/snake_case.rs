@@ -15,6 +15,8 @@ use crate::routes::ErasedHandler;
 /// A map from snake_case field names to their camelCase forms.
 type CamelCaseNames = BTreeMap<String, String>;
 
+type Members<'t> = BTreeMap<&'t str, &'t RawValue>;
+
 /// A request extension that makes the body extractor rename snake_case fields.
 #[derive(Clone)]
 pub(crate) struct FieldRenamer {
@@ -45,14 +47,11 @@ impl FieldRenamer {
         let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
         let mut found = Vec::new();
         if self.may_apply_to(text) {
-            let members = self.find_fields_to_rename(text, &mut found);
-            let messages = members.get("messages").and_then(|it| serde_json::from_str::<Vec<&RawValue>>(it.get()).ok());
-            let mut applications = Vec::from_iter(members.get("application").copied());
-            for message in messages.iter().flatten().take(COMPLETION_MESSAGES_MAX) {
-                applications.extend(self.find_fields_to_rename(message.get(), &mut found).remove("application"));
-            }
-            for application in applications {
-                self.find_fields_to_rename(application.get(), &mut found);
+            let requests = self.find_in_request(text, &mut found).remove("requests");
+            for request in elements(requests) {
+                if let Some(completion) = members(request.get()).get("complete") {
+                    self.find_in_request(completion.get(), &mut found);
+                }
             }
         }
         if found.is_empty() {
@@ -85,13 +84,35 @@ impl FieldRenamer {
         false
     }
 
+    /// Works like [`FieldRenamer::find_fields_to_rename`], and also looks into a request's messages and applications.
+    fn find_in_request<'t>(&self, request: &'t str, found: &mut Vec<&'t str>) -> Members<'t> {
+        let members = self.find_fields_to_rename(request, found);
+        let mut applications = Vec::from_iter(members.get("application").copied());
+        for message in elements(members.get("messages").copied()).into_iter().take(COMPLETION_MESSAGES_MAX) {
+            applications.extend(self.find_fields_to_rename(message.get(), found).remove("application"));
+        }
+        for application in applications {
+            self.find_fields_to_rename(application.get(), found);
+        }
+        members
+    }
+
     /// Adds the names to rename to `found`, as slices of the object's text, and returns the object's members.
-    fn find_fields_to_rename<'t>(&self, object: &'t str, found: &mut Vec<&'t str>) -> BTreeMap<&'t str, &'t RawValue> {
-        let members: BTreeMap<&str, &RawValue> = serde_json::from_str(object).unwrap_or_default();
+    fn find_fields_to_rename<'t>(&self, object: &'t str, found: &mut Vec<&'t str>) -> Members<'t> {
+        let members = members(object);
         // A field in both spellings is refused as a duplicate, unless the snake_case one is null.
         let is_needless =
             |name: &str, camel_case: &str| members[name].get() == "null" && members.contains_key(camel_case);
         found.extend(members.keys().filter(|name| self.names.get(**name).is_some_and(|it| !is_needless(name, it))));
         members
     }
+}
+
+/// Returns nothing for text that is no object. The handler reports that.
+fn members(object: &str) -> Members<'_> {
+    serde_json::from_str(object).unwrap_or_default()
+}
+
+fn elements(list: Option<&RawValue>) -> Vec<&RawValue> {
+    list.and_then(|list| serde_json::from_str(list.get()).ok()).unwrap_or_default()
 }

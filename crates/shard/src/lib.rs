@@ -70,7 +70,10 @@ pub use services::reencrypt::{ReencryptCursor, ReencryptFn, ReencryptProgress};
 pub use services::{
     export::{BackupStatus, ShardExport},
     gates::{GateTable, PutDomainOutcome, PutGateOutcome},
-    idempotency::{BeginOutcome, BeginRequest},
+    idempotency::{
+        BeginOutcome, BeginRequest,
+        batch::{KeyRequest, KeyResult, OnKeyResult},
+    },
     limits::{CheckDecision, CheckError, CheckRequest, CheckResult, Degraded, OnCheckResult},
     policies::{PolicyRemoval, PutPolicyOutcome},
     webhooks::WebhookWrite,

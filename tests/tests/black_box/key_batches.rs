@@ -72,6 +72,9 @@ async fn idempotency_batch_line_equals_the_response_to_the_same_request_sent_alo
     let both = json!({ "begin": {}, "complete": {} });
     let requests = [begin("ann", "large"), json!(7), json!({}), both, json!({ "abandon": {} }), begin("ann", "new")];
     assert_eq!(statuses(&batch(&api, &requests).await), [413, 400, 400, 400, 400, 201]);
+    let surrogate = format!(r#"{{"requests":[{{"begin":{{"key":"\ud800"}}}},{}]}}"#, begin("ann", "beside"));
+    let lines = api.send("POST", PATH, &[("content-type", "application/json")], surrogate.into()).await.unwrap().body;
+    assert!(lines.contains(r#""status":400"#) && lines.contains(r#"{"index":1,"status":201"#), "{lines}");
     for requests in [vec![], vec![begin("ann", "untouched"); 1_001]] {
         api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap().expect_status(400);
     }

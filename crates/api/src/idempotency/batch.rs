@@ -1,33 +1,33 @@
 //! `POST /v1/idempotency-batch`: many independent `begin` and `complete` requests in one call, so that they share log
 //! entries.
 //!
-//! Each request is passed to the handler of the corresponding single call. The path is not below `/v1/idempotency/`,
-//! where it would shadow the key list of an account with that name.
+//! The path is not below `/v1/idempotency/`, where it would shadow the key list of an account with that name.
 
 use std::sync::Arc;
 
 use axum::{
     Extension,
-    body::to_bytes,
     extract::State,
-    http::{HeaderMap, StatusCode, header},
-    response::{IntoResponse, Response},
+    http::{HeaderMap, HeaderValue, StatusCode},
+    response::Response,
 };
-use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::future::join_all;
 use onceward_http::{
-    BatchItemHandler, Routes,
+    REPLAYED,
     auth::Caller,
     call::{BudgetedBody, Deadline, RequestContext},
-    json::{BoundedList, Field, Object, RawObject, Validator, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::Problem,
 };
+use onceward_shard::{BeginRequest, KeyRequest, KeyResult};
 use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    begin::{BeginBody, replay_too_large_problem},
-    complete::CompleteBody,
+    begin::{self, BeginBody, Begun, replay_too_large_problem},
+    complete::{self, CompleteAnswerBody, CompleteBody},
+    messages::check_schemas,
 };
 use crate::{
     App,
@@ -39,16 +39,6 @@ const BEGIN: &str = "/v1/idempotency/begin";
 const COMPLETE: &str = "/v1/idempotency/complete";
 /// The approximate size of the response line for a new key or a completion.
 const LINE_BYTES: usize = 160;
-
-#[derive(Clone)]
-pub struct BatchHandlers(Arc<(App, BatchItemHandler, BatchItemHandler)>);
-
-impl BatchHandlers {
-    pub fn new(app: &App, routes: &Routes) -> BatchHandlers {
-        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.batch_item_handler(path));
-        BatchHandlers(Arc::new((app.clone(), begin, complete)))
-    }
-}
 
 #[derive(ToSchema)]
 #[schema(as = KeyBatchRequest)]
@@ -64,13 +54,19 @@ pub struct BatchBody {
 pub struct ItemBody {
     /// A body of `POST /v1/idempotency/begin`.
     #[schema(value_type = BeginBody, required = false)]
-    begin: Field<RawObject>,
+    begin: Field<Object<BeginBody>>,
     /// A body of `POST /v1/idempotency/complete`.
     #[schema(value_type = CompleteBody, required = false)]
-    complete: Field<RawObject>,
+    complete: Field<Object<CompleteBody>>,
+}
+
+/// A batch body whose requests are kept as raw JSON, so that each can be parsed separately.
+struct RawBatchBody {
+    requests: Field<BoundedList<RawObject, BATCH_REQUESTS_MAX>>,
 }
 
 object!(BatchBody { requests });
+object!(RawBatchBody { requests });
 object!(ItemBody { begin, complete });
 
 /// The response to one request of a batch. It also has all members of the body that the single call would have returned.
@@ -90,37 +86,57 @@ pub struct LineBody<'a> {
     headers: Option<&'a HeaderMap>,
 }
 
+#[derive(Serialize)]
+struct Line<'a, B> {
+    #[serde(flatten)]
+    head: LineBody<'a>,
+    #[serde(flatten)]
+    body: B,
+}
+
+/// A request of a batch, whose fields are not validated yet.
 enum BatchItem {
-    Begin(Bytes),
-    Complete(Bytes),
+    Begin(Object<BeginBody>),
+    Complete(Object<CompleteBody>),
 }
 
 /// Parses the list of requests. An invalid request gets its own error, and doesn't fail the batch.
 fn parse(body: &[u8]) -> Result<Vec<Result<BatchItem, Problem>>, Problem> {
-    const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
     let mut validator = Validator::default();
-    let BatchBody { requests } = read_object(body, &mut validator)?;
-    let requests = validator.list(requests, "requests", ALLOWED);
-    Ok(validator.finish(requests)?.into_iter().enumerate().map(parse_item).collect())
+    if let Ok(BatchBody { requests }) = read_object(body, &mut validator) {
+        return parse_requests(validator, requests, |item, validator| Ok(validator.object(item, "")));
+    }
+    // A key with an unpaired surrogate makes the whole body fail to parse. Parse each request separately, so that only
+    // that one fails.
+    let RawBatchBody { requests } = read_object(body, &mut validator)?;
+    parse_requests(validator, requests, |item, validator| read_object(item.text().as_bytes(), validator))
 }
 
-fn parse_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, Problem> {
+fn parse_requests<T: for<'de> FromJson<'de>>(
+    mut validator: Validator,
+    requests: Field<BoundedList<T, BATCH_REQUESTS_MAX>>,
+    read: impl Fn(T, &mut Validator) -> Result<ItemBody, Problem>,
+) -> Result<Vec<Result<BatchItem, Problem>>, Problem> {
     const ALLOWED: &str = "an object with either begin or complete, which is the body of that call";
-    let (mut validator, path) = (Validator::default(), || format!("requests[{at}]"));
-    let bytes = |body: RawObject| Bytes::copy_from_slice(body.text().as_bytes());
-    let item = validator.required(item, path, ALLOWED).and_then(|item| match validator.object(item, "") {
-        ItemBody { begin: Field::Given(body), complete: Field::Absent | Field::Null } => {
-            Some(BatchItem::Begin(bytes(body)))
-        }
-        ItemBody { begin: Field::Absent | Field::Null, complete: Field::Given(body) } => {
-            Some(BatchItem::Complete(bytes(body)))
-        }
-        _ => {
-            validator.reject(path(), format!("must be {ALLOWED}"));
-            None
-        }
-    });
-    validator.finish(item)
+    let requests = validator.list(requests, "requests", "a list of 1 to 1000 objects with begin or complete");
+    let parse_item = |(at, item)| {
+        let (mut validator, path) = (Validator::default(), || format!("requests[{at}]"));
+        let Some(item) = validator.required(item, path, ALLOWED) else { return validator.finish(None) };
+        let item = match read(item, &mut validator)? {
+            ItemBody { begin: Field::Given(body), complete: Field::Absent | Field::Null } => {
+                Some(BatchItem::Begin(body))
+            }
+            ItemBody { begin: Field::Absent | Field::Null, complete: Field::Given(body) } => {
+                Some(BatchItem::Complete(body))
+            }
+            _ => {
+                validator.reject(path(), format!("must be {ALLOWED}"));
+                None
+            }
+        };
+        validator.finish(item)
+    };
+    Ok(validator.finish(requests)?.into_iter().enumerate().map(parse_item).collect())
 }
 
 /// Begins and completes up to 1000 keys.
@@ -142,67 +158,131 @@ fn parse_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem,
     )
 )]
 pub async fn batch(
-    State(handlers): State<BatchHandlers>,
+    State(app): State<App>,
     caller: Caller,
     Extension(context): Extension<Arc<RequestContext>>,
-    // All requests get this deadline from the context.
-    _: Deadline,
+    Deadline(deadline): Deadline,
     BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Response, Problem> {
-    let (app, items) = (&handlers.0.0, parse(&bytes)?);
-    let permit = app.key_permits.acquire(app, &caller, context.client, items.len())?;
+    let items = parse(&bytes)?;
+    let permit = app.key_permits.acquire(&app, &caller, context.client, items.len())?;
     let bytes = items.len() * LINE_BYTES;
-    Ok(lines::stream_lines(bytes, (permit, budget_permit), |writer| handle_items(handlers, context, items, writer))
-        .await)
+    let decide = |lines| decide_batch(caller, items, deadline, ResultWriter { app, lines });
+    Ok(lines::stream_lines(bytes, (permit, budget_permit), decide).await)
 }
 
-async fn handle_items(
-    handlers: BatchHandlers,
-    context: Arc<RequestContext>,
-    items: Vec<Result<BatchItem, Problem>>,
-    writer: LineWriter,
-) {
-    let (app, begin, complete) = &*handlers.0;
-    let decide = async |(index, item)| {
-        let (path, call, body) = match item {
-            Ok(BatchItem::Begin(body)) => (BEGIN, begin, body),
-            Ok(BatchItem::Complete(body)) => (COMPLETE, complete, body),
-            Err(problem) => return write_response_line(&writer, index, Problem::into_response(problem)).await,
-        };
-        let response = reject_oversized_replay(call.call(context.clone(), body).await);
-        app.frontend.metrics.record_batch_line(path, response.status());
-        write_response_line(&writer, index, response).await;
+async fn decide_batch(caller: Caller, items: Vec<Result<BatchItem, Problem>>, deadline: Instant, writer: ResultWriter) {
+    let (app, caller, writer) = (&writer.app, &caller, &writer);
+    let (mut requests, mut with_application) = (Vec::with_capacity(items.len()), Vec::new());
+    for (index, item) in items.into_iter().enumerate() {
+        let mut validator = Validator::default();
+        match item {
+            Ok(BatchItem::Begin(body)) => {
+                match begin::validate(validator.object(body, ""), validator, caller, deadline) {
+                    Ok(request) => {
+                        let request = BeginRequest { replay_bytes_max: Some(BATCH_KEY_LINE_BYTES_MAX), ..request };
+                        requests.push((index, KeyRequest::Begin(request)));
+                    }
+                    Err(problem) => writer.write_begin(index, Err(problem)),
+                }
+            }
+            Ok(BatchItem::Complete(body)) => {
+                let valid = complete::validate(
+                    validator.object(body, ""),
+                    validator,
+                    None,
+                    caller,
+                    app.webhooks.retention_us(),
+                );
+                match valid.and_then(|valid| check_schemas(app, &valid.0.publishing).map(|()| valid)) {
+                    Ok((command, None)) => requests.push((index, KeyRequest::Complete(command))),
+                    // It may need a second try, so it stays out of its shard's group.
+                    Ok((command, application)) => with_application.push(async move {
+                        let reply =
+                            complete::complete_with_application(app, caller, command, application, deadline).await;
+                        writer.write_completion(index, reply.and_then(|reply| complete::response_body(app, reply)));
+                    }),
+                    Err(problem) => writer.write_completion(index, Err(problem)),
+                }
+            }
+            Err(problem) => _ = writer.write_problem(index, &problem),
+        }
+    }
+    let on_result = |index, result| match result {
+        KeyResult::Begin(outcome) => {
+            writer.write_begin(index, outcome.map_err(Problem::from).and_then(|it| begin::response_body(app, it)));
+        }
+        KeyResult::Complete(reply) => {
+            writer
+                .write_completion(index, reply.map_err(Problem::from).and_then(|it| complete::response_body(app, it)));
+        }
     };
-    let mut all = FuturesUnordered::new();
-    for item in items.into_iter().enumerate() {
-        all.push(decide(item));
-    }
-    while all.next().await.is_some() {}
+    tokio::join!(app.service.decide_keys(requests, deadline, &on_result), join_all(with_application));
 }
 
-/// Replaces a replay that is too large for a batch with an error. That is safe, because a replay changes nothing. The
-/// handler fetches no large response, but escapes can make a small one six times as long.
-fn reject_oversized_replay(response: Response) -> Response {
-    let bytes = axum::body::HttpBody::size_hint(response.body()).lower();
-    if response.headers().contains_key(onceward_http::REPLAYED) && bytes > u64::from(BATCH_KEY_LINE_BYTES_MAX) {
-        return replay_too_large_problem().into_response();
-    }
-    response
+struct ResultWriter {
+    app: App,
+    lines: LineWriter,
 }
 
-async fn write_response_line(writer: &LineWriter, index: usize, response: Response) {
-    let (mut head, body) = response.into_parts();
-    let body = to_bytes(body, usize::MAX).await.expect("these bodies are in memory");
-    head.headers.remove(header::CONTENT_TYPE);
-    // The body of an error response already contains its status.
-    let status = Some(head.status).filter(StatusCode::is_success).map(|status| status.as_u16());
-    let line = LineBody { index, status, headers: Some(&head.headers).filter(|headers| !headers.is_empty()) };
-    writer.write_line(|bytes, _| {
-        serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
-        // Merge the two JSON objects. Neither is empty, so a comma replaces the closing brace of one and the opening
-        // brace of the other.
-        bytes.pop();
-        bytes.push(b',');
-        bytes.extend_from_slice(&body[1..]);
-    });
+impl ResultWriter {
+    fn write_begin(&self, index: usize, result: Result<Begun, Problem>) {
+        let status = match result {
+            Ok(Begun::Started(body)) => self.write_success(index, StatusCode::CREATED, body),
+            Ok(Begun::Completed(body)) => self.write_replay(index, body),
+            Err(problem) => self.write_problem(index, &problem),
+        };
+        self.app.frontend.metrics.record_batch_line(BEGIN, status);
+    }
+
+    fn write_completion(&self, index: usize, result: Result<CompleteAnswerBody, Problem>) {
+        let status = match result {
+            Ok(body) => self.write_success(index, StatusCode::OK, body),
+            Err(problem) => self.write_problem(index, &problem),
+        };
+        self.app.frontend.metrics.record_batch_line(COMPLETE, status);
+    }
+
+    fn write_success(&self, index: usize, status: StatusCode, body: impl Serialize) -> StatusCode {
+        let head = LineBody { index, status: Some(status.as_u16()), headers: None };
+        self.lines.write_line(|bytes, _| write_json(bytes, &Line { head, body }));
+        status
+    }
+
+    /// Writes an error instead of a replay that is too large for a batch. That is safe, because a replay changes
+    /// nothing. No large response is fetched, but escapes can make a small one six times as long.
+    fn write_replay(&self, index: usize, body: impl Serialize) -> StatusCode {
+        let mut status = StatusCode::OK;
+        self.lines.write_line(|bytes, headers| {
+            let start = bytes.len();
+            headers.clear();
+            headers.insert(REPLAYED, HeaderValue::from_static("true"));
+            let head = LineBody { index, status: Some(status.as_u16()), headers: Some(headers) };
+            write_json(bytes, &Line { head, body });
+            if bytes.len() - start > BATCH_KEY_LINE_BYTES_MAX as usize {
+                let problem = replay_too_large_problem();
+                bytes.truncate(start);
+                write_problem_json(bytes, headers, index, &problem);
+                status = problem.status;
+            }
+        });
+        status
+    }
+
+    fn write_problem(&self, index: usize, problem: &Problem) -> StatusCode {
+        self.lines.write_line(|bytes, headers| write_problem_json(bytes, headers, index, problem));
+        problem.status
+    }
+}
+
+fn write_problem_json(bytes: &mut Vec<u8>, headers: &mut HeaderMap, index: usize, problem: &Problem) {
+    headers.clear();
+    problem.write_retry_after(headers);
+    // The members of a problem include its status.
+    let head = LineBody { index, status: None, headers: Some(&*headers).filter(|headers| !headers.is_empty()) };
+    write_json(bytes, &Line { head, body: problem.common_members() });
+}
+
+fn write_json(bytes: &mut Vec<u8>, line: &impl Serialize) {
+    serde_json::to_writer(bytes, line).expect("strings and numbers are JSON");
 }

@@ -1,7 +1,7 @@
 //! `POST /v1/idempotency/begin`: starts the work of a key, or returns its stored outcome.
 
 use axum::{
-    Extension, Json,
+    Json,
     extract::State,
     http::{HeaderValue, StatusCode},
     response::{IntoResponse, Response},
@@ -11,7 +11,7 @@ use onceward_core::idempotency::{
     bounds::{FINGERPRINT_BYTES_MAX, LEASE_MS_DEFAULT, TTL_MS_DEFAULT, TTL_MS_MAX, TTL_MS_MIN, WAIT_MS_MAX},
 };
 use onceward_http::{
-    InBatch, REPLAYED,
+    REPLAYED,
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object, truncate_for_error},
@@ -26,7 +26,7 @@ use utoipa::ToSchema;
 use super::{
     COMPLETED, Instant, LeaseBody, parse_account, parse_attempt_id, parse_key, parse_lease_ms, response::ResponseOut,
 };
-use crate::{App, bounds::BATCH_KEY_LINE_BYTES_MAX};
+use crate::App;
 
 #[derive(ToSchema)]
 #[schema(as = BeginRequest)]
@@ -62,10 +62,18 @@ object!(BeginBody { account, key, fingerprint, ttl_ms, lease_ms, on_lease_expiry
 
 /// Parses and validates the request body.
 pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginRequest, Problem> {
+    let mut validator = Validator::default();
+    validate(read_object(body, &mut validator)?, validator, caller, deadline)
+}
+
+pub(super) fn validate(
+    body: BeginBody,
+    mut validator: Validator,
+    caller: &Caller,
+    deadline: Until,
+) -> Result<BeginRequest, Problem> {
     const _: () = assert!(TTL_MS_MIN == 1_000 && TTL_MS_MAX == 31_536_000_000 && WAIT_MS_MAX == 30_000);
     const _: () = assert!(FINGERPRINT_BYTES_MAX == 128);
-    let mut validator = Validator::default();
-    let body: BeginBody = read_object(body, &mut validator)?;
     let account = parse_account(&mut validator, caller, body.account)?;
     let path = |name: &'static str| move || name.to_owned();
     let key = parse_key(&mut validator, body.key);
@@ -173,28 +181,34 @@ pub async fn begin(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    in_batch: Option<Extension<InBatch>>,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let replay_bytes_max = in_batch.map(|_| BATCH_KEY_LINE_BYTES_MAX);
-    let request = BeginRequest { replay_bytes_max, ..parse(&body, &caller, deadline)? };
+    let request = parse(&body, &caller, deadline)?;
     // Don't keep a large body in memory while the call waits.
     drop(body);
-    let answer = app.service.begin(request).await?;
-    app.frontend.metrics.record_begin(outcome_label(&answer));
-    match answer {
+    Ok(match response_body(&app, app.service.begin(request).await?)? {
+        Begun::Started(body) => (StatusCode::CREATED, Json(body)).into_response(),
+        Begun::Completed(body) => ([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response(),
+    })
+}
+
+pub(super) enum Begun {
+    Started(StartedBody),
+    Completed(CompletedBody),
+}
+
+/// Counts an outcome, and returns the body or the problem that the caller gets for it.
+pub(super) fn response_body(app: &App, outcome: BeginOutcome) -> Result<Begun, Problem> {
+    app.frontend.metrics.record_begin(outcome_label(&outcome));
+    match outcome {
         BeginOutcome::Started { token, lease } => {
-            let body = StartedBody { state: "started", token, lease: lease.into() };
-            Ok((StatusCode::CREATED, Json(body)).into_response())
+            Ok(Begun::Started(StartedBody { state: "started", token, lease: lease.into() }))
         }
-        BeginOutcome::Completed(Replay { response, completed_wall_ms }) => {
-            let body = CompletedBody {
-                state: COMPLETED,
-                response: response.into(),
-                completed_at: Instant::from_wall_ms(completed_wall_ms),
-            };
-            Ok(([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response())
-        }
+        BeginOutcome::Completed(Replay { response, completed_wall_ms }) => Ok(Begun::Completed(CompletedBody {
+            state: COMPLETED,
+            response: response.into(),
+            completed_at: Instant::from_wall_ms(completed_wall_ms),
+        })),
         BeginOutcome::ReplayTooLarge => Err(replay_too_large_problem()),
         BeginOutcome::InProgress { retry_after_ms } => Err(Problem {
             retry_after_ms: Some(retry_after_ms),

@@ -55,7 +55,16 @@ pub fn parse(
     retention_us: u64,
 ) -> Result<(CompleteCommand, Option<InlineApplication>), Problem> {
     let mut validator = Validator::default();
-    let body: CompleteBody = read_object(body, &mut validator)?;
+    validate(read_object(body, &mut validator)?, validator, raw, caller, retention_us)
+}
+
+pub(super) fn validate(
+    body: CompleteBody,
+    mut validator: Validator,
+    raw: Option<Bytes>,
+    caller: &Caller,
+    retention_us: u64,
+) -> Result<(CompleteCommand, Option<InlineApplication>), Problem> {
     let claim = parse_ownership_proof(&mut validator, caller, body.account, body.key, body.token)?;
     let response = response::parse_response(&mut validator, body.response, raw);
     let (publishing, application) = messages::parse_outbox(&mut validator, caller, body.messages, retention_us)?;
@@ -119,24 +128,41 @@ pub async fn complete(
     let (command, application) = parse(&bytes, raw, &caller, app.webhooks.retention_us())?;
     drop(bytes);
     check_schemas(&app, &command.publishing)?;
+    let reply = complete_with_application(&app, &caller, command, application, deadline).await?;
+    // Release the large-body permit only here, because the parsed response was in memory until this point.
+    drop(budget_permit);
+    response_body(&app, reply).map(Json)
+}
+
+/// Completes a key. If its messages need an application and name one, it creates that.
+pub(super) async fn complete_with_application(
+    app: &App,
+    caller: &Caller,
+    command: CompleteCommand,
+    application: Option<InlineApplication>,
+    deadline: tokio::time::Instant,
+) -> Result<CompleteReply, Problem> {
     let second_try = application.map(|application| (application, command.clone()));
     let mut reply = app.service.complete(command, deadline).await?;
     if let (CompleteReply::MessageRefused { refusal: WebhookRefusal::NoApp, .. }, Some((application, command))) =
         (&reply, second_try)
     {
-        application.create(&app, &caller, &command.account, deadline).await?;
+        application.create(app, caller, &command.account, deadline).await?;
         reply = app.service.complete(command, deadline).await?;
     }
-    // Release the large-body permit only here, because the parsed response was in memory until this point.
-    drop(budget_permit);
+    Ok(reply)
+}
+
+/// Counts a reply, and returns the body or the problem that the caller gets for it.
+pub(super) fn response_body(app: &App, reply: CompleteReply) -> Result<CompleteAnswerBody, Problem> {
     app.frontend.metrics.record_completion(outcome_label(&reply));
     match reply {
-        CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(Json(CompleteAnswerBody {
+        CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(CompleteAnswerBody {
             state: COMPLETED,
             completed_at: Instant::from_wall_ms(completed_wall_ms),
             expires_at: Instant::from_wall_ms(expires_wall_ms),
             messages: messages.into_iter().map(published_body).collect(),
-        })),
+        }),
         CompleteReply::Fenced => Err(fenced_problem()),
         CompleteReply::AlreadyCompleted => {
             Err(already_completed_problem("this key was completed with another outcome, which stays"))

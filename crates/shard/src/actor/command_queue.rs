@@ -10,13 +10,13 @@ use std::{
 };
 
 use onceward_core::{
-    command::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, BATCH_ROWS_MAX, Command, Reply},
+    command::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, BATCH_ROWS_MAX, Command},
     fair::{FairBudget, FairQueue},
 };
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::time::Instant;
 
-use crate::protocol::outcome::{CancelTicket, CommandOutcome, NotApplied};
+use crate::protocol::{outcome::NotApplied, pending::Ticket};
 
 /// The most bytes of commands that may be queued for one shard. The shard processes that much in a fraction of a
 /// second. A single caller may use half of it.
@@ -31,21 +31,18 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 /// it.
 const LARGE_BYTES_MAX: usize = BATCH_BYTES_MAX / 4 * 3;
 
-/// A command that waits for a log entry, with the channel on which its caller gets the outcome.
+/// A command that waits for a log entry, or to be forwarded.
 #[derive(Debug)]
 pub(crate) struct PendingCommand {
     pub command: Command,
     /// An upper bound for the command's encoded size, in bytes.
     pub size: usize,
-    pub deadline: Instant,
-    pub ticket: CancelTicket,
-    pub reply: oneshot::Sender<CommandOutcome<Reply>>,
+    pub ticket: Ticket,
 }
 
 impl PendingCommand {
-    pub(crate) fn refuse(self, why: NotApplied) {
-        // Sending fails only if the caller has stopped waiting, so the error is ignored.
-        let _ = self.reply.send(CommandOutcome::NotApplied(why));
+    pub(crate) fn new(command: Command, ticket: Ticket) -> PendingCommand {
+        PendingCommand { size: command.size_estimate(), command, ticket }
     }
 }
 
@@ -115,8 +112,8 @@ impl QueueState {
     fn move_to_entry(&mut self, next: QueuedCommand, entry: &mut EntryBuilder, now: Instant) {
         self.shares.release(next.caller, next.weight());
         let QueuedCommand { job, rows, .. } = next;
-        if job.deadline <= now {
-            job.refuse(NotApplied::DeadlinePassed);
+        if job.ticket.deadline <= now {
+            job.ticket.refuse(NotApplied::DeadlinePassed);
         } else if job.ticket.try_claim() {
             entry.bytes += job.size;
             entry.rows += rows;
@@ -140,14 +137,16 @@ pub(crate) struct CommandQueue {
 }
 
 impl CommandQueue {
-    /// Queues a command that writes about `rows` rows. It fails if the queue is full, or if the caller has used up its
-    /// share. Returns true if the queue was empty, in which case the actor must be woken.
+    /// Queues a command that writes about `rows` rows. It is refused if the queue is full, or if the caller has used up
+    /// its share. Returns true if the queue was empty, in which case the actor must be woken.
     pub(crate) fn push(&self, job: PendingCommand, rows: usize) -> Result<bool, NotApplied> {
         let caller = self.hasher.hash_one(job.command.caller());
         let waiting = QueuedCommand { job, caller, rows };
         let weight = waiting.weight();
         let mut queue = self.queue.lock();
         if !queue.shares.has_capacity(weight) || !queue.shares.may_take(caller, weight) {
+            drop(queue);
+            waiting.job.ticket.refuse(NotApplied::Overloaded);
             return Err(NotApplied::Overloaded);
         }
         queue.shares.take(caller, weight);
@@ -182,7 +181,7 @@ impl CommandQueue {
     pub(crate) fn refuse_all(&self, why: NotApplied) {
         let QueueState { small, mut large, .. } = std::mem::take(&mut *self.queue.lock());
         for waiting in small.into_iter().chain(std::iter::from_fn(|| large.pop())) {
-            waiting.job.refuse(why);
+            waiting.job.ticket.refuse(why);
         }
     }
 
@@ -202,22 +201,19 @@ mod tests {
     };
 
     use super::*;
+    use crate::protocol::{outcome::CommandOutcome, pending::PendingOutcomes};
 
-    fn job_with_command(
-        command: Command,
-        size: usize,
-        deadline: Instant,
-    ) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
-        let (reply, answer) = oneshot::channel();
-        (PendingCommand { command, size, deadline, ticket: CancelTicket::default(), reply }, answer)
+    fn job_with_command(command: Command, size: usize, deadline: Instant) -> (PendingCommand, PendingOutcomes) {
+        let mut answer = PendingOutcomes::default();
+        (PendingCommand { command, size, ticket: answer.add(deadline) }, answer)
     }
 
-    fn job(size: usize, deadline: Instant) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
+    fn job(size: usize, deadline: Instant) -> (PendingCommand, PendingOutcomes) {
         job_with_command(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, size, deadline)
     }
 
     /// Returns a job whose caller is `account`, and the receiver of its outcome.
-    fn job_for_account(account: &str, size: usize) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
+    fn job_for_account(account: &str, size: usize) -> (PendingCommand, PendingOutcomes) {
         let (account, key) = (Account::parse(account).unwrap(), Key::parse("k").unwrap());
         let command = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
         job_with_command(command, size, Instant::now() + Duration::from_secs(60))
@@ -293,13 +289,16 @@ mod tests {
         assert_eq!(count, 103);
     }
 
-    #[test]
-    fn command_past_its_deadline_is_refused_and_never_proposed() {
+    #[tokio::test]
+    async fn command_past_its_deadline_is_refused_and_never_proposed() {
         let pending = CommandQueue::default();
         let now = Instant::now();
         let (late, mut answer) = job(1, now);
         assert!(pending.push(late, 1).is_ok());
         assert!(pending.take_batch(now).is_empty());
-        assert!(matches!(answer.try_recv(), Ok(CommandOutcome::NotApplied(NotApplied::DeadlinePassed))));
+        assert!(matches!(
+            answer.next().await.unwrap()[..],
+            [(0, CommandOutcome::NotApplied(NotApplied::DeadlinePassed))]
+        ));
     }
 }

@@ -31,9 +31,9 @@ use onceward_trace::{Span, SpanKind};
 use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{
-    sync::{Semaphore, oneshot, watch},
+    sync::{Semaphore, watch},
     task::AbortHandle,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout},
 };
 use tracing::{debug, error, warn};
 
@@ -48,7 +48,10 @@ use crate::{
         row_watchers::RowWatchers,
     },
     context::MemberContext,
-    protocol::outcome::{CancelTicket, CommandOutcome, NotApplied},
+    protocol::{
+        outcome::{CommandOutcome, NotApplied},
+        pending::{PendingOutcomes, Ticket},
+    },
 };
 
 /// The retry interval of a leader that needs to log its cached bucket levels, but has lost contact with its majority.
@@ -268,29 +271,27 @@ impl Shard {
         }
     }
 
-    /// Queues `command` for this shard's log, and waits for its outcome until `deadline`. It is refused unless this
-    /// node leads the shard. For a rate-limit check, try [`Shard::try_check_in_memory`] first, which needs no log entry.
+    /// Queues `command` as [`Shard::enqueue`] does, and waits for its outcome until `deadline`.
     pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> CommandOutcome<Reply> {
+        PendingOutcomes::of_one(deadline, |ticket| self.enqueue(command, ticket)).await
+    }
+
+    /// Queues `command` for this shard's log. It is refused unless this node leads the shard. For a rate-limit check,
+    /// try [`Shard::try_check_in_memory`] first, which needs no log entry.
+    pub(crate) fn enqueue(&self, command: Command, mut ticket: Ticket) {
         if let Err(why) = self.check_leader().and_then(|()| self.context.disk.check_command_allowed(&command)) {
-            return CommandOutcome::NotApplied(why);
+            return ticket.refuse(why);
         }
         if matches!(command, Command::Check(_)) {
             self.context.stats.checks_logged_first.add(1);
         }
-        let span = Span::child("log", SpanKind::Internal);
-        span.set_attribute("onceward.shard", i64::from(self.id.0));
-        let ticket = CancelTicket::default();
-        let mut answer = match self.enqueue(command, deadline, ticket.clone()) {
-            Ok(answer) => answer,
-            Err(why) => return CommandOutcome::NotApplied(why),
-        };
-        match timeout_at(deadline, &mut answer).await {
-            Ok(Ok(outcome)) => outcome,
-            // The deadline has passed, or the task that should reply has crashed. If the command is still in the queue,
-            // cancelling its ticket guarantees that it will never be applied.
-            Ok(Err(_)) | Err(_) if ticket.try_cancel() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
-            // The command has left the queue, so its outcome is unknown, unless the reply has just arrived.
-            _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
+        ticket.span = Span::child("log", SpanKind::Internal);
+        ticket.span.set_attribute("onceward.shard", i64::from(self.id.0));
+        let rows = self.estimate_rows_written(&command);
+        match self.queue.push(PendingCommand::new(command, ticket), rows) {
+            Ok(true) => self.notify_actor(ShardMessage::Flush),
+            Ok(false) => {}
+            Err(_) => self.context.stats.refused_overloaded.add(1),
         }
     }
 
@@ -298,29 +299,6 @@ impl Shard {
     /// Only one may be open at a time, because if Raft refuses it, the next entry must carry its cached bucket levels.
     fn try_claim_proposal(&self, term: u64) -> bool {
         self.in_flight.swap(term, Ordering::AcqRel) != term || faults::active(Fault::TwoEntriesInFlight)
-    }
-
-    fn enqueue(
-        &self,
-        command: Command,
-        deadline: Instant,
-        ticket: CancelTicket,
-    ) -> Result<oneshot::Receiver<CommandOutcome<Reply>>, NotApplied> {
-        let (reply, answer) = oneshot::channel();
-        let size = command.size_estimate();
-        let rows = self.estimate_rows_written(&command);
-        match self.queue.push(PendingCommand { command, size, deadline, ticket, reply }, rows) {
-            Ok(must_wake_actor) => {
-                if must_wake_actor {
-                    self.notify_actor(ShardMessage::Flush);
-                }
-                Ok(answer)
-            }
-            Err(why) => {
-                self.context.stats.refused_overloaded.add(1);
-                Err(why)
-            }
-        }
     }
 
     /// Estimates how many rows a command will write, for the fairness of the queue. Publishing a message writes rows
@@ -675,10 +653,10 @@ impl Drop for InFlightEntryGuard {
 /// all its commands have arrived, so that none is decided at a time before it was sent.
 async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
     let (shard, term) = (&in_flight.shard, in_flight.term);
-    let (mut commands, mut replies) = (Vec::with_capacity(jobs.len() + 1), Vec::with_capacity(jobs.len()));
+    let (mut commands, mut tickets) = (Vec::with_capacity(jobs.len() + 1), Vec::with_capacity(jobs.len()));
     for job in jobs {
         commands.push(job.command);
-        replies.push(job.reply);
+        tickets.push(job.ticket);
     }
     let stats = &shard.context.stats;
     stats.entries_proposed.add(1);
@@ -687,22 +665,20 @@ async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
     if faults::active(Fault::AnswerBeforeApply)
         && let Some(foreseen) = shard.group.dry_run(commands.clone())
     {
-        for (reply, foreseen) in replies.drain(..).zip(foreseen) {
-            let _ = reply.send(CommandOutcome::Applied(foreseen));
+        for (ticket, foreseen) in tickets.drain(..).zip(foreseen) {
+            ticket.report(CommandOutcome::Applied(foreseen));
         }
     }
     let Some(batch) = shard.build_log_entry(commands, term) else {
         // Without the shard's clock nothing is proposed. `flush` has checked the clock, so this is only a safeguard.
-        return replies
-            .into_iter()
-            .for_each(|reply| drop(reply.send(CommandOutcome::NotApplied(NotApplied::NoQuorum))));
+        return tickets.into_iter().for_each(|ticket| ticket.refuse(NotApplied::NoQuorum));
     };
     let (began, mut proposal) = (Instant::now(), shard.group.propose(batch));
     let outcome = match timeout(PROPOSAL_TIMEOUT, &mut proposal).await {
         Ok(outcome) => outcome,
         Err(_) => {
             warn!(shard = %shard.id, "an entry was not resolved in {PROPOSAL_TIMEOUT:?}");
-            replies.drain(..).for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
+            tickets.drain(..).for_each(|ticket| ticket.report(CommandOutcome::Unknown));
             proposal.await
         }
     };
@@ -710,18 +686,18 @@ async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
         Ok(applied) => {
             stats.commit_times.observe(began.elapsed());
             let applied: Vec<Reply> = applied.into_iter().filter(|reply| *reply != Reply::Ahead).collect();
-            if !replies.is_empty() && applied.len() != replies.len() {
-                error!(shard = %shard.id, expected = replies.len(), got = applied.len(), "apply answered another number of commands");
-                return replies.into_iter().for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
+            if !tickets.is_empty() && applied.len() != tickets.len() {
+                error!(shard = %shard.id, expected = tickets.len(), got = applied.len(), "apply answered another number of commands");
+                return tickets.into_iter().for_each(|ticket| ticket.report(CommandOutcome::Unknown));
             }
-            for (reply, applied) in replies.into_iter().zip(applied) {
-                let _ = reply.send(CommandOutcome::Applied(applied));
+            for (ticket, applied) in tickets.into_iter().zip(applied) {
+                ticket.report(CommandOutcome::Applied(applied));
             }
             return;
         }
         Err(ProposeError::Unknown(why)) => {
             warn!(shard = %shard.id, why, "an entry's outcome is unknown");
-            return replies.into_iter().for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
+            return tickets.into_iter().for_each(|ticket| ticket.report(CommandOutcome::Unknown));
         }
         Err(ProposeError::NotLeader { hint }) => NotApplied::NotLeader { hint: hint.map(|member| member.node) },
         Err(ProposeError::TooLarge { bytes }) => {
@@ -730,9 +706,7 @@ async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
         }
     };
     shard.buckets.lock().on_entry_refused(term);
-    for reply in replies {
-        let _ = reply.send(CommandOutcome::NotApplied(refuse_with));
-    }
+    tickets.into_iter().for_each(|ticket| ticket.refuse(refuse_with));
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The calls about idempotency keys.
 
+use futures::future::BoxFuture;
 use onceward_core::idempotency::{
     AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, DeleteRecordCommand,
     DeleteRecordReply, ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand,
@@ -10,7 +11,10 @@ use tokio::time::Instant;
 use super::ResponseFuture;
 use crate::{
     node::Node,
-    services::idempotency::{BeginOutcome, BeginRequest},
+    services::idempotency::{
+        BeginOutcome, BeginRequest,
+        batch::{KeyRequest, KeyResult, OnKeyResult},
+    },
 };
 
 pub trait IdempotencyCalls {
@@ -18,6 +22,13 @@ pub trait IdempotencyCalls {
     fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome>;
     /// Stores the outcome of a key's work.
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply>;
+    /// Decides independent requests, each of which comes with its index, and reports each as soon as it is decided.
+    fn decide_keys<'a>(
+        &'a self,
+        requests: Vec<(usize, KeyRequest)>,
+        deadline: Instant,
+        on_result: OnKeyResult<'a>,
+    ) -> BoxFuture<'a, ()>;
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
     /// Frees a key if the named attempt has it, and keeps that attempt from getting it later.
     fn abandon_attempt(&self, command: AbandonAttemptCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
@@ -46,6 +57,23 @@ impl IdempotencyCalls for Node {
 
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply> {
         Box::pin(async move { self.serving_node()?.idempotency.complete(command, deadline).await })
+    }
+
+    fn decide_keys<'a>(
+        &'a self,
+        requests: Vec<(usize, KeyRequest)>,
+        deadline: Instant,
+        on_result: OnKeyResult<'a>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            match self.serving_node() {
+                Ok(serving) => serving.idempotency.decide_batch(requests, deadline, on_result).await,
+                Err(error) => requests.into_iter().for_each(|(index, request)| match request {
+                    KeyRequest::Begin(_) => on_result(index, KeyResult::Begin(Err(error.clone()))),
+                    KeyRequest::Complete(_) => on_result(index, KeyResult::Complete(Err(error.clone()))),
+                }),
+            }
+        })
     }
 
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {

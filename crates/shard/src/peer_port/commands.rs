@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_core::{
     cluster::ShardId,
     command::{Command, Reply},
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 use crate::{
     protocol::{
         outcome::{CommandOutcome, NotApplied},
+        pending::{PendingOutcomes, Ticket},
         wire::{self, ForwardBatch, ForwardItem, ForwardResponse, WireOutcome},
     },
     routing::{forward, router::Router},
@@ -28,7 +28,9 @@ pub(crate) async fn execute_forwarded_batch(router: &Router, request: InboundReq
     let ForwardBatch { items } = wire::decode(&request.body)?;
     let now = Instant::now();
     let sent = forward::latest_send_time(&items, request.deadline, now);
-    let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
+    let (mut outcomes, mut pending) = (Vec::with_capacity(items.len()), PendingOutcomes::default());
+    // For each pending command, its index in the message.
+    let mut indexes = Vec::new();
     for (index, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
         let deadline = sent + Duration::from_millis(remaining_ms.into());
         if deadline < now {
@@ -36,18 +38,19 @@ pub(crate) async fn execute_forwarded_batch(router: &Router, request: InboundReq
         } else if let Some(outcome) = try_check_in_memory(router, shard, &command) {
             outcomes.push((index, outcome));
         } else {
-            commands.push(async move { (index, execute_locally(router, shard, command, deadline).await.into()) });
+            indexes.push(index);
+            enqueue_locally(router, shard, command, pending.add(deadline));
         }
     }
-    let mut left = commands.len();
-    let mut done = commands.ready_chunks(left.max(1));
     // Release the connection's permit. The commands wait in their shards' queues, which have their own limits.
     request.caller.release_permit();
+    let mut left = indexes.len();
     while left > 0 {
         if !outcomes.is_empty() {
             request.caller.send_part(wire::encode(&ForwardResponse { outcomes }));
         }
-        outcomes = done.next().await.expect("a command is left");
+        let ended = pending.next().await.expect("a command is left");
+        outcomes = ended.into_iter().map(|(at, outcome)| (indexes[at], outcome.into())).collect();
         left -= outcomes.len();
     }
     Ok(wire::encode(&ForwardResponse { outcomes }))
@@ -59,17 +62,10 @@ pub(super) fn try_check_in_memory(router: &Router, shard: ShardId, command: &Com
     Some(WireOutcome::Applied(Reply::Check(shard.try_check_in_memory(items, CheckMode::Enforce)?)))
 }
 
-pub(super) async fn execute_locally(
-    router: &Router,
-    shard: ShardId,
-    command: Command,
-    deadline: Instant,
-) -> CommandOutcome<Reply> {
-    let Some(shard) = router.local_replica(shard) else {
-        return CommandOutcome::NotApplied(NotApplied::NotLeader { hint: None });
-    };
+pub(super) fn enqueue_locally(router: &Router, shard: ShardId, command: Command, ticket: Ticket) {
+    let Some(shard) = router.local_replica(shard) else { return ticket.refuse(NotApplied::NotLeader { hint: None }) };
     if faults::active(Fault::ApplyForwardedTwice) {
-        shard.execute(command.clone(), deadline).await;
+        shard.enqueue(command.clone(), PendingOutcomes::default().add(ticket.deadline));
     }
-    shard.execute(command, deadline).await
+    shard.enqueue(command, ticket);
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::{
     admission::{handle_adoption, local_hello},
-    commands::{execute_forwarded_batch, execute_locally, try_check_in_memory},
+    commands::{enqueue_locally, execute_forwarded_batch, try_check_in_memory},
 };
 use crate::{
     actor::clock,
@@ -37,6 +37,7 @@ use crate::{
     },
     protocol::{
         outcome::{CommandOutcome, NotApplied, UNREADABLE},
+        pending::PendingOutcomes,
         wire::{self, FIRST_METHOD_CODE, Method, QueryRequest, QueryResponse, TracedCall, WireOutcome},
     },
     routing::{forward, router},
@@ -224,7 +225,8 @@ async fn handle(serving: &ServingNode, request: InboundRequest, method: Option<M
             request.caller.release_permit();
             let now = Instant::now();
             let deadline = now + forward::leader_time_budget(request.deadline.saturating_duration_since(now));
-            let outcome = execute_locally(router, request.shard, Command::Check(check), deadline).await;
+            let enqueue = |ticket| enqueue_locally(router, request.shard, Command::Check(check), ticket);
+            let outcome = PendingOutcomes::of_one(deadline, enqueue).await;
             Ok(wire::encode(&WireOutcome::from(outcome)))
         }
         Some(Method::Gates) => {

@@ -6,4 +6,5 @@
 //! [`peer_port`]: crate::peer_port
 
 pub(crate) mod outcome;
+pub(crate) mod pending;
 pub(crate) mod wire;

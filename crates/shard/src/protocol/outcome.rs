@@ -1,18 +1,10 @@
-//! The outcomes of commands, and the ticket that marks the moment at which a command changes from "certainly not
-//! applied" to "may be applied".
+//! The outcomes of commands, and the errors that the front ends get for them.
 
-use std::{
-    any::type_name,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-    },
-};
+use std::any::type_name;
 
 use onceward_core::{
     cluster::NodeId,
     command::Reply,
-    faults::{self, Fault},
     format::Format,
     operation::{Operation, UnexpectedReply},
 };
@@ -137,51 +129,5 @@ impl<T> CommandOutcome<T> {
             CommandOutcome::NotApplied(why) => Err(why.into()),
             CommandOutcome::Unknown => Err(ServiceError::Unknown),
         }
-    }
-}
-
-const QUEUED: u8 = 0;
-const HANDED_OVER: u8 = 1;
-const ABANDONED: u8 = 2;
-
-/// Decides the race between a command's timeout and its handover to a log or another node. Whichever changes the state
-/// first wins.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct CancelTicket(Arc<AtomicU8>);
-
-impl CancelTicket {
-    /// Claims the command just before it goes to a log or to another node. Returns false if the caller has already
-    /// timed out, in which case the command must be dropped.
-    pub(crate) fn try_claim(&self) -> bool {
-        self.transition_from_queued(HANDED_OVER)
-    }
-
-    /// Cancels the command because its caller has timed out. Returns true if it was still queued, so that it is
-    /// certainly never applied.
-    pub(crate) fn try_cancel(&self) -> bool {
-        self.transition_from_queued(ABANDONED) || faults::active(Fault::RefuseAfterHandOver)
-    }
-
-    fn transition_from_queued(&self, to: u8) -> bool {
-        self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_cannot_be_abandoned_after_it_was_handed_over() {
-        let ticket = CancelTicket::default();
-        assert!(ticket.try_claim());
-        assert!(!ticket.try_cancel());
-    }
-
-    #[test]
-    fn an_abandoned_command_is_never_handed_over() {
-        let ticket = CancelTicket::default();
-        assert!(ticket.try_cancel());
-        assert!(!ticket.try_claim());
     }
 }

@@ -28,17 +28,15 @@ use onceward_trace::{Span, SpanKind};
 use onceward_transport::{CallError, RefusalCode, Request, TrafficClass, limits::CALL_TIMEOUT_MAX};
 use parking_lot::Mutex;
 use serde::Serialize;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant, timeout_at},
-};
+use tokio::{sync::mpsc, time::Instant};
 use tracing::debug;
 
 use crate::{
     actor::command_queue::PendingCommand,
     context::MemberContext,
     protocol::{
-        outcome::{CancelTicket, CommandOutcome, NotApplied},
+        outcome::{CommandOutcome, NotApplied},
+        pending::{IndexedOutcomes, Ticket},
         wire::{self, ForwardBatch, ForwardItem, ForwardResponse, Method, TracedCall, WireOutcome},
     },
 };
@@ -72,14 +70,16 @@ struct ForwardQueue {
 }
 
 impl ForwardQueue {
-    fn push(&self, shard: ShardId, job: PendingCommand) -> Result<(), NotApplied> {
-        let size = job.size;
-        let before = self.bytes.fetch_add(size, Ordering::Relaxed);
-        if before + size <= QUEUE_BYTES_MAX && self.jobs.try_send((shard, job)).is_ok() {
-            return Ok(());
+    /// Refuses the command if the queue is full.
+    fn push(&self, shard: ShardId, job: PendingCommand) {
+        let before = self.bytes.fetch_add(job.size, Ordering::Relaxed);
+        match self.jobs.try_reserve() {
+            Ok(place) if before + job.size <= QUEUE_BYTES_MAX => place.send((shard, job)),
+            _ => {
+                self.bytes.fetch_sub(job.size, Ordering::Relaxed);
+                job.ticket.refuse(NotApplied::Overloaded);
+            }
         }
-        self.bytes.fetch_sub(size, Ordering::Relaxed);
-        Err(NotApplied::Overloaded)
     }
 }
 
@@ -88,45 +88,21 @@ impl Forwarder {
         Forwarder { queues: Mutex::default(), context }
     }
 
-    fn push(&self, node: NodeId, shard: ShardId, job: PendingCommand) -> Result<(), NotApplied> {
+    /// Sends the command to `node`. After `NotApplied`, it is safe to try another node.
+    pub(crate) fn forward(&self, node: NodeId, shard: ShardId, job: PendingCommand) {
+        let span = forward_span(node);
+        if span.is_traced() {
+            // A traced command is sent in a message of its own, because a message can carry only one trace context.
+            let bundle = OutgoingBatch::take_from_queue(&mut std::iter::once((shard, job)).peekable());
+            return bundle.spawn_send(node, &self.context, span);
+        }
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
             tokio::spawn(abort_on_panic(run_forward_queue(node, jobs, bytes.clone(), self.context.clone())));
             ForwardQueue { jobs: queue, bytes }
         };
-        self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
-    }
-
-    /// Sends the command to `node`, and waits for its outcome until `deadline`. After `NotApplied`, it is safe to try
-    /// another node.
-    pub(crate) async fn forward(
-        &self,
-        node: NodeId,
-        shard: ShardId,
-        command: Command,
-        deadline: Instant,
-    ) -> CommandOutcome<Reply> {
-        let (reply, mut answer) = oneshot::channel();
-        let ticket = CancelTicket::default();
-        let size = command.size_estimate();
-        let job = PendingCommand { command, size, deadline, ticket: ticket.clone(), reply };
-        let span = forward_span(node);
-        if span.is_traced() {
-            // A traced command is sent in a message of its own, because a message can carry only one trace context.
-            let bundle = OutgoingBatch::take_from_queue(&mut std::iter::once((shard, job)).peekable());
-            if !bundle.replies.is_empty() {
-                self.context.stats.commands_forwarded.add(1);
-                tokio::spawn(bundle.send(node, self.context.clone(), span));
-            }
-        } else if let Err(why) = self.push(node, shard, job) {
-            return CommandOutcome::NotApplied(why);
-        }
-        match timeout_at(deadline, &mut answer).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) if ticket.try_cancel() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
-            _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
-        }
+        self.queues.lock().entry(node).or_insert_with(begin).push(shard, job);
     }
 }
 
@@ -143,18 +119,14 @@ async fn run_forward_queue(
         bytes.fetch_sub(waiting.iter().map(|(_, job)| job.size).sum(), Ordering::Relaxed);
         let mut rest = waiting.drain(..).peekable();
         while rest.peek().is_some() {
-            let bundle = OutgoingBatch::take_from_queue(&mut rest);
-            if !bundle.replies.is_empty() {
-                context.stats.commands_forwarded.add(bundle.replies.len() as u64);
-                tokio::spawn(bundle.send(node, context.clone(), Span::default()));
-            }
+            OutgoingBatch::take_from_queue(&mut rest).spawn_send(node, &context, Span::default());
         }
     }
 }
 
 struct OutgoingBatch {
     items: Vec<ForwardItem>,
-    replies: Vec<oneshot::Sender<CommandOutcome<Reply>>>,
+    tickets: Vec<Ticket>,
     last_deadline: Instant,
 }
 
@@ -165,25 +137,32 @@ impl OutgoingBatch {
         jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, PendingCommand)>>,
     ) -> OutgoingBatch {
         let now = Instant::now();
-        let mut bundle = OutgoingBatch { items: Vec::new(), replies: Vec::new(), last_deadline: now };
+        let mut bundle = OutgoingBatch { items: Vec::new(), tickets: Vec::new(), last_deadline: now };
         let mut bytes = 0;
         while let Some((shard, job)) = jobs.next_if(|(_, job)| bytes == 0 || bytes + job.size <= BUNDLE_BYTES_MAX) {
-            let remaining_ms = leader_time_budget_ms(job.deadline, now);
+            let remaining_ms = leader_time_budget_ms(job.ticket.deadline, now);
             if remaining_ms == 0 {
-                job.refuse(NotApplied::DeadlinePassed);
+                job.ticket.refuse(NotApplied::DeadlinePassed);
             } else if job.ticket.try_claim() {
                 bytes += job.size;
-                bundle.last_deadline = bundle.last_deadline.max(job.deadline);
+                bundle.last_deadline = bundle.last_deadline.max(job.ticket.deadline);
                 bundle.items.push(ForwardItem { shard, remaining_ms, command: job.command });
-                bundle.replies.push(job.reply);
+                bundle.tickets.push(job.ticket);
             }
         }
         bundle
     }
 
+    fn spawn_send(self, node: NodeId, context: &Arc<MemberContext>, span: Span) {
+        if !self.tickets.is_empty() {
+            context.stats.commands_forwarded.add(self.tickets.len() as u64);
+            tokio::spawn(self.send(node, context.clone(), span));
+        }
+    }
+
     async fn send(self, node: NodeId, context: Arc<MemberContext>, span: Span) {
         let request = TracedCall::wrap(&span, batch_request(self.items, self.last_deadline));
-        let callers = Arc::new(ReplySenders::new(self.replies));
+        let callers = Arc::new(SentTickets::new(self.tickets));
         let part_callers = callers.clone();
         let on_part = Arc::new(move |part: Bytes| part_callers.deliver_part(&part));
         match context.links.call_in_parts(node, request, on_part).await {
@@ -214,9 +193,6 @@ pub(crate) fn latest_send_time(items: &[ForwardItem], call_deadline: Instant, no
     call_deadline.checked_sub(timeout).map_or(now, |sent| sent.min(now))
 }
 
-/// The outcomes of some forwarded commands, each with the command's index in its message.
-type IndexedOutcomes = Vec<(usize, CommandOutcome<Reply>)>;
-
 fn decode_outcomes(part: &[u8]) -> IndexedOutcomes {
     let forwarded = wire::decode::<ForwardResponse>(part);
     let outcomes = forwarded.inspect_err(|error| debug!(error, "a part of a bundle's answer can't be read"));
@@ -227,13 +203,12 @@ fn decode_outcomes(part: &[u8]) -> IndexedOutcomes {
         .collect()
 }
 
-/// The reply channels of the commands in one forwarded message, in their order. A channel is taken out once its outcome
-/// is sent.
-struct ReplySenders(Mutex<Vec<Option<oneshot::Sender<CommandOutcome<Reply>>>>>);
+/// The tickets of the commands in one forwarded message, in their order. A ticket is taken out once it has an outcome.
+struct SentTickets(Mutex<Vec<Option<Ticket>>>);
 
-impl ReplySenders {
-    fn new(replies: Vec<oneshot::Sender<CommandOutcome<Reply>>>) -> ReplySenders {
-        ReplySenders(Mutex::new(replies.into_iter().map(Some).collect()))
+impl SentTickets {
+    fn new(tickets: Vec<Ticket>) -> SentTickets {
+        SentTickets(Mutex::new(tickets.into_iter().map(Some).collect()))
     }
 
     /// Decodes one part of the leader's streamed response, and passes each outcome in it to its caller.
@@ -241,8 +216,8 @@ impl ReplySenders {
         let outcomes = decode_outcomes(part);
         let mut callers = self.0.lock();
         for (position, outcome) in outcomes {
-            if let Some(reply) = callers.get_mut(position).and_then(Option::take) {
-                let _ = reply.send(outcome);
+            if let Some(ticket) = callers.get_mut(position).and_then(Option::take) {
+                ticket.report(outcome);
             }
         }
     }
@@ -250,8 +225,8 @@ impl ReplySenders {
     /// Ends the wait of all callers that have no outcome yet. They get "not applied" if `why_not` gives a reason, and
     /// "unknown" otherwise.
     fn fail_remaining(&self, why_not: Option<NotApplied>) {
-        for reply in self.0.lock().drain(..).flatten() {
-            let _ = reply.send(why_not.map_or(CommandOutcome::Unknown, CommandOutcome::NotApplied));
+        for ticket in self.0.lock().drain(..).flatten() {
+            ticket.report(why_not.map_or(CommandOutcome::Unknown, CommandOutcome::NotApplied));
         }
     }
 }
@@ -388,6 +363,7 @@ pub(crate) fn not_applied_reason(error: &CallError) -> Option<NotApplied> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::pending::PendingOutcomes;
 
     #[test]
     fn timed_out_or_lost_call_is_not_reported_as_not_applied() {
@@ -402,17 +378,12 @@ mod tests {
     async fn forward_queue_enforces_its_byte_limit_and_does_not_count_refused_commands() {
         let (jobs, mut taken) = mpsc::channel(8);
         let queue = ForwardQueue { jobs, bytes: Arc::default() };
-        let push = |size| {
+        let mut pending = PendingOutcomes::default();
+        for size in [QUEUE_BYTES_MAX - 1, 2, 1] {
             let command = Command::Expire { up_to: onceward_core::time::ShardTime::ZERO, limit: 1 };
-            let (reply, _) = oneshot::channel();
-            queue.push(
-                ShardId(1),
-                PendingCommand { command, size, deadline: Instant::now(), ticket: CancelTicket::default(), reply },
-            )
-        };
-        assert_eq!(push(QUEUE_BYTES_MAX - 1), Ok(()));
-        assert_eq!(push(2), Err(NotApplied::Overloaded));
-        assert_eq!(push(1), Ok(()));
+            queue.push(ShardId(1), PendingCommand { command, size, ticket: pending.add(Instant::now()) });
+        }
+        assert!(matches!(pending.next().await.unwrap()[..], [(1, CommandOutcome::NotApplied(NotApplied::Overloaded))]));
         assert_eq!(queue.bytes.load(Ordering::Relaxed), QUEUE_BYTES_MAX);
         assert_eq!([taken.try_recv().is_ok(), taken.try_recv().is_ok(), taken.try_recv().is_ok()], [true, true, false]);
     }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem, slice,
     sync::{
         Arc,
         atomic::{AtomicU16, Ordering},
@@ -28,11 +29,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use crate::{
-    actor::{shard_actor::Shard, slot::ReplicaSlot},
+    actor::{command_queue::PendingCommand, shard_actor::Shard, slot::ReplicaSlot},
     background::run_blocking,
     context::MemberContext,
     protocol::{
         outcome::{CommandOutcome, NotApplied, UNREADABLE},
+        pending::{PendingOutcomes, Ticket},
         wire::{self, Method, QueryRequest, QueryResponse, TracedCall},
     },
     routing::{
@@ -87,29 +89,16 @@ struct LeaderlessPeriod {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WasResent(pub bool);
 
-/// A command to route. A rate-limit check stays borrowed, because most are answered from memory and never need an owned
-/// command.
-#[derive(Clone, Copy)]
-enum RoutedCommand<'a> {
-    Command(&'a Command),
-    Check(BorrowedCheck<'a>),
+/// Whether a command may be sent again after an unknown outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    AtMostOnce,
+    /// It takes effect once, however often it is applied.
+    Idempotent,
 }
 
-impl RoutedCommand<'_> {
-    fn required_format(self) -> Format {
-        match self {
-            RoutedCommand::Command(command) => command.required_format(),
-            RoutedCommand::Check(check) => CheckItem::required_format_for_all(check.items),
-        }
-    }
-
-    fn to_command(self) -> Command {
-        match self {
-            RoutedCommand::Command(command) => command.clone(),
-            RoutedCommand::Check(check) => check.to_command(),
-        }
-    }
-}
+/// A callback that gets the outcome of each command of a group once, with the command's index.
+pub(crate) type OnOutcome<'a> = &'a mut (dyn FnMut(usize, CommandOutcome<Reply>, WasResent) + Send);
 
 /// Where the next try of a command goes: to this node's own replica, to another node, or nowhere while no leader is
 /// known.
@@ -206,7 +195,7 @@ impl Router {
         operation: O,
         deadline: Instant,
     ) -> CommandOutcome<O::Reply> {
-        self.route_and_submit(shard, RoutedCommand::Command(&operation.into()), deadline).await.into_typed_reply::<O>()
+        self.submit_untyped(shard, &operation.into(), deadline).await.into_typed_reply::<O>()
     }
 
     /// Works like [`Router::submit`] for a command of any kind, and returns the untyped reply.
@@ -216,65 +205,7 @@ impl Router {
         command: &Command,
         deadline: Instant,
     ) -> CommandOutcome<Reply> {
-        self.route_and_submit(shard, RoutedCommand::Command(command), deadline).await
-    }
-
-    /// Works like [`Router::submit`] for a rate-limit check. A remote leader may answer it from memory. If this node
-    /// leads, the check goes through the log, because the caller has already tried the memory.
-    pub(crate) async fn submit_check(
-        &self,
-        shard: ShardId,
-        check: BorrowedCheck<'_>,
-        deadline: Instant,
-    ) -> CommandOutcome<CheckReply> {
-        self.route_and_submit(shard, RoutedCommand::Check(check), deadline).await.into_typed_reply::<CheckCommand>()
-    }
-
-    async fn route_and_submit(
-        &self,
-        shard: ShardId,
-        sent: RoutedCommand<'_>,
-        deadline: Instant,
-    ) -> CommandOutcome<Reply> {
-        if let Err(why) = self.check_format(sent.required_format()) {
-            return CommandOutcome::NotApplied(why);
-        }
-        let mut backoff = Backoff::new(deadline);
-        loop {
-            let route = self.route(shard, backoff.number);
-            // Boxing the rare paths keeps this future small for the common case, a check that a remote leader answers
-            // from memory.
-            let outcome = match (&route, sent) {
-                (Route::Local(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
-                (Route::Remote(node), RoutedCommand::Check(check)) => {
-                    forward::forward_check(&self.context, *node, shard, check, deadline).await
-                }
-                (Route::Remote(node), _) => {
-                    Box::pin(self.forwarder.forward(*node, shard, sent.to_command(), deadline)).await
-                }
-                (Route::NoLeader, _) => CommandOutcome::NotApplied(NotApplied::NoQuorum),
-            };
-            match (outcome, route) {
-                (CommandOutcome::NotApplied(why), route) => {
-                    if let Err(why) = Box::pin(self.back_off(shard, &route, why, &mut backoff)).await {
-                        return CommandOutcome::NotApplied(why);
-                    }
-                }
-                (CommandOutcome::Unknown, route) => {
-                    if let Route::Remote(node) = route {
-                        self.record_node_failure(shard, node);
-                    }
-                    return CommandOutcome::Unknown;
-                }
-                (CommandOutcome::Applied(reply), route) => {
-                    self.record_success(shard);
-                    if let Route::Remote(node) = route {
-                        self.record_leader(shard, node);
-                    }
-                    return CommandOutcome::Applied(reply);
-                }
-            }
-        }
+        self.submit_one(shard, command, Delivery::AtMostOnce, deadline).await.0
     }
 
     /// Works like [`Router::submit`] for an idempotent command, which it also sends again after an unknown outcome. The
@@ -285,19 +216,132 @@ impl Router {
         operation: O,
         deadline: Instant,
     ) -> (CommandOutcome<O::Reply>, WasResent) {
-        let command = operation.into();
-        let mut resent = WasResent(false);
-        loop {
-            match self.route_and_submit(shard, RoutedCommand::Command(&command), deadline).await {
-                CommandOutcome::Unknown if Instant::now() + BACKOFF_MIN < deadline => {
-                    resent = WasResent(true);
-                    sleep(BACKOFF_MIN).await;
-                }
-                // This copy was refused, but an earlier one may have been applied. So the overall outcome is still
-                // unknown.
-                CommandOutcome::NotApplied(_) if resent.0 => return (CommandOutcome::Unknown, resent),
-                outcome => return (outcome.into_typed_reply::<O>(), resent),
+        let (outcome, resent) = self.submit_one(shard, &operation.into(), Delivery::Idempotent, deadline).await;
+        (outcome.into_typed_reply::<O>(), resent)
+    }
+
+    async fn submit_one(
+        &self,
+        shard: ShardId,
+        command: &Command,
+        delivery: Delivery,
+        deadline: Instant,
+    ) -> (CommandOutcome<Reply>, WasResent) {
+        let mut result = (CommandOutcome::Unknown, WasResent(false));
+        let on_outcome = &mut |_, outcome, resent| result = (outcome, resent);
+        self.submit_group(shard, slice::from_ref(command), delivery, deadline, on_outcome).await;
+        result
+    }
+
+    /// Sends independent commands to the leader of their shard. They are routed, timed and retried together, but each
+    /// has its own outcome.
+    pub(crate) async fn submit_group(
+        &self,
+        shard: ShardId,
+        commands: &[Command],
+        delivery: Delivery,
+        deadline: Instant,
+        on_outcome: OnOutcome<'_>,
+    ) {
+        let mut report = |(index, resent): (usize, WasResent), outcome| match outcome {
+            // This copy was refused, but an earlier one may have been applied.
+            CommandOutcome::NotApplied(_) if resent.0 => on_outcome(index, CommandOutcome::Unknown, resent),
+            outcome => on_outcome(index, outcome, resent),
+        };
+        let mut unsent = Vec::with_capacity(commands.len());
+        for (index, command) in commands.iter().enumerate() {
+            match self.check_format(command.required_format()) {
+                Ok(()) => unsent.push((index, WasResent(false))),
+                Err(why) => report((index, WasResent(false)), CommandOutcome::NotApplied(why)),
             }
+        }
+        let mut backoff = Backoff::new(deadline);
+        while !unsent.is_empty() {
+            let (route, sent) = (self.route(shard, backoff.number), mem::take(&mut unsent));
+            let (mut pending, mut refusal) = (PendingOutcomes::default(), None);
+            for (index, _) in &sent {
+                self.send(&route, shard, commands[*index].clone(), pending.add(deadline));
+            }
+            while let Some(outcomes) = pending.next().await {
+                for alike in outcomes.chunk_by(|(_, a), (_, b)| mem::discriminant(a) == mem::discriminant(b)) {
+                    self.record_try(shard, &route, &alike[0].1);
+                }
+                for (at, outcome) in outcomes {
+                    match outcome {
+                        CommandOutcome::NotApplied(why @ (NotApplied::NotLeader { .. } | NotApplied::NoQuorum)) => {
+                            refusal = Some(why);
+                            unsent.push(sent[at]);
+                        }
+                        CommandOutcome::Unknown
+                            if delivery == Delivery::Idempotent && Instant::now() + BACKOFF_MIN < deadline =>
+                        {
+                            unsent.push((sent[at].0, WasResent(true)));
+                        }
+                        outcome => report(sent[at], outcome),
+                    }
+                }
+            }
+            if let Some(why) = refusal {
+                // Boxing the rare path keeps this future small.
+                if let Err(why) = Box::pin(self.back_off(shard, &route, why, &mut backoff)).await {
+                    return unsent.into_iter().for_each(|it| report(it, CommandOutcome::NotApplied(why)));
+                }
+            } else if !unsent.is_empty() {
+                sleep(BACKOFF_MIN).await;
+                backoff = Backoff::new(deadline);
+            }
+        }
+    }
+
+    /// Works like [`Router::submit`] for a rate-limit check, which stays borrowed. A remote leader may answer it from
+    /// memory. If this node leads, the check goes through the log, because the caller has already tried the memory.
+    pub(crate) async fn submit_check(
+        &self,
+        shard: ShardId,
+        check: BorrowedCheck<'_>,
+        deadline: Instant,
+    ) -> CommandOutcome<CheckReply> {
+        if let Err(why) = self.check_format(CheckItem::required_format_for_all(check.items)) {
+            return CommandOutcome::NotApplied(why);
+        }
+        let mut backoff = Backoff::new(deadline);
+        loop {
+            let route = self.route(shard, backoff.number);
+            // Boxing the rare paths keeps this future small for the common case, a check that a remote leader answers
+            // from memory.
+            let outcome = match route {
+                Route::Remote(node) => forward::forward_check(&self.context, node, shard, check, deadline).await,
+                Route::Local(_) | Route::NoLeader => {
+                    let send = |ticket| self.send(&route, shard, check.to_command(), ticket);
+                    Box::pin(PendingOutcomes::of_one(deadline, send)).await
+                }
+            };
+            self.record_try(shard, &route, &outcome);
+            let CommandOutcome::NotApplied(why) = outcome else { return outcome.into_typed_reply::<CheckCommand>() };
+            if let Err(why) = Box::pin(self.back_off(shard, &route, why, &mut backoff)).await {
+                return CommandOutcome::NotApplied(why);
+            }
+        }
+    }
+
+    fn send(&self, route: &Route, shard: ShardId, command: Command, ticket: Ticket) {
+        match route {
+            Route::Local(local) => local.enqueue(command, ticket),
+            Route::Remote(node) => self.forwarder.forward(*node, shard, PendingCommand::new(command, ticket)),
+            Route::NoLeader => ticket.refuse(NotApplied::NoQuorum),
+        }
+    }
+
+    /// Updates what is known of the shard's leader, from the outcome of a try. [`Router::back_off`] does it for refusals.
+    fn record_try<R>(&self, shard: ShardId, route: &Route, outcome: &CommandOutcome<R>) {
+        match (outcome, route) {
+            (CommandOutcome::Applied(_), Route::Remote(node)) => {
+                self.record_success(shard);
+                self.record_leader(shard, *node);
+            }
+            (CommandOutcome::Applied(_), _) => self.record_success(shard),
+            (CommandOutcome::Unknown, Route::Remote(node)) => self.record_node_failure(shard, *node),
+            _ => {}
         }
     }
 
@@ -337,13 +381,8 @@ impl Router {
                 Route::Remote(node) => self.query_remote(*node, shard, &query, deadline).await,
                 Route::NoLeader => CommandOutcome::NotApplied(NotApplied::NoQuorum),
             };
-            let CommandOutcome::NotApplied(why) = outcome else {
-                self.record_success(shard);
-                if let Route::Remote(node) = route {
-                    self.record_leader(shard, node);
-                }
-                return outcome;
-            };
+            self.record_try(shard, &route, &outcome);
+            let CommandOutcome::NotApplied(why) = outcome else { return outcome };
             if let Err(why) = self.back_off(shard, &route, why, &mut backoff).await {
                 return CommandOutcome::NotApplied(why);
             }

@@ -330,6 +330,23 @@ impl IdempotencyCalls for FakeService {
         self.call(what, deadline, |script| script.complete.clone())
     }
 
+    fn decide_keys<'a>(
+        &'a self,
+        requests: Vec<(usize, onceward_shard::KeyRequest)>,
+        deadline: Instant,
+        on_result: onceward_shard::OnKeyResult<'a>,
+    ) -> BoxFuture<'a, ()> {
+        use onceward_shard::{KeyRequest, KeyResult};
+        let all = futures::future::join_all(requests.into_iter().map(|(index, request)| async move {
+            let result = match request {
+                KeyRequest::Begin(request) => KeyResult::Begin(self.begin(request).await),
+                KeyRequest::Complete(command) => KeyResult::Complete(self.complete(command, deadline).await),
+            };
+            on_result(index, result);
+        }));
+        Box::pin(async { drop(all.await) })
+    }
+
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
         let AbandonCommand { account, key, token, retires } = command;
         let retires = if retires { " and retire" } else { "" };

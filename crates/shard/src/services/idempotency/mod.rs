@@ -4,6 +4,8 @@
 //! decided by a log entry. A command with an unknown outcome is retried only if duplicates of it have no further
 //! effect.
 
+pub(crate) mod batch;
+
 use std::{sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
@@ -18,6 +20,7 @@ use onceward_core::{
         UnsettledRecord, completed_response_size, has_attempt_ended,
     },
     query::{Answer, Query},
+    rows::ReadRows,
 };
 use tokio::{
     sync::Semaphore,
@@ -91,6 +94,20 @@ pub enum BeginOutcome {
     Retired,
 }
 
+/// What a call of `begin` keeps beside its command.
+#[derive(Clone, Copy)]
+struct BeginCall {
+    shard: ShardId,
+    replay_bytes_max: Option<u32>,
+    /// How long each try may take.
+    try_max: Duration,
+    /// Until when the call may wait for another attempt.
+    wait_until: Instant,
+    /// The deadline of the current try.
+    deadline: Instant,
+    resent: WasResent,
+}
+
 /// How a wait for another attempt on an idempotency key has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WaitOutcome {
@@ -135,11 +152,21 @@ impl IdempotencyService {
     }
 
     pub(crate) async fn begin(&self, request: BeginRequest) -> Result<BeginOutcome, ServiceError> {
-        let now = Instant::now();
-        let wait_max = request.deadline.saturating_duration_since(now);
-        let wait_until = now + Duration::from_millis(request.wait_ms);
-        let shard = self.shard_for_account(&request.account);
-        let mut command = BeginCommand {
+        let (command, call) = self.prepare_begin(request, Instant::now());
+        self.finish_begin(command, call, None).await
+    }
+
+    fn prepare_begin(&self, request: BeginRequest, now: Instant) -> (BeginCommand, BeginCall) {
+        let supports = |capability: Capability| self.router.has_format(capability.format());
+        let call = BeginCall {
+            shard: self.shard_for_account(&request.account),
+            replay_bytes_max: request.replay_bytes_max.filter(|_| supports(Capability::BoundedReplays)),
+            try_max: request.deadline.saturating_duration_since(now),
+            wait_until: now + Duration::from_millis(request.wait_ms),
+            deadline: request.deadline,
+            resent: WasResent(false),
+        };
+        let command = BeginCommand {
             account: request.account,
             key: request.key,
             fingerprint: request.fingerprint,
@@ -150,47 +177,49 @@ impl IdempotencyService {
                 Some(id) => AttemptId::Given(id),
                 None => AttemptId::Drawn(self.context.entropy.nonce()),
             },
-            wall_ms: 0,
-            request: request.request.filter(|_| self.router.cluster_format().supports(Capability::Explanations)),
+            wall_ms: self.context.clock.wall_ms(),
+            request: request.request.filter(|_| supports(Capability::Explanations)),
         };
-        let bytes_max =
-            request.replay_bytes_max.filter(|_| self.router.cluster_format().supports(Capability::BoundedReplays));
-        let mut resent = WasResent(false);
-        match self.begin_or_wait(shard, &mut command, bytes_max, wait_max, wait_until, &mut resent).await {
+        (command, call)
+    }
+
+    /// Takes a `begin` to its end. `first` is the outcome of its first try, if a batch has made that.
+    async fn finish_begin(
+        &self,
+        mut command: BeginCommand,
+        mut call: BeginCall,
+        first: Option<CommandOutcome<BeginReply>>,
+    ) -> Result<BeginOutcome, ServiceError> {
+        match self.begin_or_wait(&mut command, &mut call, first).await {
             // An earlier copy of the command may have got the key, or may still get it.
-            Err(ServiceError::Unavailable { .. }) if resent.0 => Err(ServiceError::Unknown),
+            Err(ServiceError::Unavailable { .. }) if call.resent.0 => Err(ServiceError::Unknown),
             answer => answer,
         }
     }
 
-    /// Tries to begin an attempt. While another attempt holds the key, it waits and retries until `wait_until`. Each
-    /// try may take as long as `wait_max`.
+    /// Tries to begin an attempt. While another attempt holds the key, it waits and retries.
     async fn begin_or_wait(
         &self,
-        shard: ShardId,
         command: &mut BeginCommand,
-        replay_bytes_max: Option<u32>,
-        wait_max: Duration,
-        wait_until: Instant,
-        resent: &mut WasResent,
+        call: &mut BeginCall,
+        mut first: Option<CommandOutcome<BeginReply>>,
     ) -> Result<BeginOutcome, ServiceError> {
+        let BeginCall { shard, try_max, wait_until, .. } = *call;
         loop {
-            command.wall_ms = self.context.clock.wall_ms();
-            let (token, lease_remaining_us) =
-                match self.try_begin(shard, command, replay_bytes_max, Instant::now() + wait_max, resent).await? {
-                    TryBeginOutcome::Answered(answer) => return Ok(answer),
-                    TryBeginOutcome::Held { token, lease_remaining_us } => (token, lease_remaining_us),
-                };
+            let (token, lease_remaining_us) = match self.try_begin(command, call, first.take()).await? {
+                TryBeginOutcome::Answered(answer) => return Ok(answer),
+                TryBeginOutcome::Held { token, lease_remaining_us } => (token, lease_remaining_us),
+            };
             let began = Instant::now();
             let waited = self.wait_for_attempt_end(shard, command, token, wait_until.min(began + WAIT_SLICE)).await;
+            (command.wall_ms, call.deadline) = (self.context.clock.wall_ms(), Instant::now() + try_max);
             if waited == WaitOutcome::AttemptEnded || (waited == WaitOutcome::StillHeld && Instant::now() < wait_until)
             {
                 continue;
             }
             // The result from before the wait may be stale, and this node's replica may not know that yet. So confirm
             // it with the leader.
-            let deadline = Instant::now() + wait_max;
-            if began.elapsed() > STALE_AFTER && self.has_attempt_ended(shard, command, token, deadline).await? {
+            if began.elapsed() > STALE_AFTER && self.has_attempt_ended(shard, command, token, call.deadline).await? {
                 continue;
             }
             let waited_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -202,22 +231,27 @@ impl IdempotencyService {
 
     async fn try_begin(
         &self,
-        shard: ShardId,
         command: &BeginCommand,
-        replay_bytes_max: Option<u32>,
-        deadline: Instant,
-        resent: &mut WasResent,
+        call: &mut BeginCall,
+        mut first: Option<CommandOutcome<BeginReply>>,
     ) -> Result<TryBeginOutcome, ServiceError> {
+        let BeginCall { shard, replay_bytes_max, deadline, .. } = *call;
         let fetch = |bytes| self.fetch_stored_response(shard, command, bytes, replay_bytes_max, deadline);
-        let bytes = self.stored_response_size(shard, &command.account, &command.key);
-        if bytes.is_some()
+        if first.is_none()
+            && let [bytes @ Some(_)] = self.stored_response_sizes(shard, [(&command.account, &command.key)])[..]
             && let Some(outcome) = fetch(bytes).await?
         {
             return Ok(TryBeginOutcome::Answered(outcome));
         }
         loop {
-            let (outcome, again) = self.router.submit_idempotent(shard, command.clone(), deadline).await;
-            resent.0 |= again.0;
+            let outcome = match first.take() {
+                Some(outcome) => outcome,
+                None => {
+                    let (outcome, resent) = self.router.submit_idempotent(shard, command.clone(), deadline).await;
+                    call.resent.0 |= resent.0;
+                    outcome
+                }
+            };
             let answer = match outcome.into_result()? {
                 BeginReply::Started { token, lease } => BeginOutcome::Started { token, lease },
                 BeginReply::InProgress { token, lease_remaining_us } => {
@@ -237,14 +271,21 @@ impl IdempotencyService {
         }
     }
 
-    /// Returns the size of the stored response, if this node's replica has the record as completed. The replica may
-    /// lag.
-    fn stored_response_size(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
-        let replica = self.router.settled_replica(shard)?;
-        replica.group.read(|rows| completed_response_size(rows, account, key)).unwrap_or_else(|error| {
-            error!(%shard, %error, "a record cannot be read");
-            None
-        })
+    /// Returns the size of each key's stored response, if this node's replica has the key as completed. The replica may
+    /// lag. Without one, the list is empty.
+    fn stored_response_sizes<'k>(
+        &self,
+        shard: ShardId,
+        keys: impl IntoIterator<Item = (&'k Account, &'k Key)>,
+    ) -> Vec<Option<u32>> {
+        let size = |rows: &dyn ReadRows, (account, key)| {
+            completed_response_size(rows, account, key).unwrap_or_else(|error| {
+                error!(%shard, %error, "a record cannot be read");
+                None
+            })
+        };
+        let Some(replica) = self.router.settled_replica(shard) else { return Vec::new() };
+        replica.group.read(|rows| keys.into_iter().map(|names| size(rows, names)).collect())
     }
 
     /// Fetches the stored response of a completed record from the leader, unless it exceeds `bytes_max`. `bytes` is its
@@ -334,26 +375,25 @@ impl IdempotencyService {
 
     pub(crate) async fn complete(
         &self,
-        mut command: CompleteCommand,
+        command: CompleteCommand,
         deadline: Instant,
     ) -> Result<CompleteReply, ServiceError> {
         let shard = self.shard_for_account(&command.account);
+        let (outcome, resent) = self.router.submit_idempotent(shard, self.prepare_complete(command), deadline).await;
+        completion_result(outcome, resent)
+    }
+
+    fn prepare_complete(&self, mut command: CompleteCommand) -> CompleteCommand {
         command.wall_ms = self.context.clock.wall_ms();
         command.publishing.nonce = random_nonce(&self.context);
         command.trace = onceward_trace::current();
-        let format = self.router.cluster_format();
-        if format.supports(Capability::CompressedPayloads) {
+        if self.router.has_format(Capability::CompressedPayloads.format()) {
             command.response.compress();
             command.publishing.compress();
-        } else if format.supports(Capability::CompressedResponses) {
+        } else if self.router.has_format(Capability::CompressedResponses.format()) {
             command.response.compress_and_hash();
         }
-        let (outcome, resent) = self.router.submit_idempotent(shard, command, deadline).await;
-        match outcome.into_result()? {
-            // An earlier copy may have been applied, and the record deleted or expired since.
-            CompleteReply::Fenced if resent.0 => Err(ServiceError::Unknown),
-            reply => Ok(reply),
-        }
+        command
     }
 
     /// Abandons an attempt. The command is never retried, because a duplicate would find no record, and could not tell
@@ -422,10 +462,7 @@ impl IdempotencyService {
     ) -> Result<Option<RecordView>, ServiceError> {
         let shard = self.shard_for_account(&account);
         // A record that isn't completed has no response.
-        let bytes = self
-            .router
-            .settled_replica(shard)
-            .map(|_| self.stored_response_size(shard, &account, &key).unwrap_or_default());
+        let bytes = self.stored_response_sizes(shard, [(&account, &key)]).pop().map(Option::unwrap_or_default);
         let query = Query::Record { account: account.clone(), key };
         self.query_with_size_permit(shard, &account, query, bytes, deadline).await
     }
@@ -460,6 +497,14 @@ impl IdempotencyService {
 
     fn shard_for_account(&self, account: &Account) -> ShardId {
         self.context.manifest.account_shard(account.as_str())
+    }
+}
+
+fn completion_result(outcome: CommandOutcome<CompleteReply>, resent: WasResent) -> Result<CompleteReply, ServiceError> {
+    match outcome.into_result()? {
+        // An earlier copy may have been applied, and the record deleted or expired since.
+        CompleteReply::Fenced if resent.0 => Err(ServiceError::Unknown),
+        reply => Ok(reply),
     }
 }
 
