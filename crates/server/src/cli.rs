@@ -40,6 +40,9 @@ enum Command {
     /// Runs a node until SIGTERM.
     Start(StartArgs),
     /// Bootstraps a cluster and prints its id. Run it on one node, while that node is stopped. It is safe to retry.
+    ///
+    /// It fixes cluster.data_shards for good. Set that to 3 for three small nodes that mostly hold idempotency keys, and
+    /// will stay so: keys are then faster than with the default of 8.
     Init(SettingsArgs),
     /// Takes an online backup, and prints its id. It also lists and verifies backups.
     Backup(backup::command::BackupArgs),
