@@ -1,5 +1,5 @@
-//! The `Expire` command, which processes the due entries of the expiry table. Each entry points to a row, and the
-//! module that owns that row decides whether to remove it, change it or check it again later.
+//! The `Expire` command, which processes the due entries of the expiry table. Each entry points to a row, or
+//! to several idempotency records. The module that owns that row decides whether to remove it, change it or check it again later.
 
 use bytes::Bytes;
 
@@ -40,29 +40,41 @@ pub(crate) fn expire(
     while done < limit {
         let wanted = (limit - done).min(CHUNK_ROWS) as usize;
         let scheduled = rows.scan(Table::Expiry, &[], None, wanted)?;
-        let last_chunk = scheduled.len() < wanted;
-        let due = scheduled.iter().map_while(|(key, _)| keys::parse_expiry_entry(key).filter(|(due, _)| *due <= up_to));
-        rows.read_ahead(&Vec::from_iter(due.map(|(_, row)| row)));
+        let (mut due_entries, mut count) = (Vec::new(), done as usize);
         for (key, _) in scheduled {
-            let (due, row) =
-                keys::parse_expiry_entry(&key).ok_or_else(|| corruption_error(Table::Expiry, &key, "no due time"))?;
-            if due > up_to {
-                return Ok(done);
+            let (due, due_rows) =
+                keys::parse_due_rows(&key).ok_or_else(|| corruption_error(Table::Expiry, &key, "names no due rows"))?;
+            if due > up_to || count >= limit as usize {
+                break;
             }
+            count += due_rows.len();
+            due_entries.push((key, due, due_rows));
+        }
+        let is_last_chunk = due_entries.len() < wanted;
+        rows.read_ahead(&Vec::from_iter(due_entries.iter().flat_map(|(_, _, due_rows)| due_rows).cloned()));
+        for (key, due, mut due_rows) in due_entries {
             rows.delete(Table::Expiry, key);
-            let (action, work_done) = process_due_row(rows, &row)?;
-            match action {
-                ExpiryAction::RecheckAt(at) => rows.put(Table::Expiry, keys::expiry_entry(at, &row), Bytes::new()),
-                ExpiryAction::Remove => rows.delete(Table::State, row),
-                ExpiryAction::Leave => {}
+            // The records of a group that exceed the limit are left to the next command.
+            let rest = due_rows.split_off(due_rows.len().min((limit - done) as usize));
+            if !rest.is_empty() {
+                let rest = Vec::from_iter(rest.iter().map(|row| &row[..]));
+                rows.put(Table::Expiry, keys::expiry_entry_of_records(due, &rest), Bytes::new());
             }
-            done += 1;
-            work += work_done;
+            for row in due_rows {
+                let (action, work_done) = process_due_row(rows, &row)?;
+                match action {
+                    ExpiryAction::RecheckAt(at) => rows.put(Table::Expiry, keys::expiry_entry(at, &row), Bytes::new()),
+                    ExpiryAction::Remove => rows.delete(Table::State, row),
+                    ExpiryAction::Leave => {}
+                }
+                done += 1;
+                work += work_done;
+            }
             if work >= WORK_MAX {
                 return Ok(done);
             }
         }
-        if last_chunk {
+        if is_last_chunk {
             break;
         }
     }

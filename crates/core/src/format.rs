@@ -174,6 +174,9 @@ pub enum Capability {
     /// A delivery records that it was skipped, and a job can leave those out. An attempt is recorded even if its
     /// delivery was cancelled while it ran.
     SkippedDeliveries,
+    /// An idempotency record holds its response if that is small, and records that come due together share an entry of
+    /// the expiry table.
+    CompactRecords,
 }
 
 impl Capability {
@@ -250,7 +253,8 @@ impl Capability {
             | Capability::SealedPaths
             | Capability::ReplacedSecrets
             | Capability::EventTypeGroups
-            | Capability::SkippedDeliveries => Format::NINE,
+            | Capability::SkippedDeliveries
+            | Capability::CompactRecords => Format::NINE,
         }
     }
 }

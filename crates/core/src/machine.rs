@@ -22,7 +22,7 @@ use crate::{
     expire::{ExpiryAction, expire},
     faults::{self, Fault},
     format::Format,
-    idempotency::RecordTx,
+    idempotency::{DueRecords, RecordTx},
     limits::{AppliedLimitChanges, LimitsState, LimitsTx},
     placement::ShardIdAndCount,
     rows::{ReadRows, Rows, RowsError, Table, read_clock},
@@ -42,6 +42,8 @@ pub struct ShardStateMachine {
     endpoint_cache: EndpointCache,
     /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects them.
     changed_keys: Vec<Bytes>,
+    /// It is empty between entries.
+    due_records: DueRecords,
 }
 
 impl ShardStateMachine {
@@ -53,6 +55,7 @@ impl ShardStateMachine {
             limits: LimitsState::default(),
             endpoint_cache: EndpointCache::default(),
             changed_keys: Vec::new(),
+            due_records: DueRecords::default(),
         }
     }
 
@@ -98,6 +101,7 @@ impl ShardStateMachine {
         self.limits.begin_entry(rows, batch.term, now)?;
         let replies = batch.commands.iter().map(|command| self.apply_command(rows, now, command, around_expire));
         let replies = replies.collect::<Result<_, _>>()?;
+        self.due_records.write(rows)?;
         if self.format < Format::NEWEST {
             self.format = Format::load(rows)?;
         }
@@ -152,7 +156,7 @@ impl ShardStateMachine {
             Command::System(command) => Reply::System(command.apply(rows, now)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
             Command::Complete(command) => {
-                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys);
+                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys, &mut self.due_records);
                 Reply::Complete(command.apply(&mut tx, self.shard, &mut self.endpoint_cache)?)
             }
             Command::Abandon(command) => Reply::Abandon(command.apply(&mut self.record_tx(rows, now))?),
@@ -160,7 +164,7 @@ impl ShardStateMachine {
             Command::Extend(command) => Reply::Extend(command.apply(&mut self.record_tx(rows, now))?),
             Command::DeleteRecord(command) => Reply::DeleteRecord(command.apply(&mut self.record_tx(rows, now))?),
             Command::SettleRecord(command) => {
-                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys);
+                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys, &mut self.due_records);
                 Reply::SettleRecord(command.apply(&mut tx, self.shard, &mut self.endpoint_cache)?)
             }
             Command::Webhook(command) => Reply::Webhook(Box::new(command.apply(&mut self.webhook_tx(rows, now))?)),
@@ -191,7 +195,7 @@ impl ShardStateMachine {
     }
 
     fn record_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> RecordTx<'a> {
-        RecordTx::new(rows, now, &mut self.changed_keys)
+        RecordTx::new(rows, now, &mut self.changed_keys, &mut self.due_records)
     }
 
     fn webhook_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> WebhookTx<'a> {
@@ -199,9 +203,12 @@ impl ShardStateMachine {
     }
 
     fn expire(&mut self, rows: &mut dyn Rows, now: ShardTime, up_to: ShardTime, limit: u32) -> Result<u32, RowsError> {
-        let ShardStateMachine { shard, limits, endpoint_cache, changed_keys, .. } = self;
+        let ShardStateMachine { shard, limits, endpoint_cache, changed_keys, due_records, .. } = self;
         expire(rows, up_to.min(now), limit, |rows, row| match Kind::from_key(row) {
-            Some(Kind::Record) => Ok((RecordTx::new(rows, now, changed_keys).process_due_row(row)?, 0)),
+            Some(Kind::Record) => {
+                RecordTx::new(rows, now, changed_keys, due_records).process_due_row(row)?;
+                Ok((ExpiryAction::Leave, 0))
+            }
             Some(
                 Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
             ) => {

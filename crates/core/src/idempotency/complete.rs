@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Account, Key, RecordTx,
     record::{Completion, EffectiveRecordState, PublishedMessage},
-    response::Digest,
+    response::{Digest, UNHASHED},
     stored::StoredResponse,
     transaction::RecordLookup,
 };
@@ -113,17 +113,19 @@ impl Outbox {
         (found, completion): (&RecordLookup, &Completion),
         response: &StoredResponse,
     ) -> Result<bool, RowsError> {
-        if !response.is_unhashed() && completion.digest == self.digest(response) {
+        if let Some(stored) = &completion.response {
+            return Ok(stored.has_same_content(response) && completion.digest == self.digest(UNHASHED));
+        }
+        if !response.is_unhashed() && completion.digest == self.digest(response.digest()) {
             return Ok(true);
         }
-        let stored = tx.response(found)?;
-        Ok(stored.is_some_and(|stored| stored.has_same_content(response) && completion.digest == self.digest(&stored)))
+        let stored = tx.separate_response(found)?;
+        Ok(stored.is_some_and(|it| it.has_same_content(response) && completion.digest == self.digest(it.digest())))
     }
 
-    /// Returns a hash of the response and the messages. The record stores it to recognise a retry of the same
-    /// completion.
-    pub(super) fn digest(&self, response: &StoredResponse) -> Digest {
-        let response = response.digest();
+    /// Combines the hash of a response with those of the messages. The record stores the result to recognise a retry of
+    /// the same completion.
+    pub(super) fn digest(&self, response: Digest) -> Digest {
         if self.is_empty() {
             return response;
         }
@@ -167,7 +169,7 @@ impl CompleteCommand {
             return Ok(if self.publishing.is_retry_of(tx, (&found, completion), &self.response)? {
                 CompleteReply::Completed {
                     completed_wall_ms: completion.completed_wall_ms,
-                    expires_wall_ms: record.expires_wall_ms(completion),
+                    expires_wall_ms: record.expires_wall_ms(completion.completed_wall_ms),
                     messages: completion.messages.clone(),
                 }
             } else {
@@ -188,16 +190,9 @@ impl CompleteCommand {
             let mut tx = tx.webhook_tx(shard, endpoint_cache);
             event.publish(&mut tx, self.account.as_str(), self.creation_context(), self.publishing.retention_us)?;
         }
-        let digest = self.publishing.digest(&self.response);
-        let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, messages.clone());
-        let reply = CompleteReply::Completed {
-            completed_wall_ms: self.wall_ms,
-            expires_wall_ms: record.expires_wall_ms(&completion),
-            messages,
-        };
-        let record = record.with_completion(completion);
-        tx.put_completed(found, &record, &self.response);
-        Ok(reply)
+        let expires_wall_ms = record.expires_wall_ms(self.wall_ms);
+        tx.put_completed(found, &self.response, (&self.publishing, messages.clone()), self.wall_ms)?;
+        Ok(CompleteReply::Completed { completed_wall_ms: self.wall_ms, expires_wall_ms, messages })
     }
 
     fn creation_context(&self) -> CreationContext {

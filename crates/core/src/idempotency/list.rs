@@ -77,7 +77,7 @@ fn summarize_record(key: Key, record: &Record, now: ShardTime) -> Option<RecordS
         created_wall_ms: record.created_wall_ms,
         lease_expires_wall_ms: record.attempt().map(|attempt| attempt.lease_ends_wall_ms),
         completed_wall_ms: completion.map(|completion| completion.completed_wall_ms),
-        expires_wall_ms: completion.map(|completion| record.expires_wall_ms(completion)),
+        expires_wall_ms: completion.map(|completion| record.expires_wall_ms(completion.completed_wall_ms)),
         request: record.attempt().and_then(|attempt| attempt.request.clone()),
     })
 }

@@ -53,6 +53,7 @@ mod begin;
 pub mod bounds;
 mod complete;
 mod delete;
+mod due;
 mod extend;
 mod format8;
 #[cfg(any(test, fuzzing))]
@@ -69,6 +70,7 @@ pub use abandon::{AbandonAttemptCommand, AbandonCommand, AbandonReply};
 pub use begin::{BeginCommand, BeginReply};
 pub use complete::{CompleteCommand, CompleteReply, Outbox};
 pub use delete::{DeleteRecordCommand, DeleteRecordReply};
+pub(crate) use due::DueRecords;
 pub use extend::{ExtendCommand, ExtendReply};
 pub(crate) use list::list;
 pub use list::{RecordPage, RecordSummary, UnsettledRecord, list_unsettled};

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{
-    Account, Key, Response, StoredResponse,
+    Account, Key, Response,
     record::{Completion, EffectiveRecordState, Record, RecordView, Replay},
 };
 use crate::{
@@ -21,20 +21,20 @@ fn find_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Opti
 }
 
 /// Reads and decompresses the stored response of a completed record, whose storage key is `record`.
-fn read_response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
-    let row = keys::response(record);
-    let stored: StoredResponse =
-        read(rows, &row)?.ok_or_else(|| corruption_error(Table::State, &row, "a completed record has no response"))?;
-    stored.to_uncompressed().map_err(|error| corruption_error(Table::State, &row, &error.to_string()))
+fn read_response(rows: &dyn ReadRows, record: &[u8], completion: &Completion) -> Result<Response, RowsError> {
+    let corrupt = |why: &str| corruption_error(Table::State, &keys::response(record), why);
+    let stored = match &completion.response {
+        Some(stored) => stored.clone(),
+        None => read(rows, &keys::response(record))?.ok_or_else(|| corrupt("a completed record has no response"))?,
+    };
+    stored.to_uncompressed().map_err(|error| corrupt(&error.to_string()))
 }
 
 pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<RecordView>, RowsError> {
     let now = read_clock(rows)?;
     let Some((row, record)) = find_record(rows, account, key)? else { return Ok(None) };
     let Some(mut view) = record.view(now) else { return Ok(None) };
-    if record.completion().is_some() {
-        view.response = Some(read_response(rows, &row)?);
-    }
+    view.response = record.completion().map(|completion| read_response(rows, &row, completion)).transpose()?;
     Ok(Some(view))
 }
 
@@ -51,8 +51,8 @@ pub(crate) fn find_replay(
     let Some((row, record)) = find_record(rows, account, key)? else { return Ok(Answer::Replay(None)) };
     Ok(match unexpired_completion(&record, now).filter(|_| record.matches_fingerprint(fingerprint)) {
         Some(completion) if bytes_max.is_some_and(|max| completion.response_bytes > max) => Answer::ReplayTooLarge,
-        Some(&Completion { completed_wall_ms, .. }) => {
-            Answer::Replay(Some(Replay { response: read_response(rows, &row)?, completed_wall_ms }))
+        Some(completion @ &Completion { completed_wall_ms, .. }) => {
+            Answer::Replay(Some(Replay { response: read_response(rows, &row, completion)?, completed_wall_ms }))
         }
         None => Answer::Replay(None),
     })

@@ -14,7 +14,7 @@ use crate::{
     time::ShardTime,
 };
 
-/// The stored state of one idempotency key. Its response has a separate row, so that this one stays small.
+/// The stored state of one idempotency key. A large response has a separate row, so that this one stays small.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The fencing token of the latest attempt. Only a command with this token may complete, extend or abandon the key.
@@ -90,6 +90,9 @@ pub(super) struct Completion {
     /// The webhook messages that were published with the completion. A retry of the completion gets the same list.
     #[serde(default)]
     pub(super) messages: Vec<PublishedMessage>,
+    /// The response, unless it has a row of its own. `digest` then covers only the messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) response: Option<StoredResponse>,
 }
 
 /// The remaining time for which an attempt owns its idempotency key.
@@ -124,7 +127,7 @@ impl Completion {
         messages: Vec<PublishedMessage>,
     ) -> Completion {
         let response_bytes = u32::try_from(response.uncompressed_size()).unwrap_or(u32::MAX);
-        Completion { completed_at, completed_wall_ms, digest, response_bytes, messages }
+        Completion { completed_at, completed_wall_ms, digest, response_bytes, messages, response: None }
     }
 }
 
@@ -222,8 +225,12 @@ impl Record {
         }
     }
 
-    pub(super) fn expires_wall_ms(&self, completion: &Completion) -> u64 {
-        completion.completed_wall_ms.saturating_add(self.ttl_us / 1_000)
+    pub(super) fn has_separate_response(&self) -> bool {
+        self.completion().is_some_and(|completion| completion.response.is_none())
+    }
+
+    pub(super) fn expires_wall_ms(&self, completed_wall_ms: u64) -> u64 {
+        completed_wall_ms.saturating_add(self.ttl_us / 1_000)
     }
 }
 
@@ -264,7 +271,7 @@ impl Record {
             created_wall_ms: self.created_wall_ms,
             lease_expires_wall_ms: self.attempt().map(|attempt| attempt.lease_ends_wall_ms),
             completed_wall_ms: completion.map(|completion| completion.completed_wall_ms),
-            expires_wall_ms: completion.map(|completion| self.expires_wall_ms(completion)),
+            expires_wall_ms: completion.map(|completion| self.expires_wall_ms(completion.completed_wall_ms)),
             response: None,
         })
     }

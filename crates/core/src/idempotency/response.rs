@@ -9,6 +9,8 @@ use crate::sha256::Sha256;
 
 /// A SHA-256 hash of a completion's response and messages, used to recognise a retry of that completion.
 pub(super) type Digest = [u8; 32];
+/// What stands for the hash of a response that a retry is compared with by its content.
+pub(super) const UNHASHED: Digest = [0; 32];
 
 /// The HTTP response that is stored for an idempotency key, and replayed to retries of the same request until the key
 /// expires.

@@ -87,20 +87,15 @@ impl SettleRecordCommand {
                     .map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }
         };
-        let completion = Completion::new(tx.now, self.wall_ms, self.publishing.digest(&response), &response, messages);
-        let record = match found.live_record() {
-            Some((record, _)) => record.with_completion(completion.clone()),
-            None => Record::completed_without_begin(completion.clone()),
-        };
-        tx.put_completed(found, &record, &response);
-        Ok(completed_reply(&record, &completion))
+        let record = tx.put_completed(found, &response, (&self.publishing, messages), self.wall_ms)?;
+        Ok(completed_reply(&record, record.completion().expect("it has just been completed")))
     }
 }
 
 fn completed_reply(record: &Record, completion: &Completion) -> SettleRecordReply {
     SettleRecordReply::Completed {
         completed_wall_ms: completion.completed_wall_ms,
-        expires_wall_ms: record.expires_wall_ms(completion),
+        expires_wall_ms: record.expires_wall_ms(completion.completed_wall_ms),
         messages: completion.messages.clone(),
     }
 }

@@ -14,12 +14,15 @@ use serde::{
 
 use super::{
     bounds::BODY_BYTES_MAX,
-    response::{Digest, Response},
+    response::{Digest, Response, UNHASHED},
 };
 use crate::codec::{self, DecodeError};
 
 /// Responses below this size are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
+/// A response of up to this size is stored in its record. Most such rows then stay below the size of a blob, which
+/// would cost a list or the expiry a second read.
+const EMBEDDED_BYTES_MAX: usize = 768;
 /// An upper bound for the size of a decompressed response, which protects against a corrupt length.
 const ENCODED_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 
@@ -81,13 +84,17 @@ impl StoredResponse {
         codec::decode(&encoded.map_err(|error| DecodeError::Malformed(error.to_string()))?)
     }
 
-    /// Returns the response's hash, or zeros if it was compressed without one.
+    /// Returns the response's hash, or [`UNHASHED`] if it was compressed without one.
     pub(super) fn digest(&self) -> Digest {
         match self {
             StoredResponse::Plain(response) => response.digest(),
             StoredResponse::Compressed(Compressed::Lz4 { digest, .. }) => *digest,
-            StoredResponse::Compressed(Compressed::Unhashed { .. }) => Digest::default(),
+            StoredResponse::Compressed(Compressed::Unhashed { .. }) => UNHASHED,
         }
+    }
+
+    pub(super) fn fits_in_record(&self) -> bool {
+        self.uncompressed_size() <= EMBEDDED_BYTES_MAX
     }
 
     pub(crate) fn is_unhashed(&self) -> bool {

@@ -6,14 +6,15 @@
 use bytes::Bytes;
 
 use super::{
-    Account, Key, StoredResponse,
+    Account, DueRecords, Key, Outbox, PublishedMessage, StoredResponse,
     bounds::TOKEN_MAX,
     record::{Attempt, AttemptId, Completion, EffectiveRecordState, OnLeaseExpiry, Record, StoredState},
+    response::UNHASHED,
 };
 use crate::{
     cluster::ShardId,
     codec::{self, keys},
-    expire::ExpiryAction,
+    format::Format,
     restore_record::RestoreRecord,
     rows::{ReadRows, Rows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
@@ -25,6 +26,8 @@ pub(crate) struct RecordTx<'a> {
     pub(super) now: ShardTime,
     /// Collects the storage keys of records whose attempt has ended, so that calls waiting for them can be woken.
     changed_keys: &'a mut Vec<Bytes>,
+    /// Collects what the transaction's owner must still write to the expiry table.
+    due_records: &'a mut DueRecords,
 }
 
 /// The result of looking up an idempotency key: its storage key, and its record if there is one.
@@ -52,8 +55,24 @@ impl RecordLookup {
 }
 
 impl<'a> RecordTx<'a> {
-    pub(crate) fn new(rows: &'a mut dyn Rows, now: ShardTime, changed_keys: &'a mut Vec<Bytes>) -> RecordTx<'a> {
-        RecordTx { rows, now, changed_keys }
+    pub(crate) fn new(
+        rows: &'a mut dyn Rows,
+        now: ShardTime,
+        changed_keys: &'a mut Vec<Bytes>,
+        due_records: &'a mut DueRecords,
+    ) -> RecordTx<'a> {
+        RecordTx { rows, now, changed_keys, due_records }
+    }
+
+    /// Runs `change` outside of any log entry, where no call waits for a record.
+    pub(crate) fn offline<T>(
+        rows: &mut dyn Rows,
+        now: ShardTime,
+        change: impl FnOnce(&mut RecordTx<'_>) -> Result<T, RowsError>,
+    ) -> Result<T, RowsError> {
+        let mut due_records = DueRecords::default();
+        let result = change(&mut RecordTx::new(rows, now, &mut Vec::new(), &mut due_records))?;
+        due_records.write(rows).map(|()| result)
     }
 
     /// Returns a transaction on the shard's webhooks, whose writes are atomic with those of this one.
@@ -112,7 +131,7 @@ impl<'a> RecordTx<'a> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
             (Some(record), _) if record.effective_state(self.now) == EffectiveRecordState::Gone => return Ok(()),
-            (Some(record), None) if record.completion().is_some() => {
+            (Some(record), None) if record.has_separate_response() => {
                 let attempt = Attempt {
                     id: AttemptId::Drawn(0),
                     on_lease_expiry: OnLeaseExpiry::Hold,
@@ -143,13 +162,31 @@ impl<'a> RecordTx<'a> {
         Ok(())
     }
 
-    /// Writes a completed record and its response.
-    pub(super) fn put_completed(&mut self, found: RecordLookup, record: &Record, response: &StoredResponse) {
-        self.rows.put(Table::State, keys::response(&found.row), codec::encode(response));
-        self.put(found, record);
+    /// Completes a key. A response that is too large for the record gets a row of its own.
+    pub(super) fn put_completed(
+        &mut self,
+        found: RecordLookup,
+        response: &StoredResponse,
+        (outbox, messages): (&Outbox, Vec<PublishedMessage>),
+        wall_ms: u64,
+    ) -> Result<Record, RowsError> {
+        let completion = if response.fits_in_record() && Format::load(self.rows)?.embeds_responses() {
+            let completion = Completion::new(self.now, wall_ms, outbox.digest(UNHASHED), response, messages);
+            Completion { response: Some(response.clone()), ..completion }
+        } else {
+            self.rows.put(Table::State, keys::response(&found.row), codec::encode(response));
+            Completion::new(self.now, wall_ms, outbox.digest(response.digest()), response, messages)
+        };
+        let record = match found.live_record() {
+            Some((record, _)) => record.with_completion(completion),
+            None => Record::completed_without_begin(completion),
+        };
+        self.put(found, &record);
+        Ok(record)
     }
 
-    pub(super) fn response(&self, found: &RecordLookup) -> Result<Option<StoredResponse>, RowsError> {
+    /// Reads the row of a response that is not in its record.
+    pub(super) fn separate_response(&self, found: &RecordLookup) -> Result<Option<StoredResponse>, RowsError> {
         read(self.rows, &keys::response(&found.row))
     }
 
@@ -163,7 +200,7 @@ impl<'a> RecordTx<'a> {
             self.schedule_expiry(&found.row, due);
         }
         self.update_indeterminate_index(&found, record);
-        if record.completion().is_none() {
+        if !record.has_separate_response() {
             self.remove_response(&found);
         }
         // Wake the calls that wait for the previous attempt, unless this write only extends its lease.
@@ -188,7 +225,7 @@ impl<'a> RecordTx<'a> {
     }
 
     fn remove_response(&mut self, found: &RecordLookup) {
-        if found.stored.as_ref().is_some_and(|stored| stored.completion().is_some()) {
+        if found.stored.as_ref().is_some_and(Record::has_separate_response) {
             self.rows.delete(Table::State, keys::response(&found.row));
         }
     }
@@ -203,37 +240,34 @@ impl<'a> RecordTx<'a> {
         }
     }
 
-    /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
-    /// command would find the same record again and again.
+    /// Adds the record to the expiry table. The time is moved into the future if necessary, so that the log entry that
+    /// writes a record never has to expire it too.
     fn schedule_expiry(&mut self, row: &Bytes, due: ShardTime) {
-        self.rows.put(Table::Expiry, keys::expiry_entry(due.max(self.now.plus_us(1)), row), Bytes::new());
+        self.due_records.add(due.max(self.now.plus_us(1)), row.clone());
     }
 
     /// Handles a record whose entry in the expiry table has come due. It deletes the record if it has expired, marks it
-    /// indeterminate if its lease requires that, or returns when to check it again.
-    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
-        // The record was abandoned or deleted after its expiry was scheduled.
-        let Some(bytes) = self.rows.get(Table::State, row)? else { return Ok(ExpiryAction::Leave) };
-        let stored: Record = decode(row, &bytes)?;
-        let found = RecordLookup { row: row.clone(), stored: Some(stored), now: self.now };
-        let record = found.stored.as_ref().expect("just put there");
-        let action = match (record.effective_state(self.now), &record.state) {
-            (_, StoredState::Freed(until)) if self.now < *until => ExpiryAction::RecheckAt(*until),
-            (EffectiveRecordState::Gone, _) => {
-                self.remove(found);
-                ExpiryAction::Leave
-            }
+    /// indeterminate if its lease requires that, or files it to be checked again.
+    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<(), RowsError> {
+        let found = RecordLookup { row: row.clone(), stored: read(self.rows, row)?, now: self.now };
+        // The record may have been abandoned or deleted after its expiry was scheduled.
+        let Some(record) = &found.stored else { return Ok(()) };
+        match (record.effective_state(self.now), &record.state) {
+            (_, StoredState::Freed(until)) if self.now < *until => self.schedule_expiry(row, *until),
+            (EffectiveRecordState::Gone, _) => self.remove(found),
             (EffectiveRecordState::Indeterminate, StoredState::InProgress(attempt)) => {
                 let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                 self.put(found, &record);
-                ExpiryAction::Leave
             }
-            (EffectiveRecordState::LeaseExpired, _) => {
-                self.changed_keys.push(row.clone());
-                record.next_deadline(self.now).map_or(ExpiryAction::Leave, ExpiryAction::RecheckAt)
+            (state, _) => {
+                if state == EffectiveRecordState::LeaseExpired {
+                    self.changed_keys.push(row.clone());
+                }
+                if let Some(due) = record.next_deadline(self.now) {
+                    self.schedule_expiry(row, due);
+                }
             }
-            _ => record.next_deadline(self.now).map_or(ExpiryAction::Leave, ExpiryAction::RecheckAt),
-        };
-        Ok(action)
+        }
+        Ok(())
     }
 }

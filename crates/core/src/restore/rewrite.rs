@@ -157,8 +157,8 @@ impl DataShardRewriter {
             (self.restored.token_and_sequence_floor(), Vec::new(), EndpointCache::default());
         for (key, value) in &found {
             if kind == Kind::Record {
-                let is_indeterminate = RecordTx::new(rows, self.now, &mut changed_keys)
-                    .mark_indeterminate_after_restore(key, value, floor)?;
+                let is_indeterminate =
+                    RecordTx::offline(rows, self.now, |tx| tx.mark_indeterminate_after_restore(key, value, floor))?;
                 self.restored.indeterminate += u64::from(is_indeterminate);
             } else {
                 WebhookTx::new(rows, self.now, self.position.shard, &mut changed_keys, &mut endpoint_cache)

@@ -69,9 +69,9 @@ pub fn repair_batch(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> 
         let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), BATCH_ROWS)?;
         for (key, _) in &found {
             match next {
-                Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).repair_damaged_record(key, wall_ms)?,
+                Kind::Record => RecordTx::offline(rows, now, |tx| tx.repair_damaged_record(key, wall_ms))?,
                 Kind::Response => {
-                    RecordTx::new(rows, now, &mut Vec::new()).repair_damaged_record(&key.slice(1..), wall_ms)?
+                    RecordTx::offline(rows, now, |tx| tx.repair_damaged_record(&key.slice(1..), wall_ms))?
                 }
                 _ => rows.put(Table::Expiry, keys::expiry_entry(now.plus_us(1), key), Bytes::new()),
             }

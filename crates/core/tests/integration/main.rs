@@ -15,6 +15,8 @@ mod backups;
 mod codec;
 mod commands;
 #[cfg(not(mutants))]
+mod compact_records;
+#[cfg(not(mutants))]
 #[path = "../succession/dice.rs"]
 mod dice;
 #[cfg(not(mutants))]

@@ -65,7 +65,7 @@ impl RowCache {
         }
         match value {
             // The value is copied, because a slice would keep its whole arena block alive.
-            Some(value) if value.len() <= ROW_CACHE_VALUE_BYTES_MAX => {
+            Some(value) if value.len() <= ROW_CACHE_VALUE_BYTES_MAX && Kind::is_cached_when_written(key) => {
                 self.insert_current(key, Some(Bytes::copy_from_slice(value)))
             }
             _ => self.remove(key),

@@ -1,8 +1,9 @@
 //! The keys of idempotency records.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{Kind, new_key_buffer};
+use super::{Kind, expiry_entry, new_key_buffer, parse_expiry_entry};
+use crate::time::ShardTime;
 
 pub fn record(account: &str, key: &str) -> Bytes {
     let mut bytes = start_record_key(account, key.len());
@@ -31,6 +32,35 @@ pub fn indeterminate_index(record: &[u8]) -> Bytes {
 /// Returns the key of the row that stores a record's response. `record` is the record's row key.
 pub fn response(record: &[u8]) -> Bytes {
     record_scoped_key(Kind::Response, record)
+}
+
+/// Returns the key in the expiry table for one or more records. For several, it has their row keys, each after its
+/// length.
+pub fn expiry_entry_of_records(at: ShardTime, records: &[&[u8]]) -> Bytes {
+    if let [record] = records {
+        return expiry_entry(at, record);
+    }
+    let mut group = new_key_buffer(Kind::RecordGroup, records.iter().map(|row| size_of::<u16>() + row.len()).sum());
+    for row in records {
+        group.put_u16(u16::try_from(row.len()).expect("an account and a key have 255 bytes each at most"));
+        group.put_slice(row);
+    }
+    expiry_entry(at, &group)
+}
+
+/// Decodes a key of the expiry table into its time and all the rows that it stands for.
+pub fn parse_due_rows(key: &Bytes) -> Option<(ShardTime, Vec<Bytes>)> {
+    let (at, mut filed) = parse_expiry_entry(key)?;
+    if Kind::from_key(&filed) != Some(Kind::RecordGroup) {
+        return Some((at, vec![filed]));
+    }
+    filed.advance(1);
+    let mut rows = Vec::new();
+    while !filed.is_empty() {
+        let len = usize::from(filed.try_get_u16().ok()?);
+        rows.push((len <= filed.len()).then(|| filed.split_to(len))?);
+    }
+    Some((at, rows))
 }
 
 fn record_scoped_key(kind: Kind, record: &[u8]) -> Bytes {

@@ -162,6 +162,8 @@ pub enum Kind {
     Ban = 80,
     /// The last bucket that was scanned for a ban of format 7, while the ban index is being backfilled.
     BanBackfill = 81,
+    /// From format 9 on, and only in the expiry table: several idempotency records that come due together.
+    RecordGroup = 82,
 }
 
 impl Kind {
@@ -176,10 +178,16 @@ impl Kind {
         !matches!(Kind::from_key(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
     }
 
+    /// Returns whether a row is worth caching as soon as it is written to disk. Those of idempotency keys are cached
+    /// only once they are read, because most keys are completed by then, and are never retried.
+    pub fn is_cached_when_written(row: &[u8]) -> bool {
+        !matches!(Kind::from_key(row), Some(Kind::Record | Kind::Response))
+    }
+
     /// Returns the kind of the row with this key, or `None` for an unknown tag.
     pub fn from_key(key: &[u8]) -> Option<Kind> {
         /// All kinds in the order of their tags, which begin at 1.
-        static KINDS: [Kind; 81] = [
+        static KINDS: [Kind; 82] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -261,6 +269,7 @@ impl Kind {
             Kind::FirstCounted,
             Kind::Ban,
             Kind::BanBackfill,
+            Kind::RecordGroup,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()

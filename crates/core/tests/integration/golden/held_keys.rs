@@ -8,10 +8,23 @@ use onceward_core::{
 };
 
 use super::{assert_golden, bytes_of};
-use crate::kit::{
-    Shard,
-    idempotency::{account, key, record_row},
+use crate::{
+    compact_records::{begin_all, shard_at},
+    kit::{
+        Shard,
+        idempotency::{account, key, record_row},
+    },
 };
+
+#[test]
+fn format_9_embeds_small_responses_and_shares_entries_of_the_expiry_table() {
+    let mut shard = shard_at(Format::NINE);
+    let completions = begin_all(&mut shard, 2);
+    shard.apply_all(completions);
+    let due = shard.rows.expiry.keys().next().unwrap().clone();
+    let lines = [("Record", shard.rows.state[&record_row("acme", "0")].clone()), ("Due", due)];
+    assert_golden("format-9/compact_records.hex", &lines.map(|(name, it)| (name.to_owned(), it)));
+}
 
 #[test]
 fn format_9_abandons_by_id_releases_keys_and_bounds_replays() {

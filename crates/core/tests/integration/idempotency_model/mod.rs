@@ -469,8 +469,8 @@ impl ModelRun {
         for ((of, bare), record) in &self.reference.records {
             let Some(edge) = record.expiry_instants().into_iter().find(|&edge| edge > now) else { continue };
             let row = record_row(of, bare);
-            let mut filed = self.shard.rows.expiry.keys().filter(|key| key[8..] == row);
-            assert!(filed.any(|key| *key <= keys::expiry_entry(ShardTime(edge), &row)), "{record:?} comes up too late");
+            let mut filed = self.shard.rows.scheduled().into_iter().filter(|(_, filed)| *filed == row);
+            assert!(filed.any(|(at, _)| at <= ShardTime(edge)), "{record:?} comes up too late");
         }
     }
 
@@ -478,7 +478,7 @@ impl ModelRun {
     fn end(&mut self, limit: u32) {
         let stamp = self.reference.now + 400 * 86_400_000_000;
         self.last = vec![Command::Expire { up_to: ShardTime(stamp), limit }];
-        let rows = self.shard.rows.expiry.len() as u32;
+        let rows = self.shard.rows.scheduled().len() as u32;
         for _ in 0..=rows.div_ceil(limit) {
             self.entry(stamp);
         }

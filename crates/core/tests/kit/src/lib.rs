@@ -38,6 +38,12 @@ pub struct MemoryRows {
 }
 
 impl MemoryRows {
+    /// Returns each row that the expiry table names, with its time.
+    pub fn scheduled(&self) -> Vec<(ShardTime, Bytes)> {
+        let entries = self.expiry.keys().map(|key| keys::parse_due_rows(key).expect("a time and rows"));
+        entries.flat_map(|(at, rows)| rows.into_iter().map(move |row| (at, row))).collect()
+    }
+
     fn table(&self, table: Table) -> &BTreeMap<Bytes, Bytes> {
         match table {
             Table::State => &self.state,
@@ -171,7 +177,8 @@ impl Shard {
             Kind::PortalToken,
             Kind::DeletedEndpoint,
         ];
-        let mut filed: Vec<&[u8]> = self.rows.expiry.keys().map(|key| &key[8..]).collect();
+        let scheduled = self.rows.scheduled();
+        let mut filed: Vec<&[u8]> = scheduled.iter().map(|(_, row)| &row[..]).collect();
         let queued = self.rows_with_a_queued_batch();
         filed.extend(queued.iter().map(|row| &row[..]));
         filed.sort_unstable();
