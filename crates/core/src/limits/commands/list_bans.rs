@@ -48,24 +48,30 @@ impl BansQuery {
         let (now, limit) = (now.max(read_clock(rows)?), (self.limit as usize).clamp(1, BANS_MAX));
         let texts = Vec::from_iter(self.texts.iter().map(|text| text.to_lowercase()));
         let (mut bans, mut chains) = (Vec::new(), PolicyChainCache::default());
-        // Without a search, nearly every row of the index is listed. One more shows whether the page is the last.
-        let rows_max = if texts.is_empty() { limit + 1 } else { BANS_SEARCHED_MAX };
-        let found = rows.scan(Table::State, &prefix, self.after.as_deref(), rows_max)?;
-        let mut more_after = found.last().filter(|_| found.len() == rows_max).map(|(row, _)| row.clone());
-        for (row, _) in &found {
-            let (policy, key) =
-                keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "names no ban"))?;
-            if !texts.is_empty() && !texts.iter().any(|text| key.to_lowercase().contains(text)) {
-                continue;
+        // Usually each row of the index is listed, and one more shows whether the page is the last. Otherwise each scan
+        // is twice as long as the one before it.
+        let (mut after, mut wanted, mut left) = (self.after.clone(), limit + 1, BANS_SEARCHED_MAX);
+        while left > 0 {
+            let found = rows.scan(Table::State, &prefix, after.as_deref(), wanted)?;
+            for (row, _) in &found {
+                let (policy, key) =
+                    keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "names no ban"))?;
+                if !texts.is_empty() && !texts.iter().any(|text| key.to_lowercase().contains(text)) {
+                    continue;
+                }
+                let Some(ban) = active_ban(rows, &mut chains, (policy, key), now)? else { continue };
+                if bans.len() == limit {
+                    return Ok(BansPage { more_after: bans.last().map(ListedBan::row_key), bans });
+                }
+                bans.push(ban);
             }
-            let Some(ban) = active_ban(rows, &mut chains, (policy, key), now)? else { continue };
-            if bans.len() == limit {
-                more_after = bans.last().map(ListedBan::row_key);
-                break;
+            if found.len() < wanted {
+                return Ok(BansPage { bans, more_after: None });
             }
-            bans.push(ban);
+            (after, left) = (found.last().map(|(row, _)| row.clone()), left - wanted);
+            wanted = left.min(2 * wanted);
         }
-        Ok(BansPage { bans, more_after })
+        Ok(BansPage { bans, more_after: after })
     }
 }
 

@@ -141,3 +141,14 @@ fn listing_bans_across_shards_returns_each_ban_once() {
         assert!(list_all_bans(&shards, query).iter().map(|ban| &ban.key).eq(expected), "{text}");
     }
 }
+
+#[test]
+fn one_query_passes_many_bans_that_no_longer_hold() {
+    let mut shard = banning("token_bucket");
+    let ban = |number: u32| BanCommand { policy: "api".into(), key: number.to_string(), cause: BanCause::Refusal };
+    shard.apply_all((0..3_000).map(|number| ban(number).into()).collect());
+    shard.copy("api", None);
+    assert_eq!(shard.rows_of(Kind::Ban), 3_000);
+    let page = BansQuery { limit: 1, ..BansQuery::default() }.answer(&shard.rows, ShardTime(shard.now)).unwrap();
+    assert_eq!((page.bans.len(), page.more_after), (0, None));
+}
