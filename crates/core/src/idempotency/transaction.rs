@@ -125,8 +125,8 @@ impl<'a> RecordTx<'a> {
         Ok(read::<Record>(rows, row)?.is_some_and(|record| record.effective_state(now) != EffectiveRecordState::Gone))
     }
 
-    /// Repairs a key that has lost one of its two rows to disk damage, so that its work can't run again. A response
-    /// without a record gets a completed record. A completed record without a response becomes indeterminate.
+    /// Repairs a key after disk damage. If it has lost one of two rows, its work still can't run again: a response
+    /// without a record gets a completed record, and a completed record without its response becomes indeterminate.
     pub(crate) fn repair_damaged_record(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
