@@ -12,6 +12,9 @@ use utoipa::openapi::OpenApi;
 
 use crate::routes::ErasedHandler;
 
+/// A batch with more requests is refused, so they need no renaming.
+const BATCH_REQUESTS_MAX: usize = 1_000;
+
 /// A map from snake_case field names to their camelCase forms.
 type CamelCaseNames = BTreeMap<String, String>;
 
@@ -48,7 +51,7 @@ impl FieldRenamer {
         let mut found = Vec::new();
         if self.may_apply_to(text) {
             let requests = self.find_in_request(text, &mut found).remove("requests");
-            for request in elements(requests) {
+            for request in elements(requests).into_iter().take(BATCH_REQUESTS_MAX) {
                 if let Some(completion) = members(request.get()).get("complete") {
                     self.find_in_request(completion.get(), &mut found);
                 }

@@ -163,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn at_its_deadline_a_command_is_refused_only_if_it_was_never_handed_over() {
         let mut pending = PendingOutcomes::default();
-        let [claimed, queued] = [(); 2].map(|()| pending.add(Instant::now()));
+        let [claimed, queued] = [Instant::now(); 2].map(|deadline| pending.add(deadline));
         let later = pending.add(Instant::now() + Duration::from_secs(3_600));
         assert!(claimed.try_claim());
         assert_eq!(next(&mut pending).await, "Some([(0, Unknown), (1, NotApplied(DeadlinePassed))])");

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, channel::mpsc, future::join, stream::FuturesUnordered};
 use onceward_core::{
     cluster::ShardId,
     command::Command,
@@ -42,12 +42,16 @@ struct Group {
     completions: Vec<(usize, CompleteCommand)>,
 }
 
+/// A `begin` that goes on like a single call: its index, and the outcome of its first try if it has had one.
+type LoneBegin = (usize, BeginCommand, BeginCall, Option<CommandOutcome<BeginReply>>);
+
 /// A batch that is being decided.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct KeyBatch<'b> {
     service: &'b IdempotencyService,
     deadline: Instant,
     on_result: OnKeyResult<'b>,
+    lone_begins: mpsc::UnboundedSender<LoneBegin>,
 }
 
 impl IdempotencyService {
@@ -57,7 +61,8 @@ impl IdempotencyService {
         deadline: Instant,
         on_result: OnKeyResult<'_>,
     ) {
-        let (batch, now) = (KeyBatch { service: self, deadline, on_result }, Instant::now());
+        let ((lone_begins, continued), now) = (mpsc::unbounded(), Instant::now());
+        let batch = KeyBatch { service: self, deadline, on_result, lone_begins };
         let mut groups = BTreeMap::<ShardId, Group>::new();
         for (index, request) in requests {
             match request {
@@ -71,26 +76,31 @@ impl IdempotencyService {
                 }
             }
         }
-        let mut running = FuturesUnordered::new();
+        let running = FuturesUnordered::new();
         for (shard, mut group) in groups {
             // A replay is a read, which needs no log entry.
             let keys = group.begins.iter().map(|(_, command, _)| (&command.account, &command.key));
             let sizes = if group.begins.is_empty() { Vec::new() } else { self.stored_response_sizes(shard, keys) };
             let mut sizes = sizes.into_iter();
             let replays = group.begins.extract_if(.., |_| sizes.next().flatten().is_some());
-            running.extend(replays.map(|(index, command, call)| batch.continue_alone(index, command, call, None)));
-            running.push(batch.decide_group(shard, group).boxed());
+            replays.for_each(|(index, command, call)| batch.continue_alone((index, command, call, None)));
+            running.push(batch.clone().decide_group(shard, group));
         }
-        while running.next().await.is_some() {}
+        // The channel closes with the last group.
+        drop(batch);
+        let finish = |(index, command, call, first): LoneBegin| async move {
+            on_result(index, KeyResult::Begin(self.finish_begin(command, call, first).await));
+        };
+        join(running.collect::<()>().boxed(), continued.for_each_concurrent(None, finish).boxed()).await;
     }
 }
 
-impl<'b> KeyBatch<'b> {
+impl KeyBatch<'_> {
     async fn decide_group(self, shard: ShardId, Group { begins, completions }: Group) {
         let begins = begins.into_iter().map(|(index, command, call)| ((index, Some(call)), Command::from(command)));
         let completions = completions.into_iter().map(|(index, command)| ((index, None), Command::from(command)));
+        // Completions go first, so that a `begin` of the same key gets a replay instead of a conflict.
         let (calls, commands): (Vec<_>, Vec<_>) = completions.chain(begins).unzip();
-        let mut rest = FuturesUnordered::new();
         let on_outcome = &mut |at: usize, outcome: CommandOutcome<_>, resent| match (calls[at], &commands[at]) {
             ((index, Some(call)), Command::Begin(command)) => match outcome.into_typed_reply::<BeginCommand>() {
                 CommandOutcome::Applied(BeginReply::Started { token, lease }) => {
@@ -98,7 +108,7 @@ impl<'b> KeyBatch<'b> {
                 }
                 first => {
                     let call = BeginCall { resent, ..call };
-                    rest.extend([self.continue_alone(index, BeginCommand::clone(command), call, Some(first))]);
+                    self.continue_alone((index, command.clone(), call, Some(first)));
                 }
             },
             ((index, _), _) => {
@@ -107,19 +117,9 @@ impl<'b> KeyBatch<'b> {
             }
         };
         self.service.router.submit_group(shard, &commands, Delivery::Idempotent, self.deadline, on_outcome).await;
-        drop(commands);
-        while rest.next().await.is_some() {}
     }
 
-    fn continue_alone(
-        self,
-        index: usize,
-        command: BeginCommand,
-        call: BeginCall,
-        first: Option<CommandOutcome<BeginReply>>,
-    ) -> BoxFuture<'b, ()> {
-        Box::pin(async move {
-            (self.on_result)(index, KeyResult::Begin(self.service.finish_begin(command, call, first).await));
-        })
+    fn continue_alone(&self, begin: LoneBegin) {
+        self.lone_begins.unbounded_send(begin).expect("the batch reads the channel until all groups have ended");
     }
 }
