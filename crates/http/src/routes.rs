@@ -236,8 +236,9 @@ impl Route {
             Ok(caller) => context.caller.set(caller).expect("a request is routed once"),
             Err(problem) => return Box::pin(ready(problem.into_response())),
         }
-        let Operation { body_bytes_max, path, .. } = self.operation;
-        if body_bytes_max == 0 && !request.body().is_end_stream() && svix::is_webhooks_path(path) {
+        let Operation { method, path, body_bytes_max, .. } = self.operation;
+        // HTTP gives the body of a GET no meaning, and some wrappers send one with every call.
+        if body_bytes_max == 0 && method != "GET" && !request.body().is_end_stream() && svix::is_webhooks_path(path) {
             let (handler, frontend, (head, body)) =
                 (self.handler.clone(), context.frontend.clone(), request.into_parts());
             return Box::pin(async move {
