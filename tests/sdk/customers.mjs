@@ -174,7 +174,7 @@ async function oddKeysSurviveTheForms() {
   assert.deepEqual({ ...(await read("/v1/policies/odd")), revision: 0 }, { ...stored, revision: 0 });
   await button("Reset usage").click();
   await button("Reset").click();
-  await page.waitForURL(/done=filled/);
+  await shown("The usage is reset");
   assert.equal((await read(`/v1/limits/odd/${encodeURIComponent(broken)}`)).used, 0);
 }
 

@@ -114,8 +114,7 @@ async function aPlanMovesOnlyTheBillingDayOfItsQuotas() {
   await button("Assign plan").click();
   await field("Plan").selectOption("pro");
   await field("Billing anchor").fill("2026-01-20");
-  await button("Assign").click();
-  await page.waitForURL(/done=assigned/);
+  await Promise.all([page.waitForURL(/done=assigned/), button("Assign").click()]);
   assert.deepEqual(await assignments("closed"), before);
   assert.deepEqual((await assignments("quota")).map(({ plan, anchor }) => [plan, Date.parse(anchor)]), [["pro", Date.parse("2026-01-20T00:00+09:00")]]);
 }
