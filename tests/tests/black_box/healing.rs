@@ -253,7 +253,8 @@ async fn wiped_node_heals_only_with_the_right_address_secret_and_version_and_no_
     cluster.node(twin).wipe();
     fs::rename(former, &cluster.node(twin).data_dir).unwrap();
     cluster.start(twin);
-    cluster.node(twin).wait_log(0, "the node is a member of the cluster", WAIT_MAX).await;
+    // Node 1 says this only once it hears the twin.
+    wait_for_status(&cluster, 1, "Node 1 can't reach node 3, which is up").await;
     cluster.set(3, "peers.secret", SECRET);
     cluster.start(3);
     wait_for_status(
