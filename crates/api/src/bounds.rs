@@ -6,13 +6,12 @@ use onceward_core::{
     idempotency::bounds::{BODY_BYTES_MAX, HEADER_BYTES_MAX},
     webhooks::bounds::{COMPLETION_MESSAGES_MAX, COMPLETION_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX},
 };
+pub use onceward_http::bounds::BATCH_REQUESTS_MAX;
 
 /// The maximum body size of a rate-limit call. In the worst case, 16 checks with keys of 512 bytes, each byte written
 /// as a six-byte escape, take 52 KiB.
 pub const LIMITS_BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// The maximum number of requests in one batch. Deciding that many occupies a thread for a few milliseconds.
-pub const BATCH_REQUESTS_MAX: usize = 1_000;
 /// The maximum body size of a batch, chosen so that its checks fit into one message to a leader.
 pub const BATCH_BODY_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of batched checks in flight on a node, which is a fraction of a second's work. A single caller

@@ -20,17 +20,29 @@ pub struct PerformanceGoal {
     ratios: &'static [(usize, f64)],
 }
 
-pub static GOALS: [PerformanceGoal; 6] = [
+pub static GOALS: [PerformanceGoal; 8] = [
     PerformanceGoal { workload: Workload::Fastapi, rate: None, rival: System::Redis, ratios: &[(64, 2.5), (1, 1.5)] },
     PerformanceGoal { workload: Workload::Express, rate: None, rival: System::Redis, ratios: &[(64, 1.1), (1, 0.85)] },
     PerformanceGoal { workload: Workload::Flask, rate: None, rival: System::Redis, ratios: &[(64, 1.0), (1, 1.0)] },
-    PerformanceGoal { workload: Workload::Batches, rate: None, rival: System::Redis, ratios: &[(64, 1.0)] },
+    PerformanceGoal { workload: Workload::BatchesToLeader, rate: None, rival: System::Redis, ratios: &[(64, 2.0)] },
     PerformanceGoal { workload: Workload::Pairs, rate: None, rival: System::PostgresReplicated, ratios: &[(64, 1.3)] },
     PerformanceGoal {
         workload: Workload::ManyKeys,
         rate: Some(Rate::HalfOfMaximum),
         rival: System::RedisReplicated,
         ratios: &[(256, 0.5)],
+    },
+    PerformanceGoal {
+        workload: Workload::PairBatches,
+        rate: None,
+        rival: System::PostgresReplicated,
+        ratios: &[(64, 0.85)],
+    },
+    PerformanceGoal {
+        workload: Workload::PairBatchesToLeader,
+        rate: None,
+        rival: System::PostgresReplicated,
+        ratios: &[(64, 1.0)],
     },
 ];
 

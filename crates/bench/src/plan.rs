@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn each_performance_goal_can_be_measured_alone() {
-        assert_eq!(plan("--aims").unwrap().aims.len(), 9);
+        assert_eq!(plan("--aims").unwrap().aims.len(), 11);
         let app = (vec![Onceward, Redis, Nothing], vec![Throughput(Express, 1)]);
         assert_eq!(groups("--aims express --connections 1"), [app]);
         let pairs = (vec![Onceward, OncewardOther], vec![Throughput(Pairs, 64)]);

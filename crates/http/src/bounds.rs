@@ -17,6 +17,9 @@ pub const DEADLINE_MS_MAX: u64 = 2_000;
 /// have several megabytes.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 
+/// The maximum number of requests in one batch. Deciding that many occupies a thread for a few milliseconds.
+pub const BATCH_REQUESTS_MAX: usize = 1_000;
+
 /// The timeout for receiving a request body. The largest body that the default settings allow arrives in time at 250
 /// kB/s, and the largest document at 850 kB/s.
 pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);

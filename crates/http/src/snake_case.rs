@@ -10,10 +10,7 @@ use onceward_core::webhooks::bounds::COMPLETION_MESSAGES_MAX;
 use serde_json::{json, value::RawValue};
 use utoipa::openapi::OpenApi;
 
-use crate::routes::ErasedHandler;
-
-/// A batch with more requests is refused, so they need no renaming.
-const BATCH_REQUESTS_MAX: usize = 1_000;
+use crate::{bounds::BATCH_REQUESTS_MAX, routes::ErasedHandler};
 
 /// A map from snake_case field names to their camelCase forms.
 type CamelCaseNames = BTreeMap<String, String>;
