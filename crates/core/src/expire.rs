@@ -1,5 +1,5 @@
-//! The `Expire` command, which processes the due entries of the expiry table. Each entry points to a row, or
-//! to several idempotency records. The module that owns that row decides whether to remove it, change it or check it again later.
+//! The `Expire` command, which processes the due entries of the expiry table. Each entry points to a row, or to several
+//! idempotency records. The module that owns a row decides whether to remove it, change it or check it again later.
 
 use bytes::Bytes;
 
