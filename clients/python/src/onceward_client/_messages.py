@@ -15,6 +15,12 @@ PAYLOAD_DEPTH_MAX = 128
 EVENT_TYPE = re.compile(r"[a-zA-Z0-9_.-]{1,256}")
 
 
+class _Message(dict[str, Any]):
+    """A message that knows its size, so that adding another doesn't encode it again."""
+
+    payload_bytes: int
+
+
 def add_message(messages: list[Any], event_type: str, payload: Any) -> None:
     """Appends a message with a copy of the payload. Raises `TypeError` or `ValueError` if a node would refuse it."""
     event_type, payload = plain_json(event_type), plain_json(payload)
@@ -28,10 +34,12 @@ def add_message(messages: list[Any], event_type: str, payload: Any) -> None:
         raise ValueError(f"a payload must be at most {PAYLOAD_DEPTH_MAX} levels deep")
     if len(messages) >= MESSAGES_MAX:
         raise ValueError(f"a request can publish at most {MESSAGES_MAX} events")
-    size = sum(len(to_bytes(to_json(each))) for each in (payload, *(message["payload"] for message in messages)))
+    message = _Message(eventType=event_type, payload=payload)
+    message.payload_bytes = len(to_bytes(to_json(payload)))
+    size = sum(each.payload_bytes for each in (*messages, message))
     if size > PAYLOAD_BYTES_MAX:
         raise ValueError(f"the payloads of a request must have at most {PAYLOAD_BYTES_MAX} bytes in all, not {size}")
-    messages.append({"eventType": event_type, "payload": payload})
+    messages.append(message)
 
 
 def with_application(account: str, messages: list[Any]) -> list[Any]:
