@@ -197,7 +197,7 @@ function textOf(bytes2) {
 __name(textOf, "textOf");
 function toLatin1(bytes2) {
   let text = "";
-  for (let at = 0; at < bytes2.length; at += CHUNK) text += String.fromCharCode(...bytes2.subarray(at, at + CHUNK));
+  for (let at = 0; at < bytes2.length; at += CHUNK) text += Reflect.apply(String.fromCharCode, void 0, bytes2.subarray(at, at + CHUNK));
   return text;
 }
 __name(toLatin1, "toLatin1");

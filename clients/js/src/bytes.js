@@ -31,7 +31,8 @@ export function textOf(bytes) {
  */
 export function toLatin1(bytes) {
   let text = "";
-  for (let at = 0; at < bytes.length; at += CHUNK) text += String.fromCharCode(...bytes.subarray(at, at + CHUNK));
+  // Spreading the bytes would take them one by one from an iterator, which is several times slower.
+  for (let at = 0; at < bytes.length; at += CHUNK) text += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + CHUNK));
   return text;
 }
 
