@@ -212,7 +212,7 @@ mod tests {
         job_with_command(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, size, deadline)
     }
 
-    /// Returns a job whose caller is `account`, and the receiver of its outcome.
+    /// Returns a job whose caller is `account`, and the means to wait for its outcome.
     fn job_for_account(account: &str, size: usize) -> (PendingCommand, PendingOutcomes) {
         let (account, key) = (Account::parse(account).unwrap(), Key::parse("k").unwrap());
         let command = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });

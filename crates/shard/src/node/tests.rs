@@ -10,6 +10,7 @@ use onceward_core::{
     cluster::{Generation, MemberId, NodeId},
     command::Command,
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
+    idempotency::{Account, Body, CompleteCommand, Key, OnLeaseExpiry, Outbox, Response},
     limits::{
         CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
         PolicyDraft, PolicyName, attempts_with_holds,
@@ -34,7 +35,8 @@ use tokio::{
 
 use super::*;
 use crate::{
-    CheckDecision, ClusterCalls, GateCalls, LimitCalls, WebhookCalls,
+    BeginOutcome, BeginRequest, CheckDecision, ClusterCalls, GateCalls, IdempotencyCalls, KeyRequest, KeyResult,
+    LimitCalls, WebhookCalls,
     actor::{
         dispatch_handle::RecordOutcomesResult,
         endpoint_changes::ChangedEndpoints,
@@ -346,6 +348,50 @@ async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bund
         answered.extend(places(part));
     }
     assert_eq!(answered, BTreeSet::from([0, 1, 2, 3]));
+    drop(serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_in_a_batch_does_not_wait_for_the_log_entry_of_its_neighbour() {
+    let cluster = TestCluster::start(1).await;
+    let (node, account) = (&cluster.nodes[&1], Account::parse("ann").unwrap());
+    let begin = |key| BeginRequest {
+        account: account.clone(),
+        key: Key::parse(key).unwrap(),
+        fingerprint: "f".to_owned(),
+        request: None,
+        ttl_ms: 600_000,
+        lease_ms: 600_000,
+        on_lease_expiry: OnLeaseExpiry::Hold,
+        attempt_id: None,
+        wait_ms: 0,
+        replay_bytes_max: None,
+        deadline: deadline(),
+    };
+    let Ok(BeginOutcome::Started { token, .. }) = node.begin(begin("done")).await else { panic!("the key is new") };
+    let completion = CompleteCommand {
+        account: account.clone(),
+        key: Key::parse("done").unwrap(),
+        token,
+        response: Response { status: 201, headers: Vec::new(), body: Body::Text("paid".to_owned()) }.into(),
+        wall_ms: 0,
+        publishing: Outbox::default(),
+        trace: None,
+    };
+    node.complete(completion, deadline()).await.unwrap();
+
+    let serving = node.serving_node().unwrap();
+    let shard = serving.idempotency.shard_for_account(&account);
+    serving.router.local_replica(shard).unwrap().notify_actor(ShardMessage::Stall);
+    // The new key can't begin until the replay has arrived.
+    let on_result = |index, result| match (index, result) {
+        (0, KeyResult::Begin(Ok(BeginOutcome::Started { .. }))) => {}
+        (1, KeyResult::Begin(Ok(BeginOutcome::Completed(_)))) => RESUMED.notify_one(),
+        other => panic!("{other:?}"),
+    };
+    let requests = ["new", "done"].into_iter().map(|key| KeyRequest::Begin(begin(key))).enumerate();
+    node.decide_keys(requests.collect(), deadline(), &on_result).await;
     drop(serving);
     cluster.stop().await;
 }

@@ -99,7 +99,7 @@ impl KeyBatch<'_> {
     async fn decide_group(self, shard: ShardId, Group { begins, completions }: Group) {
         let begins = begins.into_iter().map(|(index, command, call)| ((index, Some(call)), Command::from(command)));
         let completions = completions.into_iter().map(|(index, command)| ((index, None), Command::from(command)));
-        // Completions go first, so that a `begin` of the same key gets a replay instead of a conflict.
+        // Completions go first, so that a `begin` of the same key is more likely to get a replay than a conflict.
         let (calls, commands): (Vec<_>, Vec<_>) = completions.chain(begins).unzip();
         let on_outcome = &mut |at: usize, outcome: CommandOutcome<_>, resent| match (calls[at], &commands[at]) {
             ((index, Some(call)), Command::Begin(command)) => match outcome.into_typed_reply::<BeginCommand>() {

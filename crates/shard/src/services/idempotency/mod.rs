@@ -495,7 +495,7 @@ impl IdempotencyService {
         Ok(try_join_all(shards.map(query_shard)).await?.into_iter().flatten().collect())
     }
 
-    fn shard_for_account(&self, account: &Account) -> ShardId {
+    pub(crate) fn shard_for_account(&self, account: &Account) -> ShardId {
         self.context.manifest.account_shard(account.as_str())
     }
 }
