@@ -2,15 +2,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Once,
     time::Duration,
 };
 
 use bytes::Bytes;
 use onceward_core::{
     cluster::{Generation, MemberId, NodeId},
-    command::Command,
+    command::{BATCH_COMMANDS_MAX, Command},
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
-    idempotency::{Account, Body, CompleteCommand, Key, OnLeaseExpiry, Outbox, Response},
+    idempotency::{Account, Key, OnLeaseExpiry},
     limits::{
         CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
         PolicyDraft, PolicyName, attempts_with_holds,
@@ -353,10 +354,10 @@ async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bund
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replay_in_a_batch_does_not_wait_for_the_log_entry_of_its_neighbour() {
+async fn conflict_in_a_batch_does_not_wait_for_the_later_entries_of_its_group() {
     let cluster = TestCluster::start(1).await;
     let (node, account) = (&cluster.nodes[&1], Account::parse("ann").unwrap());
-    let begin = |key| BeginRequest {
+    let begin = |key: &str| BeginRequest {
         account: account.clone(),
         key: Key::parse(key).unwrap(),
         fingerprint: "f".to_owned(),
@@ -369,29 +370,22 @@ async fn replay_in_a_batch_does_not_wait_for_the_log_entry_of_its_neighbour() {
         replay_bytes_max: None,
         deadline: deadline(),
     };
-    let Ok(BeginOutcome::Started { token, .. }) = node.begin(begin("done")).await else { panic!("the key is new") };
-    let completion = CompleteCommand {
-        account: account.clone(),
-        key: Key::parse("done").unwrap(),
-        token,
-        response: Response { status: 201, headers: Vec::new(), body: Body::Text("paid".to_owned()) }.into(),
-        wall_ms: 0,
-        publishing: Outbox::default(),
-        trace: None,
-    };
-    node.complete(completion, deadline()).await.unwrap();
-
+    node.begin(begin("held")).await.unwrap();
     let serving = node.serving_node().unwrap();
-    let shard = serving.idempotency.shard_for_account(&account);
-    serving.router.local_replica(shard).unwrap().notify_actor(ShardMessage::Stall);
-    // The new key can't begin until the replay has arrived.
+    let shard = serving.router.local_replica(serving.idempotency.shard_for_account(&account)).unwrap();
+    // The shard stalls after the batch's first entry, until the conflict in that entry has been reported.
+    let stall = Once::new();
     let on_result = |index, result| match (index, result) {
-        (0, KeyResult::Begin(Ok(BeginOutcome::Started { .. }))) => {}
-        (1, KeyResult::Begin(Ok(BeginOutcome::Completed(_)))) => RESUMED.notify_one(),
+        (0, KeyResult::Begin(Ok(BeginOutcome::InProgress { .. }))) => RESUMED.notify_one(),
+        (1.., KeyResult::Begin(Ok(BeginOutcome::Started { .. }))) => {
+            stall.call_once(|| shard.notify_actor(ShardMessage::Stall));
+        }
         other => panic!("{other:?}"),
     };
-    let requests = ["new", "done"].into_iter().map(|key| KeyRequest::Begin(begin(key))).enumerate();
-    node.decide_keys(requests.collect(), deadline(), &on_result).await;
+    let requests = [begin("held")].into_iter().chain((0..4 * BATCH_COMMANDS_MAX).map(|key| begin(&key.to_string())));
+    node.decide_keys(requests.map(KeyRequest::Begin).enumerate().collect(), Instant::now() + WAIT_MAX, &on_result)
+        .await;
+    drop(shard);
     drop(serving);
     cluster.stop().await;
 }
