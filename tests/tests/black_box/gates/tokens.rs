@@ -68,12 +68,8 @@ impl Signer {
 
     /// Generates an RSA key, the only kind that fits several algorithms.
     pub async fn rsa(id: &str) -> Signer {
-        Signer::rsa_with_bits(id, "2048").await
-    }
-
-    async fn rsa_with_bits(id: &str, bits: &'static str) -> Signer {
         let mut file = NamedTempFile::new().unwrap();
-        file.write_all(&tokio::task::spawn_blocking(move || openssl(&["genrsa", bits], b"")).await.unwrap()).unwrap();
+        file.write_all(&tokio::task::spawn_blocking(|| openssl(&["genrsa", "2048"], b"")).await.unwrap()).unwrap();
         Signer { id: Some(id.to_owned()), key: PrivateKey::Rsa(file), algorithm: "RS256" }
     }
 
@@ -154,6 +150,9 @@ pub fn unusable_keys() -> Vec<Value> {
         // These coordinates have the right lengths, but are not points on their curves.
         other.jwk(json!({"x": "A".repeat(43)})),
         json!({"kty": "OKP", "kid": "other", "crv": "Ed25519", "x": format!("Ag{}", "A".repeat(41))}),
+        // RFC 7518 demands 2048 bits. These moduli have 1032 and 2047.
+        json!({"kty": "RSA", "kid": "other", "n": "_".repeat(172), "e": "AQAB"}),
+        json!({"kty": "RSA", "kid": "other", "n": format!("AAB_{}", "_".repeat(340)), "e": "AQAB"}),
         // With this exponent, anybody could sign.
         json!({"kty": "RSA", "kid": "other", "n": "_".repeat(344), "e": "AQ"}),
     ]
@@ -201,9 +200,6 @@ async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &GateClus
     let mut signers = vec![
         (Signer::new("k"), &["ES256"][..]),
         (Signer::ecdsa("k", "ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING), &["ES384"]),
-        // PS512 needs a longer key.
-        (Signer::rsa_with_bits("k", "1024").await, &RSA[..5]),
-        (Signer::rsa_with_bits("k", "1537").await, &RSA),
         (Signer::rsa("k").await, &RSA),
     ];
     signers.extend((0..8).map(|seed| (Signer::ed25519(seed), &["EdDSA"][..])));

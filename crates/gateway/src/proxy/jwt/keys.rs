@@ -10,8 +10,6 @@ use super::signatures;
 
 /// The most keys that are tried for a token without a key id. Providers publish two or three at a time.
 const TRIED_MAX: usize = 8;
-/// The length in Base64 of an RSA modulus of 1 024 to 8 192 bits, which may begin with a zero byte.
-const MODULUS_CHARS: std::ops::RangeInclusive<usize> = 171..=1_367;
 
 #[derive(Default)]
 pub struct KeySet {
@@ -84,11 +82,7 @@ impl VerificationKey {
         let point = || DecodingKey::from_ec_components(&number("x"), &number("y")).ok();
         let (possible, key) = match (text("kty"), text("crv")) {
             ("RSA", _) => {
-                let (modulus, exponent) = (number("n"), number("e"));
-                if !MODULUS_CHARS.contains(&modulus.len()) || exponent.is_empty() {
-                    return Err("must have e, and an n of 1024 to 8192 bits".to_owned());
-                }
-                (AlgorithmFamily::Rsa.algorithms(), DecodingKey::from_rsa_components(&modulus, &exponent).ok())
+                (AlgorithmFamily::Rsa.algorithms(), DecodingKey::from_rsa_components(&number("n"), &number("e")).ok())
             }
             ("EC", "P-256") => (&[Algorithm::ES256][..], point()),
             ("EC", "P-384") => (&[Algorithm::ES384][..], point()),
@@ -97,7 +91,10 @@ impl VerificationKey {
             _ => return Err("must be a public key of RSA, P-256, P-384 or Ed25519".to_owned()),
         };
         let key = key.filter(|key| signatures::is_valid_key_for(key, possible[0]));
-        let key = key.ok_or("has numbers that aren't a key of its type")?;
+        let key = key.ok_or(match text("kty") {
+            "RSA" => "must have the n and e of an RSA key with 2048 to 8192 bits",
+            _ => "has numbers that aren't a key of its type",
+        })?;
         let algorithms = match text("alg") {
             "" => possible.to_vec(),
             named => {

@@ -2,7 +2,6 @@
 
 mod jwks_cache;
 pub mod keys;
-mod short_rsa;
 mod signatures;
 
 use std::sync::Arc;

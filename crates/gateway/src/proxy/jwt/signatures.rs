@@ -1,5 +1,7 @@
 //! A crypto provider for jsonwebtoken that verifies signatures with ring, which the node already needs for TLS.
 
+use std::ops::RangeInclusive;
+
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
     crypto::{CryptoProvider, JwtVerifier, KeyUtils},
@@ -13,10 +15,8 @@ use ring::{
     signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm},
 };
 
-use super::short_rsa;
-
-/// The shortest RSA modulus that ring accepts for most algorithms.
-const RING_MODULUS_BITS_MIN: u64 = 2_048;
+/// The lengths of an RSA modulus. RFC 7518 forbids shorter ones, and ring checks no longer ones.
+const MODULUS_BITS: RangeInclusive<u64> = 2_048..=8_192;
 /// The longest RSA exponent that ring accepts. It also bounds the work that one token can cause.
 const EXPONENT_BITS_MAX: u64 = 33;
 
@@ -47,15 +47,10 @@ impl Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
         let is_valid = match self.key.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
-                let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
-                if n.bits() < RING_MODULUS_BITS_MIN {
-                    short_rsa::is_valid_signature(self.algorithm, (&n, &e), message, signature)
-                } else {
-                    // Some providers write a leading zero byte, which ring would refuse.
-                    let key = RsaPublicKeyComponents { n: n.to_bytes_be(), e: e.to_bytes_be() };
-                    rsa_parameters(self.algorithm)
-                        .is_some_and(|padding| key.verify(padding, message, signature).is_ok())
-                }
+                // Some providers write a leading zero byte, which ring would refuse.
+                let [n, e] = [n, e].map(|number| BigUint::from_bytes_be(number).to_bytes_be());
+                let key = RsaPublicKeyComponents { n, e };
+                rsa_parameters(self.algorithm).is_some_and(|padding| key.verify(padding, message, signature).is_ok())
             }
             DecodingKeyKind::SecretOrDer(point) => curve_algorithm(self.algorithm)
                 .is_some_and(|curve| UnparsedPublicKey::new(curve, point).verify(message, signature).is_ok()),
@@ -85,13 +80,12 @@ fn curve_algorithm(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgo
     })
 }
 
-/// Returns whether `key` is a mathematically valid public key for this algorithm. An invalid one would reject every
-/// token.
+/// Returns whether `key` is a valid public key for this algorithm. An invalid one would reject every token.
 pub(super) fn is_valid_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
     match (key.kind(), algorithm) {
         (DecodingKeyKind::RsaModulusExponent { n, e }, _) => {
             let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
-            n.bit(0) && e.bit(0) && (2..=EXPONENT_BITS_MAX).contains(&e.bits())
+            MODULUS_BITS.contains(&n.bits()) && n.bit(0) && e.bit(0) && (2..=EXPONENT_BITS_MAX).contains(&e.bits())
         }
         (DecodingKeyKind::SecretOrDer(point), Algorithm::ES256) => is_on_curve(&agreement::ECDH_P256, point),
         (DecodingKeyKind::SecretOrDer(point), Algorithm::ES384) => is_on_curve(&agreement::ECDH_P384, point),
