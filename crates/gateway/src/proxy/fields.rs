@@ -1,8 +1,6 @@
 //! Finds every value that some web framework might read for a field, in the query and in the body, so that a client
 //! can't evade a limit through parser differences.
 
-use std::borrow::Cow;
-
 use axum::http::{HeaderMap, header::CONTENT_TYPE, request::Parts as Head};
 use memchr::memmem;
 use onceward_core::gates::{bounds::LIMITS_MAX, json_values};
@@ -26,22 +24,22 @@ pub struct FieldValues {
     /// Set if a framework might find values that this parser can't. The text tells the client how to write an
     /// unambiguous request.
     pub ambiguity: Option<&'static str>,
-    is_latin: bool,
 }
 
 impl FieldValues {
     pub fn find(head: &Head, body: &[u8], name: &str) -> FieldValues {
         let (kind, query) = (content_type_of(&head.headers), head.uri.query().unwrap_or_default());
-        let mut found =
-            FieldValues { is_latin: charsets(&kind).any(|it| it == "iso-8859-1"), ..FieldValues::default() };
+        let mut found = FieldValues::default();
         found.read_form(query, name);
         if !body.trim_ascii().is_empty() {
             found.read_body(&head.headers, media_type_of(&kind), body, name);
         }
-        let is_decoded = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii", "iso-8859-1"].contains(&it));
+        // Django reads a whole form as Latin-1 if any byte of it is not UTF-8.
+        let is_utf_8 = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii"].contains(&it))
+            && (kind.starts_with("multipart/") || str::from_utf8(body).is_ok());
         // Django decodes the query in the character set of the body.
         if (has_ascii_incompatible_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
-            || !(is_decoded || found.values.iter().all(|value| value.is_ascii()))
+            || !(is_utf_8 || found.values.iter().all(|value| value.is_ascii()))
         {
             found.ambiguity = found.form_ambiguity().or(Some(ODD_CHARSET));
         }
@@ -78,11 +76,7 @@ impl FieldValues {
         if essence.starts_with("multipart/") {
             self.read_multipart(headers, body, name);
         } else if !essence.contains("json") {
-            let text = String::from_utf8_lossy(body);
-            self.read_form(&text, name);
-            if self.is_latin || matches!(text, Cow::Owned(_)) {
-                self.read_form(&decode_latin1(body), name);
-            }
+            self.read_form(&String::from_utf8_lossy(body), name);
         }
         let first = body.iter().find(|byte| byte.is_ascii_graphic());
         if essence.ends_with("/json") || essence.ends_with("+json") || matches!(first, Some(b'{' | b'/')) {
@@ -91,13 +85,11 @@ impl FieldValues {
     }
 
     fn add(&mut self, value: &[u8]) {
-        let texts = [Some(String::from_utf8_lossy(value).into_owned()), self.is_latin.then(|| decode_latin1(value))];
-        for text in texts.into_iter().flatten().filter(|text| !text.is_empty()) {
-            match self.values.len() {
-                _ if self.values.contains(&text) => {}
-                LIMITS_MAX => self.ambiguity = Some(TOO_MANY),
-                _ => self.values.push(text),
-            }
+        let text = String::from_utf8_lossy(value).into_owned();
+        match self.values.len() {
+            _ if text.is_empty() || self.values.contains(&text) => {}
+            LIMITS_MAX => self.ambiguity = Some(TOO_MANY),
+            _ => self.values.push(text),
         }
     }
 
@@ -171,7 +163,8 @@ pub fn media_type_of(kind: &str) -> &str {
 }
 
 pub fn content_type_of(headers: &HeaderMap) -> String {
-    let kinds: Vec<_> = headers.get_all(CONTENT_TYPE).iter().map(|kind| decode_latin1(kind.as_bytes())).collect();
+    let kinds: Vec<_> =
+        headers.get_all(CONTENT_TYPE).iter().map(|kind| String::from_utf8_lossy(kind.as_bytes())).collect();
     kinds.join(",").to_lowercase()
 }
 
@@ -183,10 +176,6 @@ fn charsets(header: &str) -> impl Iterator<Item = &str> {
 fn has_ascii_incompatible_charset(header: &str) -> bool {
     charsets(header)
         .any(|name| !ASCII_COMPATIBLE_CHARSETS.split(' ').any(|start| name.starts_with(start)) || name.contains("sig"))
-}
-
-fn decode_latin1(bytes: &[u8]) -> String {
-    bytes.iter().copied().map(char::from).collect()
 }
 
 fn may_match_name(field: &str, name: &str) -> bool {
@@ -237,6 +226,28 @@ mod tests {
                 Request::post(format!("/?{query}")).header(CONTENT_TYPE, kind).body(()).unwrap().into_parts();
             let found = FieldValues::find(&head, body.as_bytes(), "a_b");
             assert_eq!(found.ambiguity.map_or(Ok(found.values.join(" ")), Err), expected.map(str::to_owned), "{body}");
+        }
+    }
+
+    #[test]
+    fn form_that_is_not_utf_8_is_refused_only_if_the_value_depends_on_its_charset() {
+        let (form, latin) =
+            ("application/x-www-form-urlencoded", "application/x-www-form-urlencoded; charset=ISO-8859-1");
+        for (kind, body, expected) in [
+            (latin, &b"a=M%FCller&b=ann"[..], Ok("ann")),
+            (form, b"a=M\xfcller&b=ann", Ok("ann")),
+            (form, b"b=M%C3%BCller", Ok("Müller")),
+            (latin, b"b=M%FCller", Err(ODD_CHARSET)),
+            (form, b"b=M\xfcller", Err(ODD_CHARSET)),
+            (form, b"a=\xfc&b=M\xc3\xbcller", Err(ODD_CHARSET)),
+        ] {
+            let (head, ()) = Request::post("/").header(CONTENT_TYPE, kind).body(()).unwrap().into_parts();
+            let found = FieldValues::find(&head, body, "b");
+            assert_eq!(
+                found.ambiguity.map_or(Ok(found.values.join(" ")), Err),
+                expected.map(str::to_owned),
+                "{body:?}"
+            );
         }
     }
 }
