@@ -35,3 +35,10 @@ jobs:
       saves-cache: ${{ !inputs.long && matrix.part == 'black-box' }}
       # Some long tests judge latencies, which only the optimised build can meet.
       command: ${{ inputs.long && 'ONCEWARD_LONG=1 .ci/run --release' || '.ci/run' }} --part ${{ matrix.part }}
+
+  advisories:
+    uses: ./.github/workflows/run.yml
+    with:
+      cache: debug
+      saves-cache: false
+      command: scripts/setup lint && scripts/lint --advisories
