@@ -54,8 +54,8 @@ pub struct EntryBatch {
     pub term: u64,
 }
 
-/// A change to one shard. It is stored as positional MessagePack, so fields and variants may only be added at the end.
-/// The golden tests fail otherwise.
+/// A change to one shard. It is stored as MessagePack: a variant by its name, and its fields by their positions. So a
+/// renamed variant needs `serde(rename)`, and fields may only be added at the end. The golden tests fail otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Command {
