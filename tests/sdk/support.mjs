@@ -70,7 +70,7 @@ async function aBanAtAGateIsLifted() {
   await page.getByRole("row", { name: /cus_1 Banned orders The policy in 24 h/ }).waitFor();
   assert.equal(await page.getByRole("button", { name: /^Ban/ }).count(), 0);
   await search("ann's");
-  await lift(page.getByRole("row", { name: /cus_1 orders Banned For another 24 hours 2 (now|\d+ s ago)/ }));
+  await lift(page.getByRole("row", { name: /cus_1 orders Banned For another 1 day 2 (now|\d+ s ago)/ }));
   await page.getByRole("row", { name: /cus_1 orders Ban has ended/ }).waitFor();
   assert.deepEqual([await page.getByText("Banned", { exact: true }).count(), await order()], [0, 200]);
   assert.match(await page.locator("main time").first().getAttribute("title"), /^20\d\d-.* UTC$/);
@@ -112,7 +112,7 @@ async function anOperatorBansAndFindsThatInTheAuditLog(account) {
   await admin.getByText("it had no usage under this limit").waitFor();
   await until("the ban is audited", async () => {
     await admin.goto(`${urls[0]}/console/audit?q=${account}`);
-    return (await admin.getByRole("row", { name: /Bans a key under a rate. Policy orders Key \w+ For 15min .* Done/ }).count()) > 0;
+    return (await admin.getByRole("row", { name: /Bans a key under a rate. Policy orders Key \w+ For 15 minutes .* Done/ }).count()) > 0;
   });
   assert.equal(await admin.locator("tbody tr").count(), 2);
   const refused = await page.request.post(`${urls[0]}/console/bans`, { form: { policy: "orders", key: "x", for: "1h" } });

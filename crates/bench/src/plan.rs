@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn workload_names_mean_the_same_with_and_without_compare() {
-        let alone = groups("many-keys multi-check --connections 8");
+        let alone = groups("many-keys two-shards --connections 8");
         assert_eq!(alone, [(vec![Onceward], vec![Throughput(ManyKeys, 8), Throughput(TwoShards, 8)])]);
         for compare in ["--compare", "compare"] {
             let compared = groups(&format!("{compare} --workloads many-keys,two-shards --connections 8"));

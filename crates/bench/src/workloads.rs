@@ -35,8 +35,7 @@ pub enum Workload {
     TenMillionKeys,
     /// Many keys, with two limits of the same key in each check: they are on one shard
     TwoLimits,
-    /// Many keys, with two keys on different shards in each check; also called multi-check
-    #[value(alias = "multi-check")]
+    /// Many keys, with two keys on different shards in each check
     TwoShards,
     /// Checks of one and the same key, which never reaches its limit
     OneKey,

@@ -34,7 +34,6 @@ pub enum GateCommand {
         target: ClusterOptions,
     },
     /// Shows a gate with its routes. With --json, it prints what `put` reads.
-    #[command(alias = "show")]
     Get {
         name: String,
         #[command(flatten)]

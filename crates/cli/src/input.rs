@@ -1,4 +1,5 @@
-//! Reads text from a file or from standard input. It may be UTF-8 or UTF-16, with LF, CRLF or CR line endings.
+//! Reads text from a file or from standard input. It may be UTF-8, or UTF-16 with a byte order mark. Lines end with
+//! LF, CRLF or CR.
 
 use std::{
     fmt::Display,
@@ -8,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use onceward_yaml::YamlNode;
 use serde_json::value::RawValue;
 
@@ -15,8 +17,6 @@ use crate::{error::CliError, output::print_notice};
 
 /// The largest document that a node accepts.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
-const CR: u16 = 13;
-const LF: u16 = 10;
 
 /// Asks the user to type "yes". Returns `true` without asking if standard input is not a terminal.
 pub fn ask_confirmation(question: &str) -> bool {
@@ -56,19 +56,14 @@ impl BufferedInput {
         Ok(BufferedInput { name, bytes: bytes.into() })
     }
 
-    pub fn lines(&self) -> Result<LineReader, CliError> {
+    pub fn lines(&self) -> LineReader {
         LineReader::new(self.name.clone(), Cursor::new(self.bytes.clone()))
     }
 }
 
-/// A line reader for UTF-8 or UTF-16 text.
 pub struct LineReader {
     pub name: String,
-    reader: Box<dyn BufRead>,
-    /// For UTF-16, the function that decodes two bytes into a code unit. It is `None` for UTF-8.
-    decode_utf16: Option<fn([u8; 2]) -> u16>,
-    /// The code unit that was read after a lone CR, and that begins the next line.
-    lookahead: Option<u16>,
+    reader: BufReader<Box<dyn Read>>,
     /// The number of the last line that was read.
     pub number: u64,
 }
@@ -77,23 +72,13 @@ impl LineReader {
     /// Opens a file. The path `-` means standard input.
     pub fn open(path: &Path) -> Result<LineReader, CliError> {
         let (name, source) = open(path)?;
-        LineReader::new(name, source)
+        Ok(LineReader::new(name, source))
     }
 
-    pub fn new(name: String, mut source: impl Read + 'static) -> Result<LineReader, CliError> {
-        let mut start = Vec::new();
-        source
-            .by_ref()
-            .take(2)
-            .read_to_end(&mut start)
-            .map_err(|error| CliError::new(error.to_string()).with_location(&name))?;
-        let decode_utf16: Option<fn([u8; 2]) -> u16> = match start[..] {
-            [0xff, 0xfe] | [1..=255, 0] => Some(u16::from_le_bytes),
-            [0xfe, 0xff] | [0, 1..=255] => Some(u16::from_be_bytes),
-            _ => None,
-        };
-        let reader = Box::new(BufReader::new(Cursor::new(start).chain(source)));
-        Ok(LineReader { name, reader, decode_utf16, lookahead: None, number: 0 })
+    pub fn new(name: String, source: impl Read + 'static) -> LineReader {
+        // UTF-8 passes unchanged, so that an invalid byte is refused instead of replaced.
+        let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).build(source);
+        LineReader { name, reader: BufReader::new(Box::new(text)), number: 0 }
     }
 
     /// Returns an error that names this file and the given line.
@@ -103,49 +88,32 @@ impl LineReader {
 
     /// Returns the next line including its line ending, or `None` at the end of the input.
     pub fn next_line(&mut self, length_max: usize) -> Result<Option<String>, CliError> {
-        let units =
-            self.read_line_code_units(length_max).map_err(|error| self.error_at_line(self.number + 1, error))?;
-        if units.is_empty() {
+        let line = self.read_line_bytes(length_max).map_err(|error| self.error_at_line(self.number + 1, error))?;
+        if line.is_empty() {
             return Ok(None);
         }
         self.number += 1;
-        let line = match self.decode_utf16 {
-            Some(_) => String::from_utf16(&units).ok(),
-            None => String::from_utf8(units.into_iter().map(|unit| unit as u8).collect()).ok(),
-        };
+        // UTF-16 without a byte order mark can pass for UTF-8 in which every second character is NUL.
+        let line = str::from_utf8(&line).ok().filter(|line| self.number > 1 || !line.contains('\0'));
         let line =
             line.ok_or_else(|| self.error_at_line(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
         // Concatenated files have byte order marks in the middle, too.
-        Ok(Some(line.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(line)))
+        Ok(Some(line.trim_start_matches('\u{feff}').to_owned()))
     }
 
-    fn read_line_code_units(&mut self, length_max: usize) -> io::Result<Vec<u16>> {
-        let mut units = Vec::new();
-        while let Some(unit) = self.read_code_unit()? {
-            if units.last() == Some(&CR) && unit != LF {
-                self.lookahead = Some(unit);
+    fn read_line_bytes(&mut self, length_max: usize) -> io::Result<Vec<u8>> {
+        let mut line = Vec::new();
+        while let Some(&byte) = self.reader.fill_buf()?.first().filter(|it| **it == b'\n' || !line.ends_with(b"\r")) {
+            self.reader.consume(1);
+            line.push(byte);
+            if byte == b'\n' {
                 break;
             }
-            units.push(unit);
-            if unit == LF {
-                break;
-            }
-            if units.len() > length_max {
+            if line.len() > length_max {
                 return Err(io::Error::other(format!("the line is longer than {length_max} bytes")));
             }
         }
-        Ok(units)
-    }
-
-    fn read_code_unit(&mut self) -> io::Result<Option<u16>> {
-        if let Some(unit) = self.lookahead.take() {
-            return Ok(Some(unit));
-        }
-        let mut bytes = self.reader.by_ref().bytes();
-        let Some(first) = bytes.next().transpose()? else { return Ok(None) };
-        let Some(decode_utf16) = self.decode_utf16 else { return Ok(Some(first.into())) };
-        let second = bytes.next().ok_or_else(|| io::Error::other("the file ends within a character of UTF-16"))??;
-        Ok(Some(decode_utf16([first, second])))
+        Ok(line)
     }
 
     /// Reads all remaining text. Fails if it is blank or longer than [`DOCUMENT_BYTES_MAX`].

@@ -4,6 +4,7 @@ use std::{path::Path, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use hyper::Method;
+use onceward_duration::format_exact_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -12,7 +13,7 @@ use crate::{
     error::CliError,
     escape::quote_shell_argument,
     input::LineReader,
-    output::{OutputFormat, ReadOptions, format_duration, format_table, single_line_excerpt},
+    output::{OutputFormat, ReadOptions, format_table, single_line_excerpt},
     paging::{ListPage, PagingArgs, fetch_all_pages, with_next_page_hint},
     resend,
     target::ClusterOptions,
@@ -175,7 +176,7 @@ fn render_attempts(ListPage { data, .. }: ListPage<Attempt>) -> String {
             code => format!("{} ({code})", attempt.status_text),
         };
         let response = single_line_excerpt(&attempt.response, RESPONSE_CHARS_MAX);
-        [attempt.timestamp, attempt.url, status, format_duration(attempt.response_duration_ms), response]
+        [attempt.timestamp, attempt.url, status, format_exact_duration(attempt.response_duration_ms), response]
     });
     format_table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)
 }

@@ -192,19 +192,6 @@ pub fn format_key_value_pairs<const N: usize>(pairs: [(&str, Option<String>); N]
     lines.collect()
 }
 
-/// Formats a duration like `850 ms`, `5.2 s`, `12 min` or `3 h`. It rounds up, so that a user who waits that long
-/// doesn't retry too early.
-pub fn format_duration(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms} ms"),
-        1_000..10_000 => format!("{}.{} s", ms.div_ceil(100) / 10, ms.div_ceil(100) % 10),
-        10_000..120_000 => format!("{} s", ms.div_ceil(1_000)),
-        120_000..7_200_000 => format!("{} min", ms.div_ceil(60_000)),
-        7_200_000..172_800_000 => format!("{} h", ms.div_ceil(3_600_000)),
-        _ => format!("{} days", ms.div_ceil(86_400_000)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,11 +211,5 @@ mod tests {
             format_key_value_pairs([("key", Some(key)), ("body", None)]),
             "key    \\u{1b}]0;owned\\u{7} ü \\u{9b}2J\n"
         );
-    }
-
-    #[test]
-    fn durations_are_rounded_up() {
-        let shown = [999, 1_001, 9_999, 10_001, 119_001, 120_001, 7_200_001, 172_800_001].map(format_duration);
-        assert_eq!(shown, ["999 ms", "1.1 s", "10.0 s", "11 s", "120 s", "3 min", "3 h", "3 days"]);
     }
 }

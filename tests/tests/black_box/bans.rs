@@ -114,7 +114,7 @@ async fn manual_ban_overrides_the_leader_cache_and_survives_crash_edit_and_servi
     api.try_json("POST", "/v1/limits/reset", &reset).await.unwrap().expect_status(204);
     banned(api.check("api", "eve").await);
 
-    assert!(command(&cluster, 2, &["limit", "usage", "eve"]).1.contains("api: banned for another 24 h"));
+    assert!(command(&cluster, 2, &["limit", "usage", "eve"]).1.contains("api: banned for another 1 day"));
     assert!(command(&cluster, 2, &["limit", "reset", "api", "eve"]).1.contains("is lifted"));
     api.check("api", "eve").await.expect_status(200);
     let (status, said) = command(&cluster, 2, &["limit", "ban", "api", "ops", "--for", "1h"]);

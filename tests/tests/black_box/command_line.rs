@@ -99,11 +99,15 @@ async fn policy_set_keeps_the_fields_that_it_does_not_mention() {
     shell.expect(
         "policy set api 9/d --timeout 2s --burst 3 --override big=99/d",
         0,
-        &["if unavailable local\ntimeout 2.0 s\nescrow auto"],
+        &["if unavailable local\ntimeout 2 seconds\nescrow auto"],
     );
     let calendar = "policy set api --algorithm calendar --time-zone Asia/Tokyo --notify-at 50 --keep-periods 0";
-    shell.expect(calendar, 0, &["rate 9/day", "if unavailable deny\ntimeout 2.0 s\nescrow off", "big: 99/day\n"]);
-    shell.expect("policy set api --algorithm token-bucket", 0, &["if unavailable local\ntimeout 2.0 s\nescrow auto"]);
+    shell.expect(calendar, 0, &["rate 9/day", "if unavailable deny\ntimeout 2 seconds\nescrow off", "big: 99/day\n"]);
+    shell.expect(
+        "policy set api --algorithm token-bucket",
+        0,
+        &["if unavailable local\ntimeout 2 seconds\nescrow auto"],
+    );
     shell.expect("policy set api --algorithm concurrency --limit 2 --override big=4", 0, &["big: 4 at once"]);
 }
 
@@ -314,7 +318,11 @@ async fn cli_options_accept_printed_values_and_lists_show_what_needs_attention()
     let cluster = Cluster::builder().nodes(1).data_shards(3).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let cluster = cluster.start().await;
     let (shell, api) = (Shell::of(&cluster), cluster.api(1));
-    shell.expect("policy set api 9/s --algorithm sliding_window --timeout 1.5s", 0, &["sliding_window", "1.5 s"]);
+    shell.expect(
+        "policy set api 9/s --algorithm sliding_window --timeout 1.5s",
+        0,
+        &["sliding_window", "1 second 500 milliseconds"],
+    );
     shell.expect("policy set api --timeout 2000", 2, &["from 10ms to 2s, and a number without a unit means seconds"]);
     shell.expect("policy set daily 9/day --algorithm calendar --notify-at 80%", 0, &["notify at 80 %"]);
     shell.expect("key begin jobs running --lease 60s --wait 500ms", 0, &["started"]);
@@ -386,7 +394,7 @@ async fn a_gate_is_put_shown_explained_and_deleted() {
         3,
         &["routes", "appears twice"],
     );
-    let (stored, file) = (shell.json("gate show shop"), cluster.dir().join("shop.json"));
+    let (stored, file) = (shell.json("gate get shop"), cluster.dir().join("shop.json"));
     std::fs::write(&file, stored.to_string()).unwrap();
     assert_eq!(shell.json(&format!("gate put shop {}", file.display()))["routes"], stored["routes"]);
     shell.expect("gate list", 0, &["shop * http://127.0.0.1:1 2"]);

@@ -2,6 +2,7 @@
 //! too.
 
 use onceward_core::limits::{CheckItem, DenialReason, ItemResult};
+use onceward_duration::format_duration;
 use onceward_http::problem::{Code, Problem};
 use onceward_shard::CheckDecision;
 
@@ -62,22 +63,4 @@ fn describe_cause(policy: &str, cost: u64, result: &ItemResult, reason: DenialRe
         (_, 0) => format!("{what} is used up{}", until.unwrap_or_default()),
         (_, left) => format!("{what} has only {left} left{}", until.unwrap_or_default()),
     }
-}
-
-/// Formats a duration in the largest unit that fits into it at least twice.
-fn format_duration(ms: u64) -> String {
-    let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
-    match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
-        Some((unit_ms, unit)) if ms.is_multiple_of(unit_ms) => format!("{} {unit}", ms / unit_ms),
-        Some((unit_ms, unit)) => format!("about {} {unit}", (ms + unit_ms / 2) / unit_ms),
-        None if ms < 1_000 => format!("{ms} ms"),
-        None if ms == 1_000 => "1 second".to_owned(),
-        None => format!("{} seconds", ms.div_ceil(1_000)),
-    }
-}
-
-#[test]
-fn durations_are_formatted_in_readable_units() {
-    let times = [250, 1_000, 1_001, 60_000, 3_600_000, 441_529_463].map(format_duration);
-    assert_eq!(times, ["250 ms", "1 second", "2 seconds", "60 seconds", "60 minutes", "about 5 days"]);
 }

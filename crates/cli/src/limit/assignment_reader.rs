@@ -22,7 +22,11 @@ const WARNINGS_MAX: usize = 10;
 pub struct AssignmentReader {
     pub lines: LineReader,
     is_json: Option<bool>,
-    separator: Option<char>,
+    separator: u8,
+    /// Whether the file names its separator. Otherwise the header or the first row shows it.
+    has_named_separator: bool,
+    /// The line number of the first row with a single cell, until a header shows that it was a title.
+    title: Option<u64>,
     columns: Option<ColumnLayout>,
     /// The line number of the first row, if the file is CSV without a header.
     first_row: Option<u64>,
@@ -41,7 +45,9 @@ impl AssignmentReader {
         AssignmentReader {
             lines,
             is_json: None,
-            separator: None,
+            separator: b',',
+            has_named_separator: false,
+            title: None,
             columns: None,
             first_row: None,
             ignored: BTreeSet::new(),
@@ -65,6 +71,9 @@ impl AssignmentReader {
                 true => self.parse_json_line(text).map(Some),
                 false => self.read_row_cells(line).map(|cells| self.parse_cells(cells))?,
             };
+            if self.columns.is_some() {
+                self.require_header_below_title()?;
+            }
             match read.map_err(|why| self.lines.error_at_line(number, why))? {
                 Some(Assignment { plan: FieldUpdate::Keep, anchor: FieldUpdate::Keep, key }) => {
                     let (start, remove) =
@@ -76,7 +85,14 @@ impl AssignmentReader {
                 None => {}
             }
         }
+        self.require_header_below_title()?;
         if self.is_json.is_none() { Err(self.lines.empty_input_error()) } else { Ok(None) }
+    }
+
+    /// Without a header, a row with a single cell may be a key that has lost its plan.
+    fn require_header_below_title(&self) -> Result<(), CliError> {
+        let why = "this is neither a row like ann,pro, nor a title above a header that names the columns";
+        self.title.map_or(Ok(()), |line| Err(self.lines.error_at_line(line, why)))
     }
 
     /// Builds the error for a bad assignment. For the first row of a file without a known header, it adds that the row
@@ -121,24 +137,27 @@ impl AssignmentReader {
     /// Splits the row that begins with this line. It reads more lines while a quote is open.
     fn read_row_cells(&mut self, line: String) -> Result<Vec<String>, CliError> {
         // Excel names the separator in a first line like `sep=;`.
-        if let (None, Some(named)) = (self.separator, line.strip_prefix("sep=")) {
-            self.separator = named.chars().next();
-            return Ok(Vec::new());
+        if self.columns.is_none() && !self.has_named_separator {
+            if let [b's', b'e', b'p', b'=', named @ ..=127, ..] = *line.as_bytes() {
+                (self.separator, self.has_named_separator) = (named, true);
+                return Ok(Vec::new());
+            }
+            self.separator = csv_cells::detect_separator(&line);
         }
-        let separator = *self.separator.get_or_insert_with(|| csv_cells::detect_separator(&line));
         let (number, lines) = (self.lines.number, &mut self.lines);
-        csv_cells::split_row(line, separator, || lines.next_line(ROW_BYTES_MAX))?
+        csv_cells::split_row(line, self.separator, || lines.next_line(ROW_BYTES_MAX))?
             .map_err(|why| self.lines.error_at_line(number, why))
     }
 
-    /// Converts a row's cells to an assignment. Returns `None` for the header and for an empty row.
+    /// Converts a row's cells to an assignment. Returns `None` for a title, the header and an empty row.
     fn parse_cells(&mut self, mut cells: Vec<String>) -> Result<Option<Assignment>, String> {
         let Some(last) = cells.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
         if self.columns.is_none() && self.read_header(&cells)? {
             return Ok(None);
         }
         if self.columns.is_none() && last == 0 {
-            return Err("the file must begin with a header or a row like ann,pro, not with a title or a comment".into());
+            self.title.get_or_insert(self.lines.number);
+            return Ok(None);
         }
         if self.columns.is_none() {
             self.first_row = Some(self.lines.number);
@@ -192,7 +211,7 @@ impl AssignmentReader {
             }
             self.warn_of_ignored_field(&cells[at]);
         }
-        self.columns = Some(ColumnLayout { indexes, count: cells.len() });
+        (self.columns, self.title) = (Some(ColumnLayout { indexes, count: cells.len() }), None);
         Ok(true)
     }
 }
@@ -208,7 +227,7 @@ mod tests {
     use super::*;
 
     fn read(file: impl Into<Vec<u8>>) -> Result<Vec<Assignment>, String> {
-        let mut rows = AssignmentReader::new(LineReader::new("file".to_owned(), Cursor::new(file.into())).unwrap());
+        let mut rows = AssignmentReader::new(LineReader::new("file".to_owned(), Cursor::new(file.into())));
         let all = std::iter::from_fn(|| rows.next().transpose());
         all.map(|row| row.map(|(_, assignment)| assignment).map_err(|failure| failure.to_string())).collect()
     }
@@ -223,6 +242,7 @@ mod tests {
         let files = [
             "key,plan,anchor\n007,pro,2026-01-31\n\"Müller, \"\"Bo\"\"\",-,\n",
             "\u{feff}\"Key\";\"Plan\";\"Anchor\";\r\n007;pro;2026-01-31;\r\nMüller, \"Bo\";-;;\r\n;;;\r\n",
+            "Customers of January\n\n\"Exported, by hand\";;\nkey;plan;anchor\n007;pro;2026-01-31\nMüller, \"Bo\";-;\n",
             "Customer ID,Tier,Anchor\n007,pro,2026-01-31\n\"Müller, \"\"Bo\"\"\",-,\n",
             "\n007\tpro\t2026-01-31\r  \rMüller, \"Bo\"\t-",
             " 007 , pro , 2026-01-31\n \"Müller, \"\"Bo\"\"\" , -\n\n",
@@ -232,7 +252,7 @@ mod tests {
         for file in files {
             assert_eq!(read(file).as_ref(), Ok(&expected), "{file}");
             for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-                let wide: Vec<u8> = file.encode_utf16().flat_map(bytes).collect();
+                let wide: Vec<u8> = [0xfeff].into_iter().chain(file.encode_utf16()).flat_map(bytes).collect();
                 assert_eq!(read(wide).as_ref(), Ok(&expected), "UTF-16: {file}");
             }
         }
@@ -241,9 +261,11 @@ mod tests {
     #[test]
     fn import_error_names_its_line_and_its_cause() {
         let endless = format!("ann,pro\n\"bob,pro\n{}", "cy,pro\n".repeat(ROW_BYTES_MAX / 6));
-        let cases: [(&[u8], &str); 17] = [
+        let cases: [(&[u8], &str); 19] = [
             (b" \n", "file is empty"),
-            (b"Customers,\n\nkey,plan", "line 1: the file must begin with a header"),
+            (b"bob,\n\nann,pro", "line 1: this is neither a row"),
+            (b"\nann\nbob\n", "line 2: this is neither a row"),
+            (b"a\0,\0b\0", "line 1: this is not UTF-8"),
             (b"name,plan\nann,pro", "line 1: the header has no column key"),
             (b"id,customer,plan\n1,ann,pro", "line 1: the header has no column key"),
             (b"ann,pro\n1.23457E+11,pro", "line 2: a spreadsheet has rounded the key 1.23457E+11"),

@@ -4,16 +4,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use hyper::Method;
+use onceward_duration::format_exact_duration;
 use serde_json::json;
 
 use super::{PolicyAndKey, policy_path_segment, reset::KeyUsage};
 use crate::{
-    client::ApiRequest,
-    error::CliError,
-    escape,
-    output::{format_duration, print},
-    policy,
-    target::ClusterOptions,
+    client::ApiRequest, error::CliError, escape, output::print, policy, target::ClusterOptions,
     times::bounded_duration_parser,
 };
 
@@ -39,7 +35,7 @@ pub async fn run(
     response
         .error_for_status()
         .map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
-    print(&format!("{} is banned for {}", escape::escape_single_line(&key), format_duration(ban_ms)))?;
+    print(&format!("{} is banned for {}", escape::escape_single_line(&key), format_exact_duration(ban_ms)))?;
     if let Some(doubt) = before.and_then(|usage| usage.unused_key_warning(&key)) {
         print(&format!("But {doubt}"))?;
     }

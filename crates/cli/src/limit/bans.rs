@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use onceward_duration::format_duration;
 use serde::Deserialize;
 
 use crate::{
     client::ApiRequest,
     error::CliError,
-    output::{ReadOptions, format_duration, format_table},
+    output::{ReadOptions, format_table},
     paging::{self, ListPage},
     target::ClusterOptions,
 };

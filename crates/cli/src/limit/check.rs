@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use onceward_duration::format_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ use crate::{
     client::{ApiRequest, ApiResponse},
     error::CliError,
     escape,
-    output::{OutputFormat, ReadOptions, format_duration},
+    output::{OutputFormat, ReadOptions},
     policy,
     target::ClusterOptions,
     times::bounded_duration_parser,
@@ -289,11 +290,11 @@ mod tests {
     fn denied_check_shows_the_retry_time_and_exits_with_status_1() {
         let result = json!({ "allowed": true, "limit": 2, "remaining": 1, "retry_after_ms": 0, "reset_after_ms": 6_000,
             "degraded": null });
-        assert_eq!(shown(200, result), ("allowed: 1 of 2 left, full again in 6.0 s".to_owned(), ExitCode::SUCCESS));
+        assert_eq!(shown(200, result), ("allowed: 1 of 2 left, full again in 6 seconds".to_owned(), ExitCode::SUCCESS));
         let result = json!({ "allowed": false, "limit": 2, "remaining": 0, "retry_after_ms": 5_001,
             "reset_after_ms": 9_000, "degraded": null });
         let refused = ExitCode::from(EXIT_NO);
-        assert_eq!(shown(429, result), ("refused: 0 of 2 left, allowed again in 5.1 s".to_owned(), refused));
+        assert_eq!(shown(429, result), ("refused: 0 of 2 left, allowed again in 6 seconds".to_owned(), refused));
         let result = json!({ "allowed": false, "limit": 0, "remaining": 0, "retry_after_ms": null,
             "reset_after_ms": 0, "degraded": null });
         assert_eq!(shown(429, result), ("refused: the policy api blocks alice".to_owned(), refused));

@@ -10,43 +10,28 @@ use crate::error::CliError;
 /// The longest row. It is generous, because a row may have unused columns, and it stops a row whose quote is never
 /// closed.
 pub const ROW_BYTES_MAX: usize = 1 << 20;
-/// The ASCII unit separator. The parser only supports a one-byte delimiter, so this character and the file's separator
-/// are swapped while it parses.
-const UNIT_SEPARATOR: char = '\u{1f}';
 
 /// Detects the separator from the first row. Tabs and semicolons win over commas, because such a file may have unquoted
 /// commas in its fields.
-pub fn detect_separator(line: &str) -> char {
-    let is_outside_quotes = |separator: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*separator));
-    ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
+pub fn detect_separator(line: &str) -> u8 {
+    let is_outside_quotes =
+        |separator: &u8| line.trim().split('"').step_by(2).any(|part| part.as_bytes().contains(separator));
+    b"\t;".iter().copied().find(is_outside_quotes).unwrap_or(b',')
 }
 
 /// Splits the row that begins with this line, and reads more lines while a quote is open. The inner error describes a
 /// malformed row.
 pub fn split_row(
     line: String,
-    separator: char,
+    separator: u8,
     mut next_line: impl FnMut() -> Result<Option<String>, CliError>,
 ) -> Result<Result<Vec<String>, &'static str>, CliError> {
-    let swapped = |text: &str| -> String {
-        text.chars()
-            .map(|it| {
-                if it == separator {
-                    UNIT_SEPARATOR
-                } else if it == UNIT_SEPARATOR {
-                    separator
-                } else {
-                    it
-                }
-            })
-            .collect()
-    };
-    let ended = |line: String| swapped(&line) + if line.ends_with(['\r', '\n']) { "" } else { "\n" };
-    let mut parser = ReaderBuilder::new().delimiter(UNIT_SEPARATOR as u8).build();
+    let ended = |line: String| if line.ends_with(['\r', '\n']) { line } else { line + "\n" };
+    let is_padding = |it: char| it.is_whitespace() && !['\r', '\n', separator.into()].contains(&it);
+    let mut parser = ReaderBuilder::new().delimiter(separator).build();
     let (mut row, mut at, mut cells) = (ended(line), 0, Vec::new());
     loop {
-        at =
-            row.len() - row[at..].trim_start_matches(|it: char| it.is_whitespace() && !matches!(it, '\r' | '\n')).len();
+        at = row.len() - row[at..].trim_start_matches(is_padding).len();
         let (start, mut cell, mut part) = (at, Vec::new(), [0; 256]);
         let is_last = loop {
             if at == row.len() {
@@ -67,7 +52,7 @@ pub fn split_row(
         if written.starts_with('"') && written.trim_end() != format!("\"{}\"", cell.replace('"', "\"\"")) {
             return Ok(Err("text follows a closing quote; within quotes, write a quote twice"));
         }
-        cells.push(swapped(cell));
+        cells.push(cell.to_owned());
         if is_last {
             return Ok(Ok(cells));
         }

@@ -90,7 +90,7 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
     let mut import = Importer {
         client,
         policies,
-        rows: AssignmentReader::new(text.lines()?),
+        rows: AssignmentReader::new(text.lines()),
         date_order,
         by_policy: BTreeMap::new(),
         warned: BTreeSet::new(),
@@ -102,7 +102,7 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
     let counts = join_non_empty(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
     if !dry_run {
-        import.rows.restart(text.lines()?);
+        import.rows.restart(text.lines());
         let mut stored = ProgressCounter::new("assignment");
         let outcome = import.store_rows(&mut stored).await;
         stored.finish();

@@ -2,6 +2,7 @@
 //! key as text, so the export writes one and the import drops it.
 
 use clap::ValueEnum;
+use jiff::civil::Date;
 
 use crate::escape;
 
@@ -39,20 +40,8 @@ pub fn cell_to_key(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|key| needs_apostrophe(key)).unwrap_or(cell)
 }
 
-const MONTHS: [&str; 12] = [
-    "january",
-    "february",
-    "march",
-    "april",
-    "may",
-    "june",
-    "july",
-    "august",
-    "september",
-    "october",
-    "november",
-    "december",
-];
+/// The forms of dates in which the day can't be taken for the month, once their separators are spaces.
+const CLEAR_DATES: [&str; 7] = ["%Y %m %d", "%Y %b %d", "%Y %B %d", "%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y"];
 
 /// The order of the day and the month in a date that ends with the year.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -67,29 +56,29 @@ pub fn to_iso_date(text: &str, order: Option<DateOrder>) -> String {
     let converted = || {
         let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
         let (date, time) = text.split_at(end);
-        let [year, month, day] = parse_date_parts(&date.to_lowercase(), order)?;
+        let date = parse_date(date, order)?;
         let time = if time.find(':') == Some(2) { format!(" 0{}", &time[1..]) } else { time.to_owned() };
         let time = time.replace(" +0000 UTC", "Z").replace(" UTC", "Z").replace(" GMT", "Z");
         let time = time.replace(" +", "+").replace(" -", "-");
-        (year >= 1_000 && month <= 12).then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
+        Some(format!("{date}{time}"))
     };
     converted().unwrap_or_else(|| text.to_owned())
 }
 
-/// Parses a date into year, month and day. Without an `order`, a date with dots has the day first.
-fn parse_date_parts(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> {
-    let words = date.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
+/// Without an `order`, a date with dots has the day first.
+fn parse_date(text: &str, order: Option<DateOrder>) -> Option<Date> {
+    let words = text.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
     let words: [&str; 3] = words.collect::<Vec<_>>().try_into().ok()?;
-    let named = |word: &str| Some(MONTHS.iter().position(|month| word.len() >= 3 && month.starts_with(word))? + 1);
-    match words.map(|word| word.parse::<usize>().ok()) {
-        [Some(year @ 1_000..), month, day] => Some([year, month.or(named(words[1]))?, day?]),
-        [None, day, year] => Some([year?, named(words[0])?, day?]),
-        [day, None, year] => Some([year?, named(words[1])?, day?]),
-        [day, month, year] if order == Some(DateOrder::DayFirst) => Some([year?, month?, day?]),
-        [month, day, year] if order == Some(DateOrder::MonthFirst) => Some([year?, month?, day?]),
-        [Some(day), Some(month), year] if date.contains('.') || day > 12 || day == month => Some([year?, month, day]),
-        [Some(month), Some(day), year] => (day > 12).then_some([year?, month, day]),
-    }
+    // British spreadsheets abbreviate September with four letters.
+    let spaced = words.map(|word| if word.eq_ignore_ascii_case("sept") { "sep" } else { word }).join(" ");
+    let parse = |form| Date::strptime(form, &spaced).ok().filter(|date| date.year() >= 1_000);
+    let (day_first, month_first) = (parse("%d %m %Y"), parse("%m %d %Y"));
+    CLEAR_DATES.into_iter().find_map(parse).or(match order {
+        Some(DateOrder::DayFirst) => day_first,
+        Some(DateOrder::MonthFirst) => month_first,
+        None if text.contains('.') || day_first == month_first => day_first,
+        None => day_first.xor(month_first),
+    })
 }
 
 #[test]
@@ -101,7 +90,8 @@ fn only_unambiguous_dates_are_converted() {
             ["2026-03-15", "2026-03-15 09:30"]
         );
     }
-    for text in ["03/04/2026", "15.03.26", "15 Ma 2026", "46096", "2026-03-15T09"] {
+    assert_eq!(to_iso_date("5-Sept-2026", None), "2026-09-05");
+    for text in ["03/04/2026", "31.02.2026", "2026 315", "15.03.26", "15 Ma 2026", "46096", "2026-03-15T09"] {
         assert_eq!(to_iso_date(text, None), text);
     }
 }

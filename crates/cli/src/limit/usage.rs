@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
+use onceward_duration::format_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -10,7 +11,7 @@ use super::{key_warnings, policy_path_segment};
 use crate::{
     client::{ApiRequest, Client},
     error::CliError,
-    output::{ReadOptions, format_duration, format_table, format_warnings},
+    output::{ReadOptions, format_table, format_warnings},
     policy,
     target::ClusterOptions,
 };

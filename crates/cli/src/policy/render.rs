@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, process::ExitCode};
 
+use onceward_duration::format_exact_duration;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use super::{LimitSettings, Policy, PolicyList};
 use crate::{
     client::ApiResponse,
     error::CliError,
-    output::{format_duration, format_key_value_pairs, format_table, format_warnings, join_non_empty, pluralize},
+    output::{format_key_value_pairs, format_table, format_warnings, join_non_empty, pluralize},
 };
 
 impl LimitSettings {
@@ -68,9 +69,9 @@ pub fn render_policy(response: &ApiResponse) -> Result<String, CliError> {
         ("notify below", policy.notify_below.map(|credits| pluralize(credits, "credit"))),
         ("keeps", policy.keep_periods.filter(|periods| *periods > 0).map(|periods| pluralize(periods, "period"))),
         ("shadow", policy.shadow.then(|| "it counts, but refuses nothing".to_owned())),
-        ("bans for", policy.ban_ms.map(format_duration)),
+        ("bans for", policy.ban_ms.map(format_exact_duration)),
         ("if unavailable", Some(policy.on_unavailable)),
-        ("timeout", Some(format_duration(policy.timeout_ms))),
+        ("timeout", Some(format_exact_duration(policy.timeout_ms))),
         ("escrow", Some(policy.escrow)),
         ("exempt", join_non_empty(policy.exempt, "; ")),
         ("overrides", format_named_limits(&policy.overrides)),

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use onceward_api::now_ms;
 use onceward_core::webhooks::QualifiedInboxName;
+use onceward_duration::format_duration;
 use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
 use onceward_http::auth::AccessRequirement::Unbound;
 use onceward_settings::Permission;
@@ -11,10 +12,7 @@ use onceward_shard::ClusterStatus;
 use tokio::time::Instant;
 
 use super::{Console, failing_endpoints, keys::UNSETTLED_MAX, nodes, pages, session::ConsoleSession};
-use crate::page::{
-    text::{format_duration, pluralize},
-    ui::Tone,
-};
+use crate::page::{text::pluralize, ui::Tone};
 
 /// The backup age above which a warning is shown. The alert `OncewardBackupIsOld` uses the same threshold.
 const BACKUP_AGE_MS_MAX: u64 = 26 * 3_600_000;

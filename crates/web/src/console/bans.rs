@@ -15,11 +15,16 @@ use onceward_api::{
         refusal_list, reset,
     },
 };
-use onceward_core::limits::{BansQuery, ResetCommand, bounds::BANS_MAX};
+use onceward_core::limits::{
+    BansQuery, ResetCommand,
+    bounds::{BAN_MS_MAX, BAN_MS_MIN, BANS_MAX},
+};
+use onceward_duration::parse_duration;
 use onceward_http::{
     audit,
     auth::AccessRequirement::{Either, Unbound},
     call::Deadline,
+    json::truncate_for_error,
     problem::Problem,
 };
 use onceward_settings::Permission;
@@ -31,7 +36,7 @@ use super::{
     pages::{self, ErrorPage, bans::CustomerBans},
     session::ConsoleSession,
 };
-use crate::page::{Form, duration};
+use crate::page::Form;
 
 /// The most bans that a customer page shows.
 const BANS_SHOWN: usize = 20;
@@ -89,10 +94,18 @@ pub async fn ban(
     audit::add_event_detail("key", key);
     let ResetCommand { policy, key, .. } =
         reset::build_reset_command(form.first_value("policy").to_owned(), key.to_owned())?;
-    let (app, ban_ms) = (&console.api, duration::parse_ban_duration(form.first_value("for"))?);
+    let (app, ban_ms) = (&console.api, parse_ban_duration(form.first_value("for"))?);
     let before =
         customers::read_usage_meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
     let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusal_list::has_refused(app, &policy, &key).await;
     Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
+}
+
+pub fn parse_ban_duration(text: &str) -> Result<u64, Problem> {
+    const _: () = assert!(BAN_MS_MIN == 1_000 && BAN_MS_MAX == 31_536_000_000);
+    parse_duration(text).filter(|ms| (BAN_MS_MIN..=BAN_MS_MAX).contains(ms)).ok_or_else(|| {
+        let given = truncate_for_error(text);
+        Problem::invalid(format!("a ban lasts from 1s to 365d: enter it like 15min, 2h or 7d, not {given:?}"))
+    })
 }

@@ -4,7 +4,6 @@
 //! All assets of a page come from the node that serves it. The pages work without JavaScript. With it, htmx keeps
 //! lists up to date, and a form that is refused keeps its input.
 
-pub mod duration;
 mod form;
 pub mod guard;
 pub mod history;

@@ -80,15 +80,6 @@ pub fn format_percent(part: u64, all: u64) -> String {
     if all == 0 { NONE.to_owned() } else { format!("{:.1}%", part as f64 * 100.0 / all as f64) }
 }
 
-/// Formats a duration in the largest unit of which it has at least two.
-pub fn format_duration(ms: u64) -> String {
-    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
-    match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
-        Some((unit_ms, unit)) => pluralize((ms + unit_ms / 2) / unit_ms, unit),
-        None => pluralize(ms.div_ceil(1_000), "second"),
-    }
-}
-
 /// Formats a rate from the API, like `100000/month`, with thousands separators.
 pub fn format_rate(text: &str) -> String {
     let grouped =
@@ -109,15 +100,11 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_grouped_and_durations_have_one_unit() {
+    fn numbers_are_grouped() {
         assert_eq!([7, 1_000, 12_345_678].map(format_number), ["7", "1,000", "12,345,678"]);
         assert_eq!(
             [format_percent(1, 8), format_percent(0, 0), format_rate("100000/month")],
             ["12.5%", NONE, "100,000/month"]
-        );
-        assert_eq!(
-            [1, 119_000, 3_599_000, 432_000_000].map(format_duration),
-            ["1 second", "119 seconds", "60 minutes", "5 days"]
         );
     }
 }

@@ -12,11 +12,12 @@ use onceward_core::{
     format::Capability,
     limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX},
 };
+use onceward_duration::format_duration;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
 use super::{
-    text::{self, format_duration, format_number, instant_in_zone, pluralize},
+    text::{self, format_number, instant_in_zone, pluralize},
     ui::{Tone, badge, stacked_bar},
 };
 

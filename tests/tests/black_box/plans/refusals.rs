@@ -27,7 +27,7 @@ async fn refusal_names_the_limit_with_the_longest_wait() {
     ask(&["exports"], "first").await.expect_status(200);
     check(&api, json!([item("hourly", "k", 1), item("monthly", "k", 1)])).await.expect_status(200);
     for (policies, reason, words) in [
-        (&["ample", "hourly"][..], "rate", "the rate limit \"hourly\" of 1 in 60 minutes is used up; ask again in "),
+        (&["ample", "hourly"][..], "rate", "the rate limit \"hourly\" of 1 in 1 hour is used up; ask again in "),
         (&["ample", "monthly"], "quota", "the quota \"monthly\" of 1 is used up until 2"),
         (&["exports"], "slots", "all 1 slots of the policy \"exports\" are in use"),
         (

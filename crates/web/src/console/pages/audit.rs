@@ -2,11 +2,12 @@
 
 use maud::{Markup, html};
 use onceward_core::audit::{Actor, AuditEntry, AuditEvent, AuditOutcome, AuditSection};
+use onceward_duration::format_exact_duration;
 use onceward_http::FrontendState;
 
 use super::{AUDIT, audit_actions::ActionDescription};
 use crate::page::{
-    duration, icon, query_string,
+    icon, query_string,
     text::{exact_time, to_sentence},
     ui::{self, Tone},
 };
@@ -168,7 +169,7 @@ fn parameter_label(name: &str) -> String {
 }
 
 fn parameter_value(name: &str, value: String) -> String {
-    value.parse().ok().filter(|_| name == "ban_ms").map_or(value, duration::format_ms)
+    value.parse().ok().filter(|_| name == "ban_ms").map_or(value, format_exact_duration)
 }
 
 fn capitalize(name: &str) -> String {

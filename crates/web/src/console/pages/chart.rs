@@ -1,14 +1,12 @@
 //! Charts of rates over time. `console.js` draws the lines, and the legend shows the values without JavaScript.
 
 use maud::{Markup, html};
+use onceward_duration::format_duration;
 use onceward_traffic::CheckCounts;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::page::{
-    text::{format_decimal, format_duration},
-    ui,
-};
+use crate::page::{text::format_decimal, ui};
 
 /// The window in seconds over which the current rate is averaged.
 const RECENT_S: u64 = 10;

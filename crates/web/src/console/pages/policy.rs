@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use onceward_api::limits::assignments::PageBody;
 use onceward_core::limits::Policy;
+use onceward_duration::format_exact_duration;
 use onceward_http::problem::Problem;
 use onceward_traffic::{CheckCounts, PolicyEstimate};
 
@@ -20,7 +21,7 @@ use crate::{
     },
     page::{
         Form, icon,
-        text::{format_duration, format_number, format_percent, pluralize},
+        text::{format_number, format_percent, pluralize},
         ui::{self, Tone},
         usage::{UsageMeter, algorithm_display_name, limit_text, plan_text},
     },
@@ -57,7 +58,7 @@ impl PolicyPage<'_> {
         let about = html! {
             (algorithm_display_name(spec.kind.name()))
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
-            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (format_duration(spec.ban_ms)) }
+            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (format_exact_duration(spec.ban_ms)) }
         };
         let key = format_key_lines([self.shown.key.as_str()].into_iter());
         html! {

@@ -3,13 +3,14 @@
 use maud::{Markup, html};
 use onceward_api::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_core::limits::Policy;
+use onceward_duration::format_duration;
 use onceward_http::problem::Problem;
 use onceward_traffic::RefusalSearch;
 
 use super::{REFUSALS, customer_path, key_actions, policy_path, render_action_confirmation, warning};
 use crate::page::{
     icon, query_string,
-    text::{format_duration, format_number, relative_instant, to_sentence},
+    text::{format_number, relative_instant, to_sentence},
     ui::{self, Tone, badge},
 };
 

@@ -7,10 +7,11 @@ pub mod risks;
 
 use onceward_api::policies::NO_RATE;
 use onceward_core::limits::Rate;
+use onceward_duration::format_exact_duration;
 use onceward_http::problem::Problem;
 use serde_json::{Map, Value};
 
-use crate::page::{Form, duration};
+use crate::{console::bans::parse_ban_duration, page::Form};
 
 /// The fields that have the same name and value in the form as in the API, except that a duration has a unit.
 pub const PLAIN_FIELDS: [&str; 11] = [
@@ -66,7 +67,7 @@ pub fn from_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(json_to_field_text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
     let shown = |name: &str| match stored[name].as_u64() {
-        Some(ms @ 1..) if name == "ban_ms" => duration::format_ms(ms),
+        Some(ms @ 1..) if name == "ban_ms" => format_exact_duration(ms),
         _ => json_to_field_text(&stored[name]),
     };
     let mut fields = PLAIN_FIELDS.map(|name| (name, shown(name))).to_vec();
@@ -116,11 +117,8 @@ pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
         policy.insert(name.to_owned(), parse_number_or_string(one(name)));
     }
     if form.has("ban_ms") && !matches!(algorithm, "calendar" | "concurrency") {
-        let ban = if ["", "0"].contains(&one("ban_ms")) {
-            "".into()
-        } else {
-            duration::parse_ban_duration(one("ban_ms"))?.into()
-        };
+        let ban =
+            if ["", "0"].contains(&one("ban_ms")) { "".into() } else { parse_ban_duration(one("ban_ms"))?.into() };
         policy.insert("ban_ms".to_owned(), ban);
     }
     if form.has("shadow") {
@@ -207,10 +205,13 @@ mod tests {
     #[test]
     fn ban_duration_is_shown_and_entered_with_a_unit() {
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "ban_ms": 900_000 });
-        assert_eq!(from_policy(&stored).first_value("ban_ms"), "15min");
+        assert_eq!(from_policy(&stored).first_value("ban_ms"), "15 minutes");
         let saved = |ban| apply_form(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
         let bans = ["2h", ""].map(|ban| saved(ban).unwrap()["ban_ms"].as_u64());
-        assert_eq!((bans, saved("3600").is_err()), ([Some(7_200_000), None], true));
+        assert_eq!(
+            (bans, ["3600", "500ms", "366d"].map(|ban| saved(ban).is_err())),
+            ([Some(7_200_000), None], [true; 3])
+        );
     }
 
     #[test]
