@@ -87,7 +87,7 @@ async function staleButtonsLoseNobodysEdit() {
   for (const [name, seconds] of [["Preview on the last hour", 10], ["Save", 20]]) {
     await edit("stale", { Rate: `${seconds}/s` });
     await put("stale", { rate: "6/s", ban_ms: seconds * 1_000 });
-    await pressInVain(name, `Ban is now ${seconds}s`);
+    await pressInVain(name, `Ban is now ${seconds} seconds`);
     await button("Save").click();
     await noticed(SAVED);
     assert.deepEqual([(await read("stale")).rate, (await read("stale")).ban_ms], [`${seconds}/s`, seconds * 1_000]);
