@@ -1,6 +1,8 @@
 //! Finds every value that some web framework might read for a field, in the query and in the body, so that a client
 //! can't evade a limit through parser differences.
 
+use std::borrow::Cow;
+
 use axum::http::{HeaderMap, header::CONTENT_TYPE, request::Parts as Head};
 use memchr::memmem;
 use onceward_core::gates::{bounds::LIMITS_MAX, json_values};
@@ -34,9 +36,7 @@ impl FieldValues {
         if !body.trim_ascii().is_empty() {
             found.read_body(&head.headers, media_type_of(&kind), body, name);
         }
-        // Django reads a whole form as Latin-1 if any byte of it is not UTF-8.
-        let is_utf_8 = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii"].contains(&it))
-            && (kind.starts_with("multipart/") || str::from_utf8(body).is_ok());
+        let is_utf_8 = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii"].contains(&it));
         // Django decodes the query in the character set of the body.
         if (has_ascii_incompatible_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
             || !(is_utf_8 || found.values.iter().all(|value| value.is_ascii()))
@@ -76,7 +76,12 @@ impl FieldValues {
         if essence.starts_with("multipart/") {
             self.read_multipart(headers, body, name);
         } else if !essence.contains("json") {
-            self.read_form(&String::from_utf8_lossy(body), name);
+            let (text, in_query) = (String::from_utf8_lossy(body), self.values.len());
+            self.read_form(&text, name);
+            // Django reads a whole form as Latin-1 if any byte of it is not UTF-8.
+            if matches!(text, Cow::Owned(_)) && !self.values[in_query..].iter().all(|value| value.is_ascii()) {
+                self.ambiguity.get_or_insert(ODD_CHARSET);
+            }
         }
         let first = body.iter().find(|byte| byte.is_ascii_graphic());
         if essence.ends_with("/json") || essence.ends_with("+json") || matches!(first, Some(b'{' | b'/')) {
@@ -249,5 +254,9 @@ mod tests {
                 "{body:?}"
             );
         }
+        // curl calls any upload a form.
+        let (head, ()) = Request::post("/?b=M%C3%BCller").header(CONTENT_TYPE, form).body(()).unwrap().into_parts();
+        let found = FieldValues::find(&head, b"%PDF \xff b", "b");
+        assert_eq!((found.values, found.ambiguity), (vec!["Müller".to_owned()], None));
     }
 }
