@@ -2,109 +2,19 @@
 //! and their responses were recorded. The wall clocks are set back to that time, so that nothing has expired and no
 //! quota has begun another period.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::Path,
-    process::Command,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use jiff::Timestamp;
 use onceward_tests::{
-    client::ApiClient,
-    cluster::Cluster,
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
     receiver::Receiver,
-    wall_clocks::WallClocks,
 };
-use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::fixture::ReleaseFixture;
 use crate::{WAIT_MAX, command, growing, until};
 
-/// These fields count down, or add a countdown to the node's clock, so they depend on the moment of the call.
-const COUNTDOWNS: [&str; 5] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms", "ends_at"];
-
-#[derive(Deserialize)]
-struct RecordedExpectations {
-    made_unix_s: i64,
-    /// The newest fencing token of the account `shop`, before the load.
-    token: u64,
-    former_secret: String,
-    /// The key that encrypts the secrets of endpoints, if the release had one.
-    key: Option<String>,
-    /// The recorded requests and responses. Some requests change something, so they are sent once and in this order.
-    answers: Vec<Exchange>,
-}
-
-#[derive(Deserialize)]
-struct Exchange {
-    /// Method and path, and perhaps a body and an idempotency key.
-    request: Vec<Value>,
-    answer: (u16, Value),
-}
-
-struct ReleaseFixture {
-    cluster: Cluster,
-    clocks: WallClocks,
-    expected: RecordedExpectations,
-}
-
-impl RecordedExpectations {
-    fn keys(&self) -> toml::Value {
-        toml::Value::try_from(self.key.iter().map(|key| json!({ "id": 1, "secret": key })).collect::<Vec<_>>()).unwrap()
-    }
-}
-
 impl ReleaseFixture {
-    fn unpack(name: &str) -> ReleaseFixture {
-        let (clocks, unpacked) = (WallClocks::new(), tempfile::tempdir().unwrap());
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("releases/data/{name}.tar.gz"));
-        let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&unpacked).status();
-        assert!(tar.unwrap().success());
-        let expected: RecordedExpectations =
-            serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
-        let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
-        let mut cluster = builder.with_gates().set("webhooks.keys", expected.keys()).prepare();
-        if name.ends_with("backup") {
-            fs::rename(unpacked.path().join("backup"), cluster.dir().join("backup")).unwrap();
-        } else {
-            for node in 1..=3 {
-                fs::rename(unpacked.path().join(node.to_string()), &cluster.node(node).data_dir).unwrap();
-            }
-        }
-        let stored = ReleaseFixture { cluster, clocks, expected };
-        stored.set_clocks(60);
-        stored
-    }
-
-    fn set_clocks(&self, seconds_later: i64) {
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
-        (1..=3).for_each(|node| self.clocks.set(node, self.expected.made_unix_s + seconds_later - now_s));
-    }
-
-    async fn assert_answers(&self, api: &ApiClient) {
-        assert!(self.expected.answers.len() > 25);
-        for Exchange { request, answer: (status, body) } in &self.expected.answers {
-            let text = |at: usize| request.get(at).and_then(Value::as_str);
-            let mut headers = vec![("content-type", "application/json")];
-            headers.extend(text(3).map(|key| ("idempotency-key", key)));
-            let sent = request.get(2).map(|body| body.to_string().into_bytes()).unwrap_or_default();
-            let answer = api.send(text(0).unwrap(), text(1).unwrap(), &headers, sent).await.unwrap();
-            assert_eq!(answer.status, *status, "{request:?}: {answer:?}");
-            if *status != 404 {
-                let found = match answer.header("content-type") {
-                    Some("application/x-ndjson") => {
-                        answer.body.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
-                    }
-                    _ => answer.json(),
-                };
-                assert_contains(&found, body, &format!("{request:?}"));
-            }
-        }
-    }
-
     /// Asserts that the pending deliveries become due, and arrive with their ids, numbers, headers and both secrets.
     async fn assert_deliveries_resume(&mut self) {
         let (receiver, api) = (Receiver::start().await, self.cluster.api(1));
@@ -191,35 +101,6 @@ impl ReleaseFixture {
             }
         }
         true
-    }
-
-    async fn wait_format(&self, format: u64) {
-        for api in self.cluster.apis() {
-            until("all shards rise", WAIT_MAX, async || {
-                let status = api.get("/v1/cluster").await.json();
-                status["shards"].as_array().unwrap().iter().all(|shard| shard["format"] == format)
-            })
-            .await;
-        }
-    }
-}
-
-/// Asserts that `found` contains `expected`. Later builds may add fields to a response.
-fn assert_contains(found: &Value, expected: &Value, place: &str) {
-    match (found, expected) {
-        (_, Value::Object(fields)) => {
-            // A gate's warnings and the detail text of a refusal are not stored. They are for people, and may change.
-            let is_prose = |name: &str| name == "warnings" || (name == "detail" && expected["code"] == "rate_limited");
-            for (name, value) in
-                fields.iter().filter(|(name, _)| !COUNTDOWNS.contains(&name.as_str()) && !is_prose(name))
-            {
-                assert_contains(&found[name], value, &format!("{place}.{name}"));
-            }
-        }
-        (Value::Array(found), Value::Array(expected)) if found.len() == expected.len() => {
-            found.iter().zip(expected).for_each(|(found, expected)| assert_contains(found, expected, place));
-        }
-        _ => assert_eq!(found, expected, "{place}"),
     }
 }
 
