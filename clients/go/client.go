@@ -58,7 +58,7 @@ type Client struct {
 	unconfirmedQueued, unconfirmedRunning chan struct{}
 	policies                              knownPolicies
 	rates                                 rateClaims
-	// rawRefused says whether a node or a proxy has recently refused the raw body of a response.
+	// rawRefused says whether a proxy or a mock has recently refused the raw body of a response.
 	rawRefused recently
 	// loggedUnwritten says whether a handler without a status has recently been logged.
 	loggedUnwritten recently

@@ -19,7 +19,7 @@ const (
 	renewMax = 10 * time.Minute
 	// A completion of more than batchedBytesMax travels alone, and a longer text is sent raw.
 	batchedBytesMax = 16 << 10
-	// After retryRawAfter, nodes that have refused a raw body are offered one again.
+	// After a proxy or a mock has refused a raw body, bodies are sent in JSON for retryRawAfter.
 	retryRawAfter = time.Minute
 
 	keyMayStayOpen = "onceward: an idempotency key may stay open"
@@ -175,7 +175,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 		reply, err := client.transport.Do(h.ctx, call, deadline)
 		if err != nil || reply.Status < 300 {
 			return err
-		} else if reply.IsFromNode && reply.Status != http.StatusUnsupportedMediaType {
+		} else if reply.IsFromNode {
 			return errorOf(reply)
 		}
 		client.rawRefused.note()

@@ -27,7 +27,7 @@ const (
 	leaseMin = 100 * time.Millisecond
 	// waitStep is how long one begin waits on its node for another attempt.
 	waitStep = time.Second
-	// pollMin is the shortest time between two of them, for a node that doesn't wait.
+	// pollMin is the shortest time between two of them, in case a mock responds without waiting.
 	pollMin = 20 * time.Millisecond
 	// A caller that finds no room among the waiters polls every pollCrowded.
 	pollCrowded = 500 * time.Millisecond

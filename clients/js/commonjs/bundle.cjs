@@ -1497,7 +1497,7 @@ var Nodes = class {
   pendingRefunds = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closeCount = 0;
-  /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
+  /** Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
   /** @type {Map<BatchRoute, CallQueue>} */
@@ -1839,7 +1839,7 @@ var HeldKey = class {
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && import_node_perf_hooks.performance.now() >= nodes.rawRefusedUntil) {
       const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
-      if (response.status < 400 || response.isFromNode && response.status !== 415) return response;
+      if (response.status < 400 || response.isFromNode) return response;
       nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call2 = this.#call("complete", completion);
@@ -2562,7 +2562,6 @@ function checkCall(limits, requestId, leaseMs) {
   const items = limits.map((limit) => {
     const item = { ...limit };
     if (item.cost === void 0) item.cost = 1;
-    if (item.reserve === false && leaseMs === void 0) item.reserve = void 0;
     return item;
   });
   return call("check", items, requestId, leaseMs);

@@ -37,14 +37,14 @@ export const BODY_BYTES_MAX = 256 << 10;
 const LEASE_MIN_MS = 100;
 /** How long one `begin` waits on its node for another attempt. */
 const WAIT_STEP_MS = 1_000;
-/** The shortest time between two of them, for a node that doesn't wait. */
+/** The shortest time between two of them, in case a mock responds without waiting. */
 const POLL_MIN_MS = 20;
 /** This many calls of a process wait on their nodes, each with a connection. Further ones poll every `POLL_CROWDED_MS`. */
 const WAITERS_MAX = 64;
 const POLL_CROWDED_MS = 500;
 /** A longer completion is not batched, and a longer text is sent raw. */
 const BATCHED_CHARS_MAX = 16_384;
-/** After this time, nodes that have refused a raw body are offered one again. */
+/** After a proxy or a mock has refused a raw body, bodies are sent in JSON for this long. */
 const RETRY_RAW_AFTER_MS = 60_000;
 /** @type {Set<Call>} */
 const waiters = new Set();
@@ -239,7 +239,7 @@ export class HeldKey {
     const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && body.isWellFormed();
     if (isLongText && performance.now() >= nodes.rawRefusedUntil) {
       const response = await nodes.request(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
-      if (response.status < 400 || (response.isFromNode && response.status !== 415)) return response;
+      if (response.status < 400 || response.isFromNode) return response;
       nodes.rawRefusedUntil = performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call = this.#call("complete", completion);

@@ -18,8 +18,6 @@ export function checkCall(limits, requestId, leaseMs) {
   const items = limits.map((limit) => {
     const item = { ...limit };
     if (item.cost === undefined) item.cost = 1;
-    // Without a lease, `reserve` is left out, because nodes of earlier releases don't know it.
-    if (item.reserve === false && leaseMs === undefined) item.reserve = undefined;
     return item;
   });
   return call("check", items, requestId, leaseMs);

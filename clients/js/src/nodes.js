@@ -109,7 +109,7 @@ export class Nodes {
   pendingRefunds = new Set();
   /** How often `close` was called. */
   closeCount = 0;
-  /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
+  /** Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one. */
   rawRefusedUntil = -Infinity;
   #leaders;
   /** @type {Map<BatchRoute, CallQueue>} */

@@ -30,7 +30,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 256 << 10;
 const ABANDON: &str = "/v1/idempotency/abandon";
 /// How long a single `begin` call long-polls on its node for another attempt to finish.
 const WAIT_STEP: Duration = Duration::from_secs(1);
-/// The shortest time between two `begin` calls, in case a node doesn't long-poll.
+/// The shortest time between two `begin` calls, in case a mock responds without waiting.
 const POLL_MIN: Duration = Duration::from_millis(20);
 /// Limits how many calls of a process long-poll at once, because each takes a connection. Further ones poll every
 /// [`OVERFLOW_POLL_INTERVAL`].

@@ -137,7 +137,7 @@ impl Onceward {
         self.send_completion(account, &body).await?.parse_ended()
     }
 
-    /// Sends a completion. A long response body is sent raw, unless an older node or a proxy rejects that.
+    /// Sends a completion. A long response body is sent raw, unless a proxy or a mock rejects that.
     pub(crate) async fn send_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
         let response = &body["response"];
         if let Some(text) = response["body"].as_str()
@@ -148,7 +148,7 @@ impl Onceward {
             let mut head = without_member(body, "response");
             head["response"] = without_member(response, "body");
             let answer = self.call(&ApiCall::post(account, COMPLETE, &head).with_raw_body_suffix(text)).await?;
-            if answer.status < 400 || (answer.headers.contains_key("onceward-node") && answer.status != 415) {
+            if answer.status < 400 || answer.headers.contains_key("onceward-node") {
                 return Ok(answer);
             }
             *lock(&self.raw_refused_at) = Some(Instant::now());

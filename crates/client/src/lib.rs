@@ -61,7 +61,7 @@ pub struct Onceward {
     token: Option<Arc<str>>,
     deadline: Duration,
     leaders: Arc<Mutex<LeaderCache>>,
-    /// When a node or a proxy last rejected a completion with a raw response body.
+    /// When a proxy or a mock last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
     unconfirmed: Arc<charges::UnconfirmedQueue>,
     known_policies: KnownPolicies,

@@ -202,10 +202,10 @@ test("a key is freed if the batch that began it loses its response", async () =>
   assert.equal(await patient.once(account, "lost 1", () => "second", { waitMs: 20_000 }), "second");
 });
 
-test("a long text is sent raw, and in JSON after an older node or a proxy has refused that", async (t) => {
+test("a long text is sent raw, and in JSON after a proxy or a mock has refused that", async (t) => {
   const [result, account, cluster] = ['"€\n'.repeat(10_000), randomUUID(), new FakeCluster()];
-  const refusing = (status, headers) => (url, init) => (init.headers["content-type"] === "application/json" ? fetch(url, init) : new Response(null, { status, headers }));
-  for (const [send, expected] of [[fetch, "raw raw"], [refusing(415, { "onceward-node": "1" }), "raw json json"], [refusing(403), "raw json json"], [cluster.fetch, "raw json json"]]) {
+  const refusing = (status) => (url, init) => (init.headers["content-type"] === "application/json" ? fetch(url, init) : new Response(null, { status }));
+  for (const [send, expected] of [[fetch, "raw raw"], [refusing(415), "raw json json"], [refusing(403), "raw json json"], [cluster.fetch, "raw json json"]]) {
     const forms = [];
     const noting = (url, init) => (url.endsWith("/complete") && forms.push(init.headers["content-type"].endsWith("json") ? "json" : "raw"), send(url, init));
     const onceward = new Onceward(nodes, { fetch: noting, deadlineMs: 60_000 });

@@ -178,8 +178,8 @@ def test_the_fake_answers_batches_of_keys(fake):
     assert [(line["index"], line["status"]) for line in map(json.loads, lines)] == [(0, 201), (1, 409)]
 
 
-@pytest.mark.parametrize("refusal", [None, (415, {"onceward-node": "1"}), (403, {})])
-def test_a_long_text_is_sent_raw_and_in_json_after_an_older_node_or_a_proxy_has_refused_that(nodes, account, refusal):
+@pytest.mark.parametrize("refusal", [None, 415, 403])
+def test_a_long_text_is_sent_raw_and_in_json_after_a_proxy_has_refused_that(nodes, account, refusal):
     forms, result = [], '"€\n' * 10_000
 
     class Noting(httpx.HTTPTransport):
@@ -187,7 +187,7 @@ def test_a_long_text_is_sent_raw_and_in_json_after_an_older_node_or_a_proxy_has_
             is_raw = request.headers["content-type"] != "application/json"
             if request.url.path.endswith("/complete"):
                 forms.append("raw" if is_raw else "json")
-            return httpx.Response(refusal[0], headers=refusal[1]) if is_raw and refusal else super().handle_request(request)
+            return httpx.Response(refusal) if is_raw and refusal else super().handle_request(request)
 
     with Onceward(nodes, deadline=60, transport=Noting()) as client:
         assert {client.once(account, key, work) for key in "ab" for work in (lambda: result, pytest.fail)} == {result}

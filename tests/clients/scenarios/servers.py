@@ -123,10 +123,6 @@ def refusing(status, code):
     return lambda call: call.answer(status, {"code": code})
 
 
-def unknown(call):
-    call.answer(404, {"code": "not_found"})
-
-
 def overloaded(call):
     call.answer(503, {"code": "unavailable"})
 

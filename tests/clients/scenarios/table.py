@@ -19,7 +19,6 @@ from servers import (
     send_lines,
     shedding,
     slow,
-    unknown,
     when,
 )
 
@@ -164,7 +163,7 @@ async def a_caller_that_gives_up_early_leaves_a_frozen_node(is_named, world):
     overloaded=overloaded,
     resetting=resetting,
     half_of_the_lines=lambda call: send_lines(call, len(call.body["requests"]) // 2),
-    by_an_older_node=unknown,
+    by_a_proxy_without_the_route=proxy(404),
     by_a_proxy_that_allows_only_known_paths=proxy(403),
 )
 async def a_key_keeps_its_attempt_if_its_batch_fails(behave, world):
@@ -405,8 +404,8 @@ async def an_answer_with_two_lengths_admits_nothing(world):
 
 @scenario
 async def single_begins_share_few_connections_and_starve_no_completion(world):
-    older = when(is_batch_of_keys, unknown)
-    server = await world.server(lambda call: (frozen if call.path.endswith("begin") else older)(call))
+    without_batches = when(is_batch_of_keys, proxy(404))
+    server = await world.server(lambda call: (frozen if call.path.endswith("begin") else without_batches)(call))
     results = asyncio.create_task(world.at_once(600, "once"))
 
     def calls(name):
@@ -419,7 +418,7 @@ async def single_begins_share_few_connections_and_starve_no_completion(world):
             answered.append(calls("begin")[-1])
             node(answered[-1])
         await asyncio.sleep(0.5)
-    begun, server.behave = {call.body["key"] for call in calls("begin")}, older
+    begun, server.behave = {call.body["key"] for call in calls("begin")}, without_batches
     for call in set(calls("begin")) - set(answered):
         node(call)
     same((await results, len(begun) < 600, server.most_open < 300), ({"done"}, True, True))

@@ -140,7 +140,7 @@ export class Batch {
     if (status === 413) this.#queue.shrink(Math.floor(this.#entries.length / 2));
     // One of the calls may be to blame, and must fail alone.
     else if (status === 400) for (const entry of this.#entries) entry.isAlone = true;
-    // An older node doesn't know the route, and a proxy or a mock may not know it either.
+    // A proxy or a mock may not know or allow the route.
     else if ([200, 404, 405].includes(status) || !isFromNode) this.#queue.shrink(1);
     else return false;
     return true;

@@ -37,7 +37,7 @@ RENEW_MAX = 600.0
 LEASE_MIN = 0.1
 # How long one `begin` waits on its node for another attempt.
 WAIT_STEP = 1.0
-# The shortest time between two of them, for a node that doesn't wait.
+# The shortest time between two of them, in case a mock responds without waiting.
 POLL_MIN = 0.02
 # This many calls of a process wait on their nodes, each with a connection. Further ones poll every `POLL_CROWDED` seconds.
 WAITERS_MAX = 64
@@ -45,7 +45,7 @@ POLL_CROWDED = 0.5
 _waiters: set[Call] = set()
 # A longer completion isn't batched, and a longer text is sent as raw bytes instead of JSON.
 BATCHED_BYTES_MAX = 16 << 10
-# After this time, nodes that have refused a raw body are offered one again.
+# After a proxy or a mock has refused a raw body, bodies are sent in JSON for this long.
 RETRY_RAW_AFTER = 60.0
 # The largest body that a cluster keeps.
 BODY_BYTES_MAX = 256 << 10
@@ -221,7 +221,7 @@ class Held:
             call = self._call("complete", completion | {"response": stored})
             call.append(raw)
             response = yield from self.nodes.request(call, deadline)
-            if response.status_code < 400 or (response.is_from_node and response.status_code != 415):
+            if response.status_code < 400 or response.is_from_node:
                 return response
             self.nodes.raw_refused_until = monotonic() + RETRY_RAW_AFTER
         call = self._call("complete", completion)

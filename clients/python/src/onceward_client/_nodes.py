@@ -117,7 +117,7 @@ class Nodes:
         self.is_fake = False
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
         self.is_direct = is_direct
-        #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
+        #: Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one.
         self.raw_refused_until = -math.inf
         self.refund_permits = threading.Semaphore(REFUNDS_IN_FLIGHT_MAX)
         #: The refunds of each check with an unknown outcome, and when they expire. A full queue drops its oldest entry.

@@ -204,6 +204,7 @@ impl BatchDispatcher {
 
     fn requeue_rejected(&mut self, RejectedBatch { node, status, batch }: RejectedBatch) {
         let requests_max = match status {
+            // A proxy or a mock may not know or allow the route.
             404 | 405 => Some(1),
             413 => Some(self.max_batch_size(node).min(batch.len() / 2)),
             // The error may only concern the API token of these requests, so don't limit the node's batch size.

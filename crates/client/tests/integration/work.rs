@@ -128,17 +128,14 @@ fn debug_shows_the_nodes_and_no_secret() {
 }
 
 #[tokio::test]
-async fn long_response_is_sent_raw_and_falls_back_to_json_for_an_older_node() {
-    for (is_older, expected) in [(false, ["raw", "raw"].as_slice()), (true, &["raw", "json", "json"])] {
+async fn long_response_is_sent_raw_and_falls_back_to_json_if_a_proxy_refuses_that() {
+    for (has_proxy, expected) in [(false, ["raw", "raw"].as_slice()), (true, &["raw", "json", "json"])] {
         let (text, forms) = ("\"€\n".repeat(10_000), Arc::new(Mutex::new(Vec::new())));
         let (seen, end) = (forms.clone(), format!("}}\n{}", json!(text)));
         let complete = async move |body: String| {
             let is_raw = body.ends_with(&end);
             seen.lock().unwrap().push(if is_raw { "raw" } else { "json" });
-            (
-                if is_raw && is_older { StatusCode::UNSUPPORTED_MEDIA_TYPE } else { StatusCode::OK },
-                [("onceward-node", "1")],
-            )
+            if is_raw && has_proxy { Err(StatusCode::UNSUPPORTED_MEDIA_TYPE) } else { Ok([("onceward-node", "1")]) }
         };
         let node = Router::new().route("/v1/idempotency/complete", post(complete));
         let node = node.fallback(async || (StatusCode::CREATED, r#"{"token": 1}"#));

@@ -147,7 +147,7 @@ class Batcher:
             if exchange.is_in_lines:
                 outcome = exchange.failure(Cause.MALFORMED)
             elif outcome.status_code < 500 and (self.route is CHECKS or outcome.status_code not in SHED):
-                # An older node doesn't know the route, and a proxy or a mock may not know or allow it.
+                # The batch is too large, or a proxy or a mock doesn't know or allow its route.
                 self._send_smaller(queue, entries, len(exchange.content or b"") // 2 if outcome.status_code == 413 else 0)
                 entries = []
         for _, waiter in entries:
