@@ -200,8 +200,8 @@ impl Idempotency {
 
     /// Sets a function that returns the bytes that must match in a retry, instead of the query and the body. The method
     /// and the path must always match. If it returns `None`, the query and the body are compared as usual.
-    pub fn fingerprint(self, of: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
-        Idempotency { fingerprint: Some(Arc::new(of)), ..self }
+    pub fn fingerprint(self, select: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
+        Idempotency { fingerprint: Some(Arc::new(select)), ..self }
     }
 
     /// Sets how long the key stays held after this process dies. Default: 30 s.
@@ -246,7 +246,7 @@ impl Idempotency {
     /// the request has the outer layer's key, and this layer would have begun another attempt.
     fn joins_outer_attempt(&self, outer: &Attempt, head: &Parts) -> Result<bool, Problem> {
         let other = &outer.layer;
-        let identity = |layer: &Idempotency| layer.fingerprint.as_ref().map(|of| Arc::as_ptr(of).cast::<()>());
+        let identity = |layer: &Idempotency| layer.fingerprint.as_ref().map(|select| Arc::as_ptr(select).cast::<()>());
         let options = [
             ("account", (self.account)(head).as_deref() != Some(outer.account())),
             ("scope", self.scope != other.scope),
@@ -370,7 +370,7 @@ impl Idempotency {
     fn fingerprint_of(&self, head: &Parts, body: &[u8]) -> String {
         // A nested router sees only the end of the path.
         let uri = head.extensions.get::<OriginalUri>().map_or(&head.uri, |original| &original.0);
-        if let Some(own) = self.fingerprint.as_ref().and_then(|of| of(head, body)) {
+        if let Some(own) = self.fingerprint.as_ref().and_then(|select| select(head, body)) {
             return multipart::digest(&[
                 self.scope.as_bytes(),
                 head.method.as_str().as_bytes(),

@@ -88,8 +88,8 @@ impl FakeLimits {
             (policies.resolve_bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false)
         };
         let items: Vec<_> = array_or_empty(&body["checks"]).iter().map(read).collect();
-        let total = |of: &ResolvedBucket| {
-            items.iter().filter(|it| it.0.name == of.name).fold(0, |sum, it| it.1.saturating_add(sum))
+        let total = |bucket: &ResolvedBucket| {
+            items.iter().filter(|it| it.0.name == bucket.name).fold(0, |sum, it| it.1.saturating_add(sum))
         };
         let mut results = HashMap::new();
         for (bucket, _, is_leased) in &items {

@@ -170,7 +170,8 @@ impl FakeState {
             self.apps.insert(app.to_owned());
         }
         let id = &message["eventId"];
-        let found = self.messages.iter().position(|(of, state)| of == app && !id.is_null() && state["eventId"] == *id);
+        let found =
+            self.messages.iter().position(|(owner, state)| owner == app && !id.is_null() && state["eventId"] == *id);
         let index = found.unwrap_or_else(|| {
             self.messages.push((app.to_owned(), message.clone()));
             self.messages.len() - 1

@@ -123,14 +123,14 @@ impl Node {
 
     /// Calls `/livez` on a new connection, to find out whether any node behind the URL is alive.
     pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), TransportFailure> {
-        let asking = async {
+        let request = async {
             let response = self.request(Method::GET, "/livez", &CallOptions { token: None, timeout }).send().await?;
             self.connections.prefer_address(self.record_response(response).await?.remote_addr());
             Ok(())
         };
         tokio::select! {
             biased;
-            outcome = asking => outcome,
+            outcome = request => outcome,
             () = stall_tolerant_sleep(timeout) => Err(TransportFailure::timed_out(timeout)),
         }
     }
