@@ -82,7 +82,7 @@ var BEGINS = ofKeys("begin");
 var COMPLETIONS = ofKeys("complete");
 
 // src/copies.js
-var NAME = "onceward-client 0.7.0";
+var NAME = "onceward-client 0.8.0";
 var values = (
   /** @type {any} */
   globalThis[Symbol.for(NAME)] ??= {}

@@ -1,7 +1,7 @@
 // What the copies of this package in one process share. Next.js bundles it once for its proxy and once for its routes,
 // and a program may both import and require it.
 
-const NAME = "onceward-client 0.7.0";
+const NAME = "onceward-client 0.8.0";
 
 /** @type {Record<string, any>} */
 const values = (/** @type {any} */ (globalThis)[Symbol.for(NAME)] ??= {});
