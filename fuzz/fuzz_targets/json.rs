@@ -101,12 +101,7 @@ fn reset(path: &str) {
 }
 
 fn policy(body: &[u8]) {
-    let Some(spec) = accepted(policies::parse(
-        &PolicyName::parse("api").expect("a name"),
-        body,
-        None,
-        onceward_core::format::Format::NEWEST,
-    )) else {
+    let Some(spec) = accepted(policies::parse(&PolicyName::parse("api").expect("a name"), body, None)) else {
         return;
     };
     assert!((TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&spec.timeout_ms));

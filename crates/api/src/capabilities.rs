@@ -1,16 +1,13 @@
 //! Rejects requests that need a newer format than the cluster has, with an error that names the feature. The router
 //! can't do that: it only rejects whole commands, and never sees fields that are validated but not stored.
 
-use onceward_core::format::{Capability, Format};
+use onceward_core::format::Format;
 use onceward_http::problem::Problem;
 
 use crate::App;
 
 /// Returns an error if the cluster's format is older than `needed`. `what` names the feature in the message.
 pub(crate) fn require_cluster_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
-    if needed <= Format::TWO {
-        return Ok(());
-    }
     let format = app.service.format();
     if format >= needed {
         return Ok(());
@@ -21,9 +18,4 @@ pub(crate) fn require_cluster_format(app: &App, what: &str, needed: Format) -> R
         true => Problem::needs_upgrade(what, needed, format),
         false => Problem::unavailable(format!("not applied: {}", readiness.detail)),
     })
-}
-
-/// Returns an error if the cluster's format is too old for plans, quotas, slots and leases.
-pub(crate) fn require_plans_capability(app: &App, what: &str) -> Result<(), Problem> {
-    require_cluster_format(app, what, Capability::Plans.format())
 }

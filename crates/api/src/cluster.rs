@@ -81,7 +81,7 @@ pub struct ClusterNodeBody {
     /// Why the cluster refuses it although it runs, and how to repair that.
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<String>,
-    /// Whether its `/readyz` returns 200. Null if it isn't reachable, or has version 0.1.0.
+    /// Whether its `/readyz` returns 200. Null if it isn't reachable.
     ready: Option<bool>,
     /// Why it is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -336,7 +336,7 @@ pub async fn finish_upgrade(
                 None => format!("node {node} can't be reached"),
             });
             let reasons = reasons.collect::<Vec<_>>().join("; ");
-            Err(Problem::new(Code::Conflict, format!("the cluster can't rise to format {to}: {reasons}")))
+            Err(Problem::new(Code::Conflict, format!("the cluster can't be upgraded to format {to}: {reasons}")))
         }
     }
 }

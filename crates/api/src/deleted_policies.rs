@@ -8,7 +8,6 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{PolicyName, bounds::RESTORABLE_US},
     query,
     system::DeletedPolicy,
@@ -27,9 +26,7 @@ use tracing::info;
 use utoipa::ToSchema;
 
 use crate::{
-    App,
-    capabilities::require_cluster_format,
-    instant,
+    App, instant,
     policies::{PolicyAnswerBody, parse_policy_name, put_outcome_response, shard_numbers, stored_policy},
     preconditions::{self, Precondition},
 };
@@ -53,7 +50,7 @@ pub struct DeletedPolicyBody {
     restorable_until: instant::Instant,
     /// It was deleted because an earlier policy of its name was restored.
     replaced: bool,
-    /// No policy that had the name after it has been deleted. It is false for a deletion from before format 6.
+    /// No policy that had the name after it has been deleted. It is false if a version before 0.5.0 deleted it.
     last: bool,
 }
 
@@ -62,10 +59,6 @@ pub struct DeletedPolicyBody {
 pub struct DeletedPoliciesBody {
     /// Oldest first.
     deleted: Vec<DeletedPolicyBody>,
-    /// Present and true until the upgrade to format 5 is finished. Until then, deletions can't be undone.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schema(required = false)]
-    deletions_are_final: bool,
 }
 
 pub(crate) async fn deleted_generations(
@@ -73,9 +66,6 @@ pub(crate) async fn deleted_generations(
     name: &PolicyName,
     deadline: Instant,
 ) -> Result<Vec<DeletedPolicyBody>, Problem> {
-    if !app.service.format().supports(Capability::DeletedPolicies) {
-        return Ok(Vec::new());
-    }
     let query = query::Query::DeletedPolicies { name: name.clone() };
     let answer = app.service.query(ShardId::SYSTEM, query, deadline).await?;
     let all: Vec<DeletedPolicy> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
@@ -120,8 +110,8 @@ async fn remove_policy(
 
 /// Deletes a policy.
 ///
-/// If its keys have assigned plans, credits, periods or the counts of a quota, it can be restored for 30 days. Before
-/// the upgrade to format 5 is finished, every deletion is final. `If-Match` is compared just before it.
+/// If its keys have assigned plans, credits, periods or the counts of a quota, it can be restored for 30 days.
+/// `If-Match` is compared just before it.
 #[utoipa::path(
     delete, path = "/v1/policies/{policy}", tag = "policies",
     params(
@@ -176,11 +166,7 @@ pub async fn list_deleted_policies(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Json<DeletedPoliciesBody>, Problem> {
-    let deletions_are_final = !app.service.format().supports(Capability::DeletedPolicies);
-    Ok(Json(DeletedPoliciesBody {
-        deleted: deleted_generations(&app, &parse_policy_name(&policy)?, deadline).await?,
-        deletions_are_final,
-    }))
+    Ok(Json(DeletedPoliciesBody { deleted: deleted_generations(&app, &parse_policy_name(&policy)?, deadline).await? }))
 }
 
 /// Restores a deleted policy, with its settings and its data.
@@ -207,7 +193,6 @@ pub async fn restore_policy(
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<(StatusCode, Json<PolicyAnswerBody>), Problem> {
     let (name, id) = (parse_policy_name(&policy)?, id.parse().map_err(|_| deleted_policy_not_found(&policy))?);
-    require_cluster_format(&app, "restoring a policy", Capability::DeletedPolicies.format())?;
     let write =
         app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))?;
     put_outcome_response(&app, write).await.map(|(status, body)| (status, Json(body)))
@@ -233,7 +218,6 @@ pub async fn purge_deleted_policies(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    require_cluster_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
     remove_policy(&app, &policy, PolicyRemoval::PurgeDeleted, deadline)
         .await?
         .ok_or_else(|| deleted_policy_not_found(&policy))
@@ -261,7 +245,6 @@ pub async fn purge_deleted_policy(
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
-    require_cluster_format(&app, "purging one of a name's deleted policies", Capability::PolicyGenerations.format())?;
     remove_policy(&app, &policy, PolicyRemoval::PurgeOne(id), deadline)
         .await?
         .ok_or_else(|| deleted_policy_not_found(&policy))

@@ -36,7 +36,6 @@ use std::{
 use batches::permits::BatchLimiter;
 use limits::{key_warnings::ExemptDenialLogger, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
-    format::Capability,
     limits::{CheckItem, CheckMode, DenialReason, ItemResult, PlanChoice},
     seams::Clock,
 };
@@ -141,9 +140,7 @@ impl App {
     /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
     /// a request gets an error.
     pub fn record_shadow_error_as_denial(&self, item: &CheckItem, reason: DenialReason) {
-        // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
-        let outcome =
-            CheckOutcome::Denied(self.service.format().supports(Capability::UncheckedShadows).then_some(reason));
+        let outcome = CheckOutcome::Denied(Some(reason));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
         let checked =
             CheckedItem { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };

@@ -10,7 +10,6 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
-    format::{Capability, Format},
     limits::{
         Escrow, FieldError, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyKind, PolicyName,
         PolicySpec, UNLIMITED,
@@ -34,7 +33,6 @@ use utoipa::ToSchema;
 
 use crate::{
     App,
-    capabilities::{require_cluster_format, require_plans_capability},
     hazards::{self, Force},
     policy_changes, policy_warnings,
     preconditions::{self, Precondition, etag_header},
@@ -205,12 +203,7 @@ const ALGORITHMS: &str = "\"token_bucket\", \"sliding_window\", \"calendar\" or 
 const AMOUNT: &str = "a whole number from 1 to 1000000000000";
 
 /// Parses and validates the body of a request that writes the policy `name`, in place of `stored`.
-pub fn parse(
-    name: &PolicyName,
-    body: &[u8],
-    stored: Option<&PolicySpec>,
-    format: Format,
-) -> Result<PolicySpec, Problem> {
+pub fn parse(name: &PolicyName, body: &[u8], stored: Option<&PolicySpec>) -> Result<PolicySpec, Problem> {
     let mut validator = Validator::default();
     let body: PolicyBody = read_object(body, &mut validator)?;
     let path = |name: &'static str| move || name.to_owned();
@@ -250,7 +243,7 @@ pub fn parse(
         ban_ms: validator.optional(body.ban_ms, path("ban_ms"), "a whole number of milliseconds"),
         overage: validator.optional(body.overage, path("overage"), Overage::WHAT).map(|it| it.0),
     };
-    let keeps_by_default = draft.keep_periods.is_none() && format.supports(Capability::Billing);
+    let keeps_by_default = draft.keep_periods.is_none();
     let mut spec = validator.finish(Some(draft))?.validate().map_err(Problem::invalid_fields)?;
     if let PolicyKind::Quota(calendar) = &mut spec.kind
         && keeps_by_default
@@ -258,10 +251,11 @@ pub fn parse(
         let kept = stored.map_or(0, PolicySpec::keep_periods);
         calendar.billing.keep_periods = calendar.unit.periods_kept_by_default().max(kept);
     }
-    if spec.keep_periods() == 0 && spec.uses_billing() && format.supports(Capability::Billing) {
+    if spec.keep_periods() == 0 && spec.uses_billing() {
         let message = "can't be 0 with an overage or credits, which could not be invoiced; leave it out".to_owned();
         return Err(Problem::invalid_fields(vec![FieldError { field: "keep_periods".to_owned(), message }]));
     }
+    spec.exempt.enable_ranges();
     Ok(spec)
 }
 
@@ -538,59 +532,31 @@ pub async fn put_policy(
 ) -> Result<Response, Problem> {
     let name = parse_policy_name(&policy)?;
     // Bad input gets its error also while the stored policy can't be read.
-    parse(&name, &body, None, app.service.format())?;
+    parse(&name, &body, None)?;
     // The first write is conditional, so that the audit log can say what it has replaced. If it loses against another,
     // only the caller's own condition remains, or many writers would keep each other from finishing.
     let mut is_conditional = true;
     loop {
         let before = app.service.policy(name.clone(), deadline).await?;
-        let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec), app.service.format())?;
-        let (before, mut after) = (before.as_ref(), unstored_policy(name.clone(), spec));
+        let spec = parse(&name, &body, before.as_ref().map(|before| &before.spec))?;
+        let (before, after) = (before.as_ref(), unstored_policy(name.clone(), spec));
         if !is_forced {
             let of_keys = hazards::of_keys(&app, before, &after, deadline).await?;
             hazards::refuse([hazards::of_policy_at_gates(&app, before, &after), of_keys].concat())?;
         }
-        adapt_to_cluster_format(&app, &mut after.spec)?;
         let is_unchanged = || before.is_some_and(|before| before.spec == after.spec);
         if condition.as_ref().is_some_and(|it| !it.is_satisfied_by(before)) && !is_unchanged() {
             return Err(preconditions::precondition_failed());
         }
         if let Some((status, stored)) = replace_policy(&app, (before, after), is_conditional, deadline).await? {
-            return Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response());
+            return Ok((status, etag_header(stored.revision), Json(stored)).into_response());
         }
         is_conditional = condition.is_some();
     }
 }
 
-/// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
-/// the format supports them, they are treated as literal keys.
-pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
-    if app.service.format().supports(Capability::ExemptRanges) {
-        spec.exempt.enable_ranges();
-    }
-    if !spec.is_plain_rate() {
-        require_plans_capability(app, "a plan, a calendar or concurrency")?;
-    }
-    if spec.is_shadow {
-        require_cluster_format(app, "shadow", Capability::Shadows.format())?;
-    }
-    if spec.ban_ms > 0 {
-        require_cluster_format(app, "ban_ms", Capability::Bans.format())?;
-    }
-    if spec.notify_below() > 0 {
-        require_cluster_format(app, "notify_below", Capability::Purchases.format())?;
-    }
-    if spec.uses_billing() {
-        require_cluster_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
-    }
-    Ok(())
-}
-
-/// Stores a policy that [`adapt_to_cluster_format`] has accepted, in place of `before`. The returned status code tells
-/// whether it is new, and whether all shards have it yet.
-///
-/// A conditional write returns `None` if another write came between. Before the upgrade to format 7 is finished, that
-/// goes unnoticed.
+/// Stores a policy in place of `before`. The returned status code tells whether it is new, and whether all shards have
+/// it yet. A conditional write returns `None` if another write came between.
 pub async fn replace_policy(
     app: &App,
     (before, after): (Option<&Policy>, Policy),
@@ -598,8 +564,7 @@ pub async fn replace_policy(
     deadline: Instant,
 ) -> Result<Option<(StatusCode, PolicyAnswerBody)>, Problem> {
     let unchanged = before.map_or(WriteCondition::Absent, |before| WriteCondition::Revisions(vec![before.revision]));
-    let condition =
-        (is_conditional && app.service.format().supports(Capability::ConditionalPolicies)).then_some(unchanged);
+    let condition = is_conditional.then_some(unchanged);
     let write = app.service.put_policy(after.name.clone(), after.spec.clone(), condition, deadline).await;
     match write {
         Ok(PutPolicyOutcome::PreconditionFailed) => return Ok(None),
@@ -652,7 +617,7 @@ pub(crate) async fn put_outcome_response(
 
 /// Returns a policy.
 ///
-/// The header `ETag` has its revision, for `If-Match`. It is absent until the upgrade to format 7 is finished.
+/// The header `ETag` has its revision, for `If-Match`.
 #[utoipa::path(
     get, path = "/v1/policies/{policy}", tag = "policies", params(("policy" = String, Path)),
     responses(
@@ -667,7 +632,7 @@ pub async fn get_policy(
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
     let found = fetch_policy_body(&app, &policy, deadline).await?;
-    Ok((etag_header(&app, found.revision), Json(found)).into_response())
+    Ok((etag_header(found.revision), Json(found)).into_response())
 }
 
 /// Returns the named policy in its API representation, or a 404 error.

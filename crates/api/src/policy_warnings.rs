@@ -55,9 +55,7 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
             key.parse::<IpNet>(),
             parse_range(key).and_then(|_| AddressKeys::parse(key)).filter(|it| it.in_middleware != *key),
         ) {
-            (Ok(_), _) if !spec.exempt.has_ranges() => {
-                "literally: write the policy again after `onceward upgrade finish`".to_owned()
-            }
+            (Ok(_), _) if !spec.exempt.has_ranges() => "literally: write the policy again".to_owned(),
             (Ok(range), Some(keys)) if range.prefix_len() > 64 => format!(
                 "as a range, but gates and middleware name an IPv6 client by its /64; write {}",
                 keys.in_middleware

@@ -15,26 +15,21 @@ use onceward_http::{
     problem::{Code, Problem, RequestPart},
 };
 
-use crate::{App, capabilities::require_cluster_format};
-
 const TAGS_MAX: usize = 16;
 
 /// An extractor for the condition in the `If-Match` or `If-None-Match` header.
 pub struct Precondition(pub Option<WriteCondition>);
 
-impl FromRequestParts<App> for Precondition {
+impl<S: Sync> FromRequestParts<S> for Precondition {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Precondition, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Precondition, Problem> {
         let joined = |name: HeaderName| {
             let values = parts.headers.get_all(name).iter().map(|it| String::from_utf8_lossy(it.as_bytes()));
             values.map(String::from).reduce(|all, value| format!("{all},{value}"))
         };
         let condition = parse(joined(IF_MATCH).as_deref(), joined(IF_NONE_MATCH).as_deref())
             .map_err(|why| Problem::invalid(why).with_request_part(RequestPart::Header))?;
-        if condition.is_some() {
-            require_cluster_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
-        }
         Ok(Precondition(condition))
     }
 }
@@ -57,10 +52,8 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<W
     }
 }
 
-/// Returns the `ETag` header, or no header if the cluster's format doesn't support conditional writes.
-pub(crate) fn etag_header(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
-    let tag = HeaderValue::try_from(format!("\"{revision}\"")).ok();
-    AppendHeaders(tag.filter(|_| app.service.format().supports(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
+pub(crate) fn etag_header(revision: u64) -> [(HeaderName, String); 1] {
+    [(ETAG, format!("\"{revision}\""))]
 }
 
 pub(crate) fn precondition_failed() -> Problem {

@@ -5,7 +5,6 @@ use axum::{Json, extract::State};
 use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     operation::Operation,
     query::Query,
     restore::{RestoreRecord, ResumeAfterRestore},
@@ -122,11 +121,6 @@ pub async fn trust_unknown_keys(
 }
 
 async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
-    if !app.service.format().supports(Capability::Backups) {
-        // A node that isn't serving yet doesn't know the cluster's format. Send it a query anyway, so that it responds
-        // with 503.
-        return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
-    }
     app.service.query(ShardId::SYSTEM, Query::Restored, deadline).await?.try_into().map_err(|_| ServiceError::Unknown)
 }
 

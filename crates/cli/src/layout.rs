@@ -35,7 +35,7 @@ pub struct JoinArgs {
     #[arg(value_name = "HOST:PORT")]
     peer_address: String,
     #[command(flatten)]
-    asking: LayoutChangeOptions,
+    options: LayoutChangeOptions,
 }
 
 /// The nodes may be down. The token needs the permission `cluster`.
@@ -45,7 +45,7 @@ pub struct DrainArgs {
     #[arg(value_name = "NODE_ID", required = true, value_parser = clap::value_parser!(u16).range(1..))]
     nodes: Vec<u16>,
     #[command(flatten)]
-    asking: LayoutChangeOptions,
+    options: LayoutChangeOptions,
 }
 
 /// The token needs the permission `cluster`.
@@ -55,7 +55,7 @@ pub struct ReplicasArgs {
     #[arg(value_name = "COUNT")]
     replicas: u8,
     #[command(flatten)]
-    asking: LayoutChangeOptions,
+    options: LayoutChangeOptions,
 }
 
 #[derive(Args)]
@@ -67,8 +67,8 @@ struct LayoutChangeOptions {
     target: ClusterOptions,
 }
 
-pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<ExitCode, CliError> {
-    let (client, waits) = (asking.target.client()?, !asking.no_wait);
+pub async fn join(JoinArgs { node, peer_address, options }: JoinArgs) -> Result<ExitCode, CliError> {
+    let (client, waits) = (options.target.client()?, !options.no_wait);
     let body = json!({ "peer_address": peer_address });
     submit_change(&client, ApiRequest::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
     let polls_down = Cell::new(0);
@@ -88,8 +88,8 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
     wait_for_layout(waits.then_some(&client), outcome).await
 }
 
-pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, CliError> {
-    let (client, waits) = (asking.target.client()?, !asking.no_wait);
+pub async fn drain(DrainArgs { nodes, options }: DrainArgs) -> Result<ExitCode, CliError> {
+    let (client, waits) = (options.target.client()?, !options.no_wait);
     let cluster: ClusterStatus =
         client.send(&ApiRequest::get(&["v1", "cluster"])).await?.error_for_status()?.parse()?;
     if waits && nodes.contains(&cluster.node_id) {
@@ -97,19 +97,7 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, C
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
         return Err(CliError::new(why));
     }
-    // Nodes of version 0.2.0 only have the API call that drains one node.
-    let has_call_for_all = cluster.nodes.iter().any(|it| it.id == cluster.node_id && it.max_format > Some(3));
-    if has_call_for_all && nodes.len() > 1 {
-        submit_change(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
-    } else {
-        for node in &nodes {
-            submit_change(
-                &client,
-                ApiRequest::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None),
-            )
-            .await?;
-        }
-    }
+    submit_change(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
     let (awaited, members): (Vec<u16>, Vec<u16>) =
         nodes.iter().partition(|id| cluster.awaited.iter().any(|it| it.id == **id));
     awaited.iter().try_for_each(|node| print(&format!("Node {node} is no longer awaited.")))?;
@@ -124,8 +112,8 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, C
     .await
 }
 
-pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, CliError> {
-    let (client, waits) = (asking.target.client()?, !asking.no_wait);
+pub async fn replicas(ReplicasArgs { replicas, options }: ReplicasArgs) -> Result<ExitCode, CliError> {
+    let (client, waits) = (options.target.client()?, !options.no_wait);
     submit_change(
         &client,
         ApiRequest::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))),
@@ -150,10 +138,7 @@ async fn submit_change(client: &Client, request: ApiRequest) -> Result<(), CliEr
     match response.status {
         200 => Ok(()),
         404 if response.text.contains("it was drained") => Ok(()),
-        404 if response.text.contains("there is no node") => Err(response.to_error()),
-        _ => Err(response
-            .to_error()
-            .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first.")),
+        _ => Err(response.to_error()),
     }
 }
 

@@ -37,9 +37,7 @@ pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<
 
 fn render_date(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response
-            .to_error()
-            .with_advice_for_code("not_found", "The node that was asked has an older version."));
+        return Err(response.to_error());
     }
     Ok((format!("Quotas have the date {}.", response.parse::<SetDateResponse>()?.date), ExitCode::SUCCESS))
 }

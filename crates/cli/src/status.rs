@@ -70,7 +70,7 @@ pub struct NodeStatus {
     slow_disk: Option<String>,
     damaged_file: Option<String>,
     version: Option<String>,
-    pub max_format: Option<u16>,
+    max_format: Option<u16>,
     wall_clock_offset_ms: Option<i64>,
     zone: Option<String>,
     #[serde(default)]
@@ -96,6 +96,9 @@ fn render_status(response: &ApiResponse) -> Result<(String, ExitCode), CliError>
         return Err(response.to_error());
     }
     let cluster: ClusterStatus = response.parse()?;
+    if let ([], [warning, ..]) = (&cluster.nodes[..], &cluster.warnings[..]) {
+        return Ok((format!("Node {} is not ready: {warning}.", cluster.node_id), ExitCode::from(EXIT_NO)));
+    }
     if cluster.nodes.is_empty() {
         let text = format!(
             "Node {} is not a member of a cluster yet. It waits for the other nodes, or for `onceward init` on exactly one of them. Its /readyz says more.",
@@ -176,15 +179,16 @@ fn replica_count_on(node: u16, cluster: &ClusterStatus) -> usize {
     cluster.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
-/// Describes the cluster's format and the progress of an upgrade. Returns `None` for version 0.1.0, which reports no
-/// format.
+/// Describes the cluster's format and the progress of an upgrade. Returns `None` if the node is no member.
 fn describe_format(cluster: &ClusterStatus) -> Option<String> {
     let format = cluster.format?;
     let upgrading = cluster.shards.iter().filter(|shard| shard.format.is_some_and(|own| own < format)).count();
     Some(if upgrading > 0 {
-        format!("The cluster is rising to format {format}. Shards that have yet to rise: {upgrading}.")
+        format!("The cluster is being upgraded to format {format}. Shards that are left: {upgrading}.")
     } else if cluster.nodes.iter().all(|node| node.max_format > Some(format)) {
-        format!("The cluster has format {format}. All nodes support a newer one: `onceward upgrade finish` raises it.")
+        format!(
+            "The cluster has format {format}. All nodes support a newer one: `onceward upgrade finish` upgrades to it."
+        )
     } else {
         format!("The cluster has format {format}.")
     })

@@ -38,14 +38,12 @@ pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> 
 
 fn render_upgrade_result(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response
-            .to_error()
-            .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first."));
+        return Err(response.to_error());
     }
     let UpgradeResponse { former_format, format } = response.parse()?;
     let text = match former_format == format {
         true => format!("The cluster has format {format} already."),
-        false => format!("The cluster has risen from format {former_format} to format {format}."),
+        false => format!("The cluster is upgraded from format {former_format} to format {format}."),
     };
     Ok((text, ExitCode::SUCCESS))
 }

@@ -23,8 +23,7 @@ pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String
     report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.entry_path(&name), text) else { continue };
-        let read =
-            check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::parse_domain_config(app, &name, &text));
+        let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::parse_domain_config(&name, &text));
         let Some(domain) = report.ok_or_record_errors(&at, read)? else { continue };
         match domains::adds_idle_parts(app, &domain) {
             true => report.record_hazards(&at, domain.warnings),

@@ -8,7 +8,6 @@ use onceward_api::App;
 use onceward_core::{
     cluster::ShardId,
     command::Reply,
-    format::Capability,
     limits::PolicyName,
     query::{Answer, Query},
     system::{OWNED_MAX, SetOwner, SystemCommand, SystemReply},
@@ -45,13 +44,13 @@ impl EntryOwners {
         sections: &[Section],
         deadline: Instant,
     ) -> Result<EntryOwners, Problem> {
-        let (mut owners, format) = (EntryOwners::default(), app.service.format());
+        let mut owners = EntryOwners::default();
         if let Some(given) = given {
             let wrong = |_| Problem::invalid("owners must have each owner's sections, with the names of their entries");
             owners.listed = serde_json::from_str(given.text()).map_err(wrong)?;
-            owners.listed.keys().try_for_each(|owner| check_owner(app, owner))?;
+            owners.listed.keys().try_for_each(|owner| check_owner(owner))?;
         }
-        for &section in sections.iter().filter(|_| format.supports(Capability::Owners)) {
+        for &section in sections {
             let query = Query::Owners { section: section.name().to_owned() };
             if let Answer::Owners(stored) = app.service.query(ShardId::SYSTEM, query, deadline).await? {
                 owners.stored.insert(section, stored);
@@ -86,14 +85,11 @@ impl EntryOwners {
     }
 }
 
-fn check_owner(app: &App, owner: &str) -> Result<(), Problem> {
+fn check_owner(owner: &str) -> Result<(), Problem> {
     if !owner.is_empty() {
         PolicyName::parse(owner).map_err(|error| Problem::invalid(format!("an owner {error}")))?;
     }
-    match app.service.format() {
-        format if format.supports(Capability::Owners) => Ok(()),
-        format => Err(Problem::needs_upgrade("owner", Capability::Owners.format(), format)),
-    }
+    Ok(())
 }
 
 #[derive(ToSchema)]
@@ -138,7 +134,7 @@ pub async fn put_owner(
     }
     let owner = validator.required(body.owner, || "owner".to_owned(), "a string");
     let owner = validator.finish(owner)?;
-    check_owner(&app, &owner)?;
+    check_owner(&owner)?;
     audit::add_event_detail("owner", &owner);
     let command = SystemCommand::SetOwner(SetOwner { section, name, owner: Some(owner).filter(|it| !it.is_empty()) });
     match app.service.submit(ShardId::SYSTEM, command.into(), deadline).await? {

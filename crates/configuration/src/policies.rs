@@ -2,7 +2,6 @@
 
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, hazards, lost_counts, policies, policy_warnings};
 use onceward_core::{
-    format::Capability,
     limits::{Override, Policy, PolicyName, PolicySpec},
     webhooks::EndpointSpec,
 };
@@ -45,10 +44,7 @@ pub async fn compare(
                 format!("{}, and the plans that keys are assigned to", lost_counts::describe_all_counts(&policy.spec));
             let may_have_data = policy.spec.kind.calendar().is_some() || !policy.spec.plans.is_empty();
             if may_have_data {
-                loses += &match app.service.format().supports(Capability::DeletedPolicies) {
-                    true => format!(", unless you run `onceward policy restore {name}` within 30 days"),
-                    false => "; it can't be restored, because `onceward upgrade finish` has not run yet".to_owned(),
-                };
+                loses += &format!(", unless you run `onceward policy restore {name}` within 30 days");
             }
             report.record_unlisted_deletion(Change { loses: Some(loses), ..Change::delete(SECTION, name) });
         }
@@ -107,8 +103,7 @@ pub async fn warn_of_unsubscribed_events(
 fn parse_entry(app: &App, name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::parse_policy_name(name).map_err(entry_name_error)?;
     let json = check_size(entry.text(), POLICY_BODY_BYTES_MAX)?;
-    let mut spec = policies::parse(&name, json, stored.map(|stored| &stored.spec), app.service.format())?;
-    policies::adapt_to_cluster_format(app, &mut spec)?;
+    let spec = policies::parse(&name, json, stored.map(|stored| &stored.spec))?;
     Ok(policies::unstored_policy(name, spec))
 }
 

@@ -3,7 +3,8 @@
 //! The replicas stopped at different indexes, so they converted different rows and replay different entries under the
 //! current rules. Their states are equivalent, but their bytes may differ. The leader therefore sends each member a
 //! snapshot. openraft installs a snapshot only if it is beyond what the member knows to be committed, so until then the
-//! leader sends that member no commit index. The member still stores entries, and counts toward the majority.
+//! leader sends that member no commit index. The member still stores entries, and counts toward the majority. Each new
+//! leader does this again, until one has reached all members and has recorded that in the rows.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -19,7 +19,7 @@ use futures::{Stream, StreamExt};
 use onceward_core::{
     cluster::ShardId,
     command::Reply,
-    format::Format,
+    format1,
     limits::AppliedLimitChanges,
     machine::ShardStateMachine,
     rows::{ReadRows, RowsError},
@@ -72,7 +72,7 @@ pub(crate) struct ReplicaState {
     applied: Mutex<AppliedPosition>,
     /// Set when an operation has failed halfway. From then on, the rows in memory must not reach the disk.
     poisoned: AtomicBool,
-    /// Whether the rows have [`Format::ONE`].
+    /// Whether the rows were converted from format 1, and not all replicas have got them from a leader yet.
     is_converted: AtomicBool,
     work: ApplyCounters,
     /// The check for free disk space, which limits incoming snapshots.
@@ -461,7 +461,7 @@ pub(crate) struct AppliedEntry {
 }
 
 fn is_converted(rows: &ShardState) -> bool {
-    Format::load(rows).is_ok_and(|format| format == Format::ONE)
+    format1::has_unsynced_replicas(rows).unwrap_or(false)
 }
 
 fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<AppliedPosition, ConsensusError> {

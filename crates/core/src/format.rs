@@ -26,8 +26,6 @@ pub enum Capability {
     PlacementByKey,
     /// Policies can have plans, quotas and slots, checks can take leases, and results report usage.
     Plans,
-    /// Nodes join and leave, and replicas move.
-    MovingReplicas,
     AuditLog,
     /// A cluster can be backed up. A restored cluster has at least this format.
     Backups,
@@ -40,17 +38,8 @@ pub enum Capability {
     SeparateResends,
     /// An endpoint can't have credentials both in its URL and in a header.
     OneCredential,
-    /// Gates support the fields that `GateSpec::required_format` checks for, and the gate is part of a request's
-    /// fingerprint.
-    GateOptions,
-    /// Envoy rate-limit domains may be written in full YAML syntax.
-    DomainYaml,
-    /// Nodes report their recent activity to the console.
-    NodeActivity,
     /// A bucket tracks reserved tokens separately from spent ones, and a window can carry a debt.
     Ledger,
-    /// A logged hold is committed or aborted according to the decision on its cross-shard check.
-    DecidedHolds,
     /// An edit to a quota takes effect from the time of that edit, and a refund to a period reduces the debt that the
     /// period left.
     DatedQuotas,
@@ -59,27 +48,10 @@ pub enum Capability {
     ExactDebits,
     /// The date for quotas jumps ahead or goes back only when an operator orders it.
     GuardedDate,
-    /// Nodes tell each other which encryption keys they have.
-    ComparedKeys,
-    /// An API token that is bound to certain keys can't settle, extend or refund what other callers were charged on
-    /// those keys.
-    GuardedCosts,
-    /// An idempotency record written by a gate describes its request, and the console's traffic view shows why requests
-    /// were refused.
-    Explanations,
     /// Gate routes can receive webhooks.
     Inboxes,
     /// Quotas keep closed periods, and have overage and credits.
     Billing,
-    /// Gates can call an API to identify the caller, and support the other fields for paid APIs that
-    /// `GateSpec::required_format` checks for.
-    PaidGates,
-    /// Large responses of idempotency keys are compressed in log entries and rows.
-    CompressedResponses,
-    /// A reset can leave quotas and slots unchanged. Gates have `resets` and the filter `nfkc`.
-    Logins,
-    /// Settling an idempotency key can publish webhook messages.
-    SettledMessages,
     /// An inbox keeps a copy of an event for each subscriber, and records its route and its secret. Routes support the
     /// fields that `ReceiveSpec::requires_format_above_4` checks for.
     Subscribers,
@@ -90,8 +62,6 @@ pub enum Capability {
     ListedProbes,
     /// Deliveries that are waiting for a retry can be woken for an early attempt.
     Waking,
-    /// Nodes report the traffic of their gates to the console.
-    GateTraffic,
     /// A reservation can state its cost in case it expires, and a gate's limit has `background`.
     FailedCalls,
     /// A refund to a quota also removes the overage that it makes unnecessary. Periods don't overlap, record their
@@ -99,26 +69,11 @@ pub enum Capability {
     ExactBills,
     /// Purchases of credits can be listed and revoked, and events report on credits and on the overage cap.
     Purchases,
-    /// A deleted policy can be restored.
-    DeletedPolicies,
-    /// Items that come from configuration files record their owner.
-    Owners,
-    /// A policy can exempt IP address ranges.
-    ExemptRanges,
     /// A quota replays its journal when an estimate is refunded, and its purchases record their order.
     Journals,
     /// The generations of a policy name are distinguished: in lists of periods, in events, in the requests that they
     /// have admitted, and when they are purged or restored.
     PolicyGenerations,
-    /// Large message payloads are compressed in log entries and rows, and large responses are not hashed.
-    CompressedPayloads,
-    /// A data directory has blob files, which older releases neither free nor recover.
-    BlobFiles,
-    /// A gate can say how its upstream parses paths: `"guesses": false` allows only one reading, `"paths": "rails"`
-    /// takes `/export.1` for `/export`, and the filter `stem` cuts such a suffix off a key.
-    StatedReadings,
-    /// A write to a policy can be conditional on the revision that it replaces.
-    ConditionalPolicies,
     /// A retained quota period pays off debt with its overage, even if the date skips that period.
     SkippedPeriods,
     /// Once a quota is in debt, its journal keeps all steps until the period ends.
@@ -127,29 +82,14 @@ pub enum Capability {
     EndpointOptions,
     /// A shard counts each endpoint's deliveries by their status.
     DeliveryCounts,
-    /// A rate policy can run in shadow mode, in which it counts requests but never refuses them.
-    Shadows,
-    /// Nodes report to each other the requests that a shadow policy could not check.
-    UncheckedShadows,
-    /// A node can query the others for the refusals of one policy, and for the most frequent refusals.
-    SelectedRefusals,
     /// A key can be banned under a rate policy.
     Bans,
-    /// Nodes report to each other which keys they have refused, and a peek can request the plan under which a key was
-    /// counted.
-    Support,
-    /// The system shard lets a node replace its data directory without an operator.
-    SelfHealing,
     /// An open period keeps its row for as long as it has a tally, and no two periods of a key share an epoch.
     KeptPeriods,
     /// A shard has an index of its bans.
     ListedBans,
     /// An endpoint can have a second signature, and its OAuth client a resource.
     SecondSignatures,
-    /// An `abandon` can retire its attempt id, so that the id can't acquire the key again.
-    RetiredAttempts,
-    /// A gate can have its own header for idempotency keys, and its own body for a 429.
-    GateContracts,
     /// An attempt can abandon its key by its id, without a fencing token.
     AbandonedAttempts,
     /// An idempotency key can be deleted on the condition that it is indeterminate.
@@ -186,63 +126,34 @@ impl Capability {
             Capability::AnsweringAhead
             | Capability::PlacementByKey
             | Capability::Plans
-            | Capability::MovingReplicas
             | Capability::AuditLog
             | Capability::Backups
             | Capability::Reencryption
             | Capability::AccountsAsUids
             | Capability::ChosenMessages
             | Capability::SeparateResends
-            | Capability::OneCredential
-            | Capability::GateOptions
-            | Capability::DomainYaml
-            | Capability::NodeActivity => Format::THREE,
+            | Capability::OneCredential => Format::THREE,
             Capability::Ledger
-            | Capability::DecidedHolds
             | Capability::DatedQuotas
             | Capability::ExactDebits
             | Capability::GuardedDate
-            | Capability::ComparedKeys
-            | Capability::GuardedCosts
-            | Capability::Explanations
             | Capability::Inboxes
-            | Capability::Billing
-            | Capability::PaidGates => Format::FOUR,
-            Capability::CompressedResponses
-            | Capability::Logins
-            | Capability::SettledMessages
-            | Capability::Subscribers
+            | Capability::Billing => Format::FOUR,
+            Capability::Subscribers
             | Capability::Waking
             | Capability::FailedCalls
             | Capability::ExactBills
-            | Capability::Purchases
-            | Capability::DeletedPolicies
-            | Capability::Owners
-            | Capability::GateTraffic => Format::FIVE,
-            Capability::ExemptRanges
-            | Capability::Journals
+            | Capability::Purchases => Format::FIVE,
+            Capability::Journals
             | Capability::PolicyGenerations
-            | Capability::CompressedPayloads
-            | Capability::BlobFiles
             | Capability::SubscriberSecrets
             | Capability::ListedProbes => Format::SIX,
-            Capability::StatedReadings
-            | Capability::ConditionalPolicies
-            | Capability::SkippedPeriods
+            Capability::SkippedPeriods
             | Capability::JournaledDebts
             | Capability::EndpointOptions
             | Capability::DeliveryCounts
-            | Capability::Shadows
-            | Capability::Bans
-            | Capability::Support
-            | Capability::SelfHealing => Format::SEVEN,
-            Capability::UncheckedShadows
-            | Capability::SelectedRefusals
-            | Capability::KeptPeriods
-            | Capability::ListedBans
-            | Capability::SecondSignatures
-            | Capability::RetiredAttempts
-            | Capability::GateContracts => Format::EIGHT,
+            | Capability::Bans => Format::SEVEN,
+            Capability::KeptPeriods | Capability::ListedBans | Capability::SecondSignatures => Format::EIGHT,
             Capability::AbandonedAttempts
             | Capability::ReleasedKeys
             | Capability::HeldLapsedKeys
@@ -260,7 +171,7 @@ impl Capability {
 }
 
 impl Format {
-    /// The format of a shard from its [conversion](crate::format1) until its replicas are identical.
+    /// The format of a shard from its [conversion](crate::format1) until its first upgrade.
     pub const ONE: Format = Format(1);
     /// Data in this format carries no format number, so this is the default wherever the number is missing.
     pub const TWO: Format = Format(2);
@@ -271,6 +182,8 @@ impl Format {
     pub const SEVEN: Format = Format(7);
     pub const EIGHT: Format = Format(8);
     pub const NINE: Format = Format(9);
+    /// The oldest format in which a shard serves. A shard with an older one only replays its log, and is then upgraded.
+    pub const FLOOR: Format = Format::EIGHT;
     /// This build supports all formats up to this one.
     pub const NEWEST: Format = Format::NINE;
 
@@ -318,6 +231,7 @@ impl RaiseFormat {
         if self.to > before {
             self.to.store(rows);
         }
+        crate::format1::track_unsynced_replicas(rows, before, self);
         Ok(self.to.max(before))
     }
 }

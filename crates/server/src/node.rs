@@ -60,8 +60,7 @@ pub fn node_config(settings: &Settings, security: PeerAuth, store: RocksStore, o
         Arc::new(move |error| on_fatal(error.to_string()))
     });
     let store = with_disk_faults(Arc::new(store));
-    // Releases up to format 3 write snapshots to this directory while they send them, and leave them behind after a
-    // crash.
+    // A directory of format 3 or older may have snapshots that a crash has left behind.
     drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
     NodeConfig {
         node: NodeId(settings.node.id),

@@ -117,7 +117,7 @@ fn check_nodes(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
     if settings.node.data_dir.as_os_str().is_empty() {
         errors.push(InvalidSetting("node.data_dir is empty".to_owned()));
     }
-    let formats = Format::TWO.0..=Format::NEWEST.0;
+    let formats = Format::FLOOR.0..=Format::NEWEST.0;
     if let Some(format) = settings.node.max_format.filter(|format| !formats.contains(format)) {
         let (min, max) = formats.into_inner();
         errors.push(InvalidSetting(format!("node.max_format must be from {min} to {max}, not {format}")));

@@ -65,7 +65,7 @@ section! {
         id: u16 = 1, in 1..=u16::MAX;
         /// Where the log and the state are stored.
         data_dir: PathBuf = PathBuf::from("onceward-data");
-        /// The node acts as a build that supports no newer format than this.
+        /// The node acts as a build that supports no newer format than this: 8 or 9.
         max_format: Option<u16> = None;
         /// The node takes part even if its data directory is an old copy.
         accept_old_copy: bool = false;

@@ -2,9 +2,8 @@
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-use onceward_core::webhooks::bounds::RETENTION_DAYS_DEFAULT;
+use onceward_core::webhooks::bounds::{JOB_RATE_DEFAULT, RETENTION_DAYS_DEFAULT};
 use onceward_dispatch::{Cidr, DispatchConfig, NoProxyRule, SsrfGuard, TransportConfig, Vault};
-use onceward_shard::Tuning;
 use toml::Value;
 
 use crate::schema::{InvalidSetting, List, Notation, Secret, Setting, SettingDeclaration, describe_value, section};
@@ -36,7 +35,7 @@ section! {
         /// An endpoint also gets at most a fifth of `in_flight_max`.
         endpoint_in_flight_max: u32 = 32, in 1..=1_024;
         /// How many messages the jobs of a shard send again in a second, at most.
-        job_rate: u32 = Tuning::default().job_rate, in 1_000..=1_000_000;
+        job_rate: u32 = JOB_RATE_DEFAULT, in 1_000..=1_000_000;
         /// Ranges of addresses that webhooks may reach although they aren't public.
         allow_private: List<Cidr> = List(Vec::new());
         /// Deliveries carry `PREFIX-id`, `PREFIX-timestamp` and `PREFIX-signature` for each of these.

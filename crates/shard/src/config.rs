@@ -9,6 +9,7 @@ use onceward_core::{
     cluster::{NodeId, REPLICATION_FACTOR},
     format::Format,
     seams::{Clock, Entropy},
+    webhooks::bounds::JOB_RATE_DEFAULT,
 };
 use onceward_storage::{LogWriter, StorageError, Store};
 use onceward_transport::{Network, TransportError};
@@ -103,10 +104,6 @@ const WAITERS_MAX: usize = 2_048;
 /// flushed, a running compaction, and hours of the commands that are still accepted.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
-/// The default redelivery rate, at which a million messages take about three minutes. A node that could go faster keeps
-/// the spare time for new messages.
-const JOB_RATE: u32 = 7_000;
-
 /// The default of `webhooks.retention_days`, in microseconds.
 const RETENTION_US: u64 = 90 * 86_400_000_000;
 
@@ -120,7 +117,7 @@ impl Default for Tuning {
             keep_bytes: KEEP_BYTES,
             waiters_max: WAITERS_MAX,
             min_free_bytes: MIN_FREE_BYTES,
-            job_rate: JOB_RATE,
+            job_rate: JOB_RATE_DEFAULT,
             retention_us: RETENTION_US,
             max_format: Format::NEWEST,
             accepts_old_copy: false,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use onceward_core::{
     cluster::{Manifest, MemberId, NodeId},
+    format::Format,
     layout::Layout,
     seams::{Clock, Entropy},
     webhooks::Nonce,
@@ -44,6 +45,12 @@ pub(crate) struct MemberContext {
 }
 
 impl MemberContext {
+    /// Returns the format that a shard must have before this node serves it: the floor, or the cluster's format when the
+    /// node became a member, if that is newer.
+    pub(crate) fn served_format(&self) -> Format {
+        self.manifest.format.max(Format::FLOOR)
+    }
+
     pub(crate) fn layout(&self) -> Arc<Layout> {
         self.layout.borrow().clone()
     }

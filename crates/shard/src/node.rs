@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use onceward_core::{cluster::ShardId, format::Format};
+use onceward_core::{
+    cluster::{Manifest, ShardId},
+    format::Format,
+};
 use tracing::info;
 
 use crate::{
@@ -11,7 +14,7 @@ use crate::{
     background::run_blocking,
     cluster::{
         membership::{
-            bootstrap, format1,
+            bootstrap, floor, format1,
             identity::{Identity, Membership},
             local_node::LocalNode,
             serving::ServingNode,
@@ -35,17 +38,9 @@ impl Node {
     /// Loads the node's identity and opens its links. The node serves once it is a member.
     pub async fn start(config: NodeConfig) -> Result<Node, StartError> {
         bootstrap::validate_configured_nodes(&config).map_err(StartError::Config)?;
-        match config.store.format() {
-            Format::ONE => {
-                let config = config.clone();
-                run_blocking(move || format1::convert(&config)).await?;
-            }
-            format if format > config.tuning.max_format => {
-                return Err(StartError::Config(format!(
-                    "the data directory has format {format}: remove node.max_format"
-                )));
-            }
-            _ => {}
+        let format = config.store.format();
+        if format > config.tuning.max_format {
+            return Err(StartError::Config(format!("the data directory has format {format}: remove node.max_format")));
         }
         let store = config.store.as_ref();
         let identity = match Identity::load(store, config.node)? {
@@ -56,6 +51,15 @@ impl Node {
                 identity
             }
         };
+        match identity.membership.clone() {
+            Membership::Member { manifest } if format == Format::ONE => {
+                let config = config.clone();
+                run_blocking(move || format1::check(&config, &manifest)).await?;
+            }
+            Membership::Member { .. } => {}
+            // Without shards, there is nothing that an older build could want back.
+            Membership::Founder { .. } | Membership::Empty => store.upgrade_format(Format::FLOOR)?,
+        }
         let (store, accepts_old_copy) = (config.store.clone(), config.tuning.accepts_old_copy);
         let starts = StartHistory::record_own_start(
             config.node,
@@ -69,6 +73,9 @@ impl Node {
         let port = Arc::new(PeerRequestHandler::new(&local));
         local.set_links(local.config.network.open(port.clone(), port).await?);
         match identity.membership {
+            Membership::Member { manifest } if local.outdated_format().is_some() => {
+                local.background.spawn(start_after_upgrade(local.clone(), manifest));
+            }
             Membership::Member { manifest } => start_as_member(&local, manifest, None).await?,
             Membership::Founder { cluster_id, data_shards } => {
                 local.background.spawn(bootstrap_cluster(local.clone(), cluster_id, data_shards));
@@ -125,10 +132,11 @@ impl Node {
     }
 
     pub(crate) fn serving_node(&self) -> Result<Arc<ServingNode>, ServiceError> {
-        self.local
-            .serving
-            .load_full()
-            .ok_or_else(|| ServiceError::Unavailable { reason: self.local.standby_reason(), retry_after_ms: 1_000 })
+        let serving = self.local.serving.load_full().filter(|serving| serving.router.has_format(Format::FLOOR));
+        serving.ok_or_else(|| ServiceError::Unavailable {
+            reason: status::readiness(&self.local).detail,
+            retry_after_ms: 1_000,
+        })
     }
 }
 
@@ -136,6 +144,17 @@ fn watch_disk(local: &Arc<LocalNode>) {
     let node = Arc::downgrade(local);
     let router = move || Some(node.upgrade()?.serving.load_full()?.router.clone());
     local.background.spawn(watermark::watch_free_space(local.disk.clone(), local.config.store.clone(), router));
+}
+
+/// Upgrades an outdated directory once most nodes run a new build, and starts serving as a member.
+async fn start_after_upgrade(local: Arc<LocalNode>, manifest: Manifest) {
+    let started = async {
+        floor::upgrade_directory(&local, &manifest).await?;
+        start_as_member(&local, manifest.clone(), None).await
+    };
+    if let Err(error) = started.await {
+        (local.config.on_fatal)(format!("upgrading the data directory: {error}"));
+    }
 }
 
 /// Bootstraps the cluster once every other node responds, and starts serving as its member.

@@ -47,7 +47,7 @@ pub struct ClusterStatus {
     pub node: NodeId,
     /// `None` until the node is a member.
     pub format: Option<Format>,
-    /// Messages that describe how this node's settings contradict the cluster.
+    /// Messages that describe how this node's settings or data directory contradict the cluster.
     pub warnings: Vec<String>,
     /// Messages about conditions that need an operator's attention: features that are paused after a restore, a wrong
     /// date, a stalled move, a zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a
@@ -135,7 +135,14 @@ fn member_readiness(router: &Router) -> Readiness {
     let (context, layout) = (&router.context, router.context.layout());
     let waiting = router.local_shards().filter(|shard| shard.is_settled() && !is_ready(router, &layout, shard));
     let waiting_shards: Vec<ShardId> = waiting.map(|shard| shard.id).collect();
-    if !waiting_shards.is_empty() {
+    if !router.has_format(Format::FLOOR) {
+        let detail = format!(
+            "the cluster has format {}, and serves once most nodes run this version and have upgraded it to format {}",
+            router.cluster_format(),
+            Format::FLOOR
+        );
+        Readiness { ready: false, detail, waiting_shards }
+    } else if !waiting_shards.is_empty() {
         let list = waiting_shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
         let detail = format!("no leader heard of or reached, not caught up, or no vote yet, in shards {list}");
         Readiness { ready: false, detail, waiting_shards }
@@ -163,21 +170,13 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
         && is_voter_if_required(layout, shard, &status.voters)
         && shard.catch_up.is_reached(&status)
-        && has_reached_bootstrap_format(router, shard)
+        && shard.has_served_format()
 }
 
 /// Returns whether this node can call `node`. A link may carry heartbeats although calls over it fail.
 fn can_call(context: &MemberContext, node: NodeId) -> bool {
     let (me, next) = (context.me.node, context.mesh.relay_to(node).unwrap_or(node));
     node == me || context.links.is_connected(node) && !context.mesh.map.load().carries_only_heartbeats(me, next)
-}
-
-/// Returns whether the shard has reached the format with which the cluster was bootstrapped. The shards of a new
-/// cluster upgrade to it a moment after their first election, and until then would act like an older release. A shard
-/// that was converted from format 1 counts as ready, because it upgrades only once all its replicas exist.
-fn has_reached_bootstrap_format(router: &Router, shard: &Shard) -> bool {
-    let initial = router.context.manifest.format;
-    initial <= Format::TWO || shard.group.format().is_ok_and(|format| format >= initial || format == Format::ONE)
 }
 
 /// Returns false if the layout makes this node a voter of the shard, but it isn't yet the only generation of this node
@@ -195,13 +194,13 @@ fn is_only_voting_generation(me: MemberId, voters: &BTreeSet<MemberId>) -> bool 
 }
 
 impl ClusterStatus {
-    /// The status of a node that isn't a member yet.
-    pub(crate) fn for_standby_node(node: NodeId) -> ClusterStatus {
+    /// The status of a node that doesn't serve as a member yet.
+    pub(crate) fn for_standby_node(node: &LocalNode) -> ClusterStatus {
         ClusterStatus {
             cluster_id: None,
-            node,
+            node: node.config.node,
             format: None,
-            warnings: Vec::new(),
+            warnings: Vec::from_iter(node.outdated_format().map(|_| node.standby_reason())),
             notices: Vec::new(),
             never_backed_up: false,
             broken_links: Vec::new(),

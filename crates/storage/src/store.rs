@@ -114,7 +114,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the storage format that a build must support to open the store.
     fn format(&self) -> Format {
-        Format::TWO
+        Format::FLOOR
     }
 
     /// Durably upgrades the store's format, so that builds that don't support it refuse to open the store. It never

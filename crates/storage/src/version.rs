@@ -14,19 +14,19 @@ const FILE: &str = "VERSION";
 /// The file is written under this name and then renamed, so that a crash never leaves a partial version file.
 const NEW_FILE: &str = "VERSION.new";
 const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The content of the file in format 2. The release that introduced format 2 opens a directory only if the file has
-/// exactly this text.
+/// The content of the file in format 2, which names no format.
 const FORMAT_2: &str = "0.1.0";
 /// A file that exists in every directory that RocksDB uses.
 const ROCKSDB: &str = "CURRENT";
 
-/// Returns the storage format of a directory. A new directory gets format 2, because its node may join a cluster of
-/// that format.
+/// Returns the storage format of a directory. A new one gets the oldest format that its node's cluster may have.
 pub(crate) fn read_or_init(dir: &Path) -> Result<Format, StorageError> {
     let text = match fs::read(dir.join(FILE)) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound && dir.join(ROCKSDB).exists() => return Ok(Format::ONE),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return write(dir, Format::TWO).map(|()| Format::TWO),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return write(dir, Format::FLOOR).map(|()| Format::FLOOR);
+        }
         Err(error) => return Err(StorageError::io(dir, "reading the version", &error)),
     };
     let format = match text.trim() {
@@ -46,10 +46,9 @@ pub(crate) fn read_or_init(dir: &Path) -> Result<Format, StorageError> {
     format.filter(|format| (Format::TWO..=Format::NEWEST).contains(format)).ok_or_else(other)
 }
 
-/// Writes the version file. After format 2, it includes this build's version, so that an older build can report which
-/// one is needed.
+/// Writes the version file. It includes this build's version, so that an older build can report which one is needed.
 pub(crate) fn write(dir: &Path, format: Format) -> Result<(), StorageError> {
-    let text = if format == Format::TWO { FORMAT_2.to_owned() } else { format!("{BUILD_VERSION}, format {format}") };
+    let text = format!("{BUILD_VERSION}, format {format}");
     replace_atomically(dir, &text).map_err(|error| StorageError::io(dir, "writing the version", &error))
 }
 
@@ -70,11 +69,13 @@ mod tests {
     fn data_directory_opens_only_if_its_format_is_supported() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, file) = (dir.path(), dir.path().join(FILE));
-        assert_eq!(read_or_init(dir).unwrap(), Format::TWO);
-        assert_eq!(fs::read_to_string(&file).unwrap(), "0.1.0\n");
+        assert_eq!(read_or_init(dir).unwrap(), Format::FLOOR);
+        assert_eq!(fs::read_to_string(&file).unwrap(), format!("{BUILD_VERSION}, format 8\n"));
         fs::write(dir.join(ROCKSDB), "").unwrap();
-        write(dir, Format::THREE).unwrap();
-        assert_eq!(read_or_init(dir).unwrap(), Format::THREE);
+        write(dir, Format::NEWEST).unwrap();
+        assert_eq!(read_or_init(dir).unwrap(), Format::NEWEST);
+        fs::write(&file, "0.1.0\n").unwrap();
+        assert_eq!(read_or_init(dir).unwrap(), Format::TWO);
         fs::write(&file, "9.9.9, format 3\r\n").unwrap();
         assert_eq!(read_or_init(dir).unwrap(), Format::THREE);
         for text in ["0.7.0, format 99", "0.0.9", "0.2.0, format 1", ""] {

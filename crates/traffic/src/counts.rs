@@ -18,7 +18,7 @@ pub(crate) enum Verdict {
 pub struct CheckCounts {
     pub allowed: u64,
     pub refused: u64,
-    /// The checks that a shadow would have denied. Nodes know this field from format 9 on.
+    /// The checks that a shadow would have denied.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub would_refuse: u64,
 }

@@ -51,7 +51,7 @@ pub struct RefusalSearch {
     /// Whether the text must be a whole segment of the key: `cus_1` matches `view:cus_1`, but not `cus_12` or
     /// `cus_1_eu`.
     pub only_parts: bool,
-    /// The filter and the sort order. Nodes know this field from format 8 on.
+    /// The filter and the sort order.
     #[serde(default, skip_serializing_if = "RefusalFilter::is_default")]
     pub selection: RefusalFilter,
 }
@@ -298,11 +298,10 @@ fn match_term(key: &str, text: &str) -> Option<KeyMatch> {
 }
 
 impl RefusalList {
-    /// Merges another node's result of the same search into this one. It applies the filter again, because a node of an
-    /// older release ignores it.
+    /// Merges another node's result of the same search into this one.
     pub fn merge(&mut self, other: RefusalList, search: &RefusalSearch) {
         let selection = &search.selection;
-        for row in other.rows.into_iter().filter(|row| selection.matches_policy_and_mode(&row.policy, row.is_shadow)) {
+        for row in other.rows {
             let name = (&row.policy, &row.key, row.is_shadow);
             let Some(known) = self.rows.iter_mut().find(|it| (&it.policy, &it.key, it.is_shadow) == name) else {
                 self.rows.push(row);
@@ -318,11 +317,7 @@ impl RefusalList {
         self.rows.sort_by_cached_key(|row| (text.match_key(&row.key), selection.sort_key(row.count, row.last_ms)));
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
-        other
-            .forgotten
-            .into_iter()
-            .filter(|(policy, _)| selection.matches_policy(policy))
-            .for_each(|(policy, at_ms)| self.record_eviction(policy, at_ms));
+        other.forgotten.into_iter().for_each(|(policy, at_ms)| self.record_eviction(policy, at_ms));
         self.limits_forgotten_ms = self.limits_forgotten_ms.max(other.limits_forgotten_ms);
     }
 

@@ -67,7 +67,7 @@ pub enum Frame {
     /// Asks for a [`Frame::Pong`].
     Ping,
     Pong,
-    /// The caller's clock when it sent the requests that follow. It is never 0. Older releases read it as a ping.
+    /// The caller's clock when it sent the requests that follow. It is never 0.
     Stamp {
         ms: u64,
     },

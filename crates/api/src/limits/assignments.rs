@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{data_shard_count, key_warnings, paging::PaginationParams, shard_of};
-use crate::{App, capabilities::require_plans_capability, instant, policies};
+use crate::{App, instant, policies};
 
 /// The maximum number of keys that get their own warning in the response to an import.
 const WARNINGS_MAX: usize = 10;
@@ -234,8 +234,7 @@ pub async fn import_assignments(
     let keys = Vec::from_iter(changes.iter().map(|change: &AssignmentChange| change.key.as_str())).join(", ");
     onceward_http::audit::add_event_detail("keys", format_args!("{}: {keys}", changes.len()));
     if dry_run == Some(true) {
-        return require_plans_capability(&app, "an assignment")
-            .map(|()| Json(StoredBody::new(&app, &policy, &changes)));
+        return Ok(Json(StoredBody::new(&app, &policy, &changes)));
     }
     store_assignments(&app, &policy, changes, deadline).await.map(Json)
 }
@@ -277,7 +276,6 @@ async fn store_assignments(
     all: Vec<AssignmentChange>,
     deadline: Instant,
 ) -> Result<StoredBody, Problem> {
-    require_plans_capability(app, "an assignment")?;
     let (stored, data_shards, name) = (StoredBody::new(app, policy, &all), data_shard_count(app), policy.name.as_str());
     let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
     for change in all {
@@ -366,7 +364,6 @@ pub async fn list_page(
     limit: usize,
     deadline: Instant,
 ) -> Result<PageBody, Problem> {
-    require_plans_capability(app, "an assignment")?;
     let which = AssignmentSelector::Page { after, limit: limit as u32 + 1 };
     let shards = (1..=data_shard_count(app))
         .map(|shard| query_assignments(app, ShardId(shard), policy, which.clone(), deadline));

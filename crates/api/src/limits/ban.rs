@@ -1,12 +1,9 @@
 //! `PUT /v1/limits/{policy}/{key}/ban`: lets an operator ban a key for a given time.
 
 use axum::{Json, extract::State};
-use onceward_core::{
-    format::Capability,
-    limits::{
-        BanCause, BanCommand, BanReply, ResetCommand,
-        bounds::{BAN_MS_MAX, BAN_MS_MIN},
-    },
+use onceward_core::limits::{
+    BanCause, BanCommand, BanReply, ResetCommand,
+    bounds::{BAN_MS_MAX, BAN_MS_MIN},
 };
 use onceward_http::{
     audit,
@@ -21,7 +18,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{key_warnings, reset, result::ceil_ms};
-use crate::{App, capabilities::require_cluster_format};
+use crate::App;
 
 #[derive(ToSchema)]
 #[schema(as = BanRequest)]
@@ -85,7 +82,6 @@ pub async fn ban(
     ban_ms: u64,
     deadline: Instant,
 ) -> Result<BanAnswerBody, Problem> {
-    require_cluster_format(app, "a ban", Capability::Bans.format())?;
     audit::add_event_detail("ban_ms", ban_ms);
     let warnings = Vec::from_iter(
         app.service.cached_policy(&policy).and_then(|it| key_warnings::unlikely_key_warning(app, &it, &key)),

@@ -10,7 +10,6 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys::Kind,
-    format::Capability,
     limits::{BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
     query,
 };
@@ -21,7 +20,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{data_shard_count, paging::PaginationParams, reset, result::ceil_ms};
-use crate::{App, capabilities::require_cluster_format, instant::Instant, now_ms};
+use crate::{App, instant::Instant, now_ms};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Bans)]
@@ -108,7 +107,6 @@ pub async fn handle_list_request(
 
 /// Returns a page of matching bans. Every page but the last is filled to the query's limit.
 pub async fn find_bans(app: &App, mut query: BansQuery, deadline: tokio::time::Instant) -> Result<BansBody, Problem> {
-    require_cluster_format(app, "the list of bans", Capability::ListedBans.format())?;
     let (limit, mut data) = (query.limit as usize, Vec::new());
     // A search may scan many bans without a match, so repeat the query until the page is full.
     loop {

@@ -7,10 +7,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode},
     response::Response,
 };
-use onceward_core::{
-    format::Capability,
-    limits::{CheckItem, CheckMode, ItemOptions, PlanChoice, bounds::CHECKS_MAX},
-};
+use onceward_core::limits::{CheckItem, CheckMode, ItemOptions, PlanChoice, bounds::CHECKS_MAX};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
@@ -27,10 +24,7 @@ use super::{
     denial::denial_problem, headers, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us,
     parse_plan_name, parse_policy_or_rate, parse_request_id, result::CheckResultBody,
 };
-use crate::{
-    App,
-    capabilities::{require_cluster_format, require_plans_capability},
-};
+use crate::App;
 
 /// The validated body of a rate-limit check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,21 +127,14 @@ impl ParsedCheck {
         validator.finish(items.map(|items| ParsedCheck { mode, items, request_id, retry_id }))
     }
 
-    /// Rejects the check if the caller lacks permission for it, or the cluster's format doesn't support it. If the
-    /// caller is a service, marks the costs as guarded, so that its tenants can't refund or settle them.
+    /// Rejects the check if the caller lacks permission for it. If the caller is a service, marks the costs as guarded,
+    /// so that its tenants can't refund or settle them.
     pub(super) fn authorize(mut self, app: &App, caller: &Caller) -> Result<ParsedCheck, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-        if self.items.iter().any(|item| item.options != ItemOptions::default()) {
-            require_plans_capability(app, "a plan or a lease")?;
-            if caller.bound_to().is_some() && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
-                return Err(Problem::new(
-                    Code::Forbidden,
-                    "this token is bound to one account, so it can't name a plan",
-                ));
-            }
+        if is_tenant(caller) && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
+            return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it can't name a plan"));
         }
         for CheckItem { policy, .. } in self.items.iter().filter(|item| item.options.expiry_cost.is_some()) {
-            require_cluster_format(app, "cost_if_expired", Capability::FailedCalls.format())?;
             if app.service.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
             }
@@ -155,7 +142,7 @@ impl ParsedCheck {
         if self.retry_id.is_some() && self.items.iter().any(|item| app.may_be_quota(&item.policy)) {
             self.request_id = self.retry_id.take();
         }
-        if self.request_id.is_some() && is_tenant(app, caller) == Some(false) {
+        if self.request_id.is_some() && !is_tenant(caller) {
             self.items.iter_mut().for_each(|item| item.options.is_guarded = true);
         }
         Ok(self)

@@ -1,12 +1,9 @@
 //! `POST /v1/limits/{policy}/{key}/credits`: adds prepaid units to a key.
 
 use axum::{Json, extract::State, http::StatusCode};
-use onceward_core::{
-    format::Capability,
-    limits::{
-        AddCredits, CreditsRefusal, CreditsReply, Policy, ResetCommand,
-        bounds::{BURST_MAX, CREDIT_EXPIRIES_MAX, PURCHASES_MAX},
-    },
+use onceward_core::limits::{
+    AddCredits, CreditsRefusal, CreditsReply, Policy, ResetCommand,
+    bounds::{BURST_MAX, CREDIT_EXPIRIES_MAX, PURCHASES_MAX},
 };
 use onceward_http::{
     audit,
@@ -20,7 +17,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{key_warnings, parse_cost, reset, shard_of};
-use crate::{App, capabilities::require_cluster_format, policies};
+use crate::{App, policies};
 
 /// The maximum length of a purchase id. It is longer than a request id, because Stripe's payment ids have up to 255
 /// characters.
@@ -126,7 +123,6 @@ pub async fn add_credits(
     let policy = policies::stored_policy(&app, &policy, deadline).await?;
     let warnings = Vec::from_iter(key_warnings::unlikely_key_warning(&app, &policy, &key));
     let command = parse_command(&policy, key, &body)?;
-    require_cluster_format(&app, "credits", Capability::Billing.format())?;
     audit::add_event_detail("id", &command.id);
     audit::add_event_detail("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {

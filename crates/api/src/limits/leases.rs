@@ -22,7 +22,7 @@ use super::{
     check::CheckAnswerBody, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us, parse_policy_or_rate,
     parse_request_id, result::CheckResultBody,
 };
-use crate::{App, capabilities::require_plans_capability};
+use crate::App;
 
 #[derive(ToSchema)]
 #[schema(as = LeaseExtension)]
@@ -165,8 +165,7 @@ async fn submit_lease_command(
     deadline: Instant,
 ) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-    require_plans_capability(app, "a lease")?;
-    let command = LeaseCommand { by_tenant: is_tenant(app, caller) == Some(true), ..command };
+    let command = LeaseCommand { by_tenant: is_tenant(caller), ..command };
     let outcomes = app.extend_or_settle_leases(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {

@@ -23,7 +23,6 @@ pub mod usage;
 
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{
         OnUnavailable, Policy, PolicyName, Rate,
         bounds::{BURST_MAX, CHECKS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
@@ -60,10 +59,9 @@ fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
     policy.placement.shard(policy.name.as_str(), key, data_shard_count(app))
 }
 
-/// Returns whether the caller is a tenant, that is, has an API token bound to one account. Returns `None` if the
-/// cluster's format can't distinguish tenants from services yet.
-fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
-    app.service.format().supports(Capability::GuardedCosts).then(|| caller.bound_to().is_some())
+/// Returns whether the caller is a tenant, that is, has an API token bound to one account.
+fn is_tenant(caller: &Caller) -> bool {
+    caller.bound_to().is_some()
 }
 
 /// Validates the list `checks`, and returns its elements.

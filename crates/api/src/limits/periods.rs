@@ -10,7 +10,6 @@ use futures::future::try_join_all;
 use jiff::civil::Date;
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{
         CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCharges, PeriodSelector,
         PeriodsPage, PeriodsQuery, Policy, PolicyName, ResetCommand,
@@ -30,7 +29,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{data_shard_count, paging::PaginationParams, reset, shard_of};
-use crate::{App, bounds::INTEGER_MAX, capabilities::require_cluster_format, deleted_policies, instant, policies};
+use crate::{App, bounds::INTEGER_MAX, deleted_policies, instant, policies};
 
 /// What a key was charged in one period.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -146,7 +145,6 @@ async fn require_policy_with_periods(app: &App, policy: &str, deadline: Instant)
 
 /// Finds the policy of this name and id, which may be deleted.
 async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<PolicyGeneration, Problem> {
-    require_cluster_format(app, "the periods of one of a name's policies", Capability::PolicyGenerations.format())?;
     let name = policies::parse_policy_name(policy)?;
     if deleted_policies::deleted_generations(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
         return Ok(PolicyGeneration { name, id, revision: 0 });
@@ -163,9 +161,6 @@ async fn query_other_generations(
     span: CalendarSpan,
     deadline: Instant,
 ) -> Result<OtherGenerations, ServiceError> {
-    if !app.service.format().supports(Capability::PolicyGenerations) {
-        return Ok(OtherGenerations::default());
-    }
     let ask = async |shard| {
         let query =
             query::Query::Namesakes(OtherGenerationsQuery { policy: policy.name.clone(), except: policy.id, span });
@@ -186,7 +181,7 @@ async fn query_periods(
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
     let (revision, limit) = (policy.revision, limit as u32);
-    let created_revision = app.service.format().supports(Capability::PolicyGenerations).then_some(policy.id);
+    let created_revision = Some(policy.id);
     let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit, created_revision };
     let answer = app.service.query(shard, query::Query::Periods(query), deadline).await?;
     let page: Option<PeriodsPage> = answer.try_into().map_err(|_| ServiceError::Unknown)?;

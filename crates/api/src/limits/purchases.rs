@@ -6,7 +6,6 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::{
-    format::Capability,
     limits::{
         CreditsRefusal, CreditsReply, ListedPurchase, PurchasesPage, PurchasesQuery, ResetCommand, RevokeCredits,
     },
@@ -25,7 +24,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{credits::credits_problem, paging::PaginationParams, reset, shard_of};
-use crate::{App, capabilities::require_cluster_format, instant::Instant, policies};
+use crate::{App, instant::Instant, policies};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Purchase)]
@@ -34,7 +33,7 @@ pub struct PurchaseBody {
     amount: u64,
     /// What is neither spent, reserved, expired nor revoked.
     left: u64,
-    /// Null for a purchase from before format 5.
+    /// Null if a version before 0.4.0 stored the purchase.
     #[schema(value_type = Option<String>, format = DateTime)]
     added_at: Option<Instant>,
     #[schema(value_type = Option<String>, format = DateTime)]
@@ -61,7 +60,7 @@ pub struct RevocationBody {
     revoked: u64,
     /// All prepaid units that the key has now.
     credits: u64,
-    /// Present and true if `revoked` is a guess. Purchases from before format 5 have no date, so they count in the
+    /// Present and true if `revoked` is a guess. Purchases from before version 0.4.0 have no date, so they count in the
     /// order of their ids.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -107,7 +106,6 @@ pub async fn list_purchases(
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
     let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
-    require_cluster_format(&app, "a list of purchases", Capability::Purchases.format())?;
     let query = query::Query::Purchases(PurchasesQuery { policy, key, after, limit: limit as u32 });
     let answer = app.service.query(shard, query, deadline).await?;
     let page: Result<PurchasesPage, CreditsRefusal> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
@@ -148,7 +146,6 @@ pub async fn revoke_credits(
 ) -> Result<Json<RevocationBody>, Problem> {
     let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
-    require_cluster_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
             audit::add_event_detail("amount", revoked.to_string());

@@ -91,7 +91,7 @@ pub async fn refund(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let command = RefundCommand { by_tenant: is_tenant(&app, &caller) == Some(true), ..parse(&body)? };
+    let command = RefundCommand { by_tenant: is_tenant(&caller), ..parse(&body)? };
     caller.check_bucket(&command.policy, &command.key)?;
     let (policy, request_id) = (command.policy.clone(), command.request_id.clone());
     match app.service.refund(command, deadline).await? {

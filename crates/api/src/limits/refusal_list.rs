@@ -11,7 +11,6 @@ use bytes::Bytes;
 use onceward_core::{
     cluster::NodeId,
     codec,
-    format::Capability,
     limits::{DenialReason, bounds::KEY_BYTES_MAX},
 };
 use onceward_http::{
@@ -182,15 +181,7 @@ async fn query_nodes(
     search: &RefusalSearch,
     incomplete: &mut Vec<String>,
 ) -> BTreeMap<NodeId, NodeRefusals> {
-    if !app.service.format().supports(Capability::Support) {
-        incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
-        return [(NodeId(app.frontend.node), local_refusals(app, search))].into();
-    }
-    let mut search = search.clone();
-    if !app.service.format().supports(Capability::SelectedRefusals) {
-        search.selection = RefusalFilter::default();
-    }
-    let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());
+    let request = Bytes::from([REQUEST_PREFIX, &codec::encode(search)[..]].concat());
     let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster_status(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
     let unresponsive = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));

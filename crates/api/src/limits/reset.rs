@@ -13,7 +13,7 @@ use onceward_settings::Permission;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::{App, capabilities::require_plans_capability, policies};
+use crate::{App, policies};
 
 /// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
 fn is_implicit_monthly_policy(name: &str) -> bool {
@@ -86,9 +86,6 @@ pub async fn reset_bucket(
     key: String,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    if is_implicit_monthly_policy(&policy) {
-        require_plans_capability(app, "a calendar month")?;
-    }
     let command = build_reset_command(policy, key)?;
     if caller.check_permission(Permission::Policies).is_err()
         && !resolve_policy(app, &command.policy, deadline).await?.spec.kind.is_rate()

@@ -21,7 +21,7 @@ use super::{
     key_warnings, reset,
     result::{BillingBody, PeriodBody, ceil_ms},
 };
-use crate::{App, bounds::INTEGER_MAX, capabilities::require_plans_capability};
+use crate::{App, bounds::INTEGER_MAX};
 
 /// The maximum number of retries of a read whose shard doesn't respond.
 const TRIES_MAX: u32 = 8;
@@ -130,7 +130,6 @@ pub async fn query_usage(
         assignments::check_plan_exists(policy, name).map_err(Problem::not_found)?;
         item.options.plan = plan;
     } else if has_options {
-        require_plans_capability(app, "a calendar month")?;
         item.options.plan = plan;
     }
     let items = &[item];

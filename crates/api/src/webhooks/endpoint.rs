@@ -677,7 +677,6 @@ pub async fn put_endpoint(
     }
     effect::check_spec(&app, &owner.0, &spec, before, deadline).await?;
     check_and_encrypt(&app, &owner, &mut spec, deadline).await?;
-    credentials::check_url_against_headers(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
     if let Some(before) = before
         && !has_second_signature_field(&call.body)?
     {
@@ -738,7 +737,6 @@ pub async fn patch(
     if let Some(url) = &mut patch.url {
         check_url_allowed(app, url, "url", deadline).await?;
         patch.password = encrypt_url_password(app, url);
-        credentials::check_url_against_headers(app, (&owner.0, &endpoint), url, deadline).await?;
     }
     if let Some(stored) = find(app, &owner.0, &endpoint, deadline).await? {
         effect::check_patch(app, &owner.0, &patch, &stored.spec, deadline).await?;

@@ -18,7 +18,6 @@ use utoipa::ToSchema;
 
 use super::{
     confidential::{decrypt_header, encrypt_headers},
-    credentials,
     endpoint::effect,
     fields,
     fields::HeadersIn,
@@ -129,7 +128,6 @@ pub async fn store_headers(
 ) -> Result<StatusCode, Problem> {
     let (given, removed): (BTreeMap<_, _>, BTreeMap<_, _>) =
         headers.into_iter().partition(|(_, value)| value.is_some());
-    credentials::check_headers_against_url(app, (&owner, &endpoint), given.keys(), deadline).await?;
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     effect::check_headers(app, (&owner, &endpoint), &given, deadline).await?;
     let given = encrypt_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));

@@ -1,12 +1,9 @@
 //! Handlers for jobs that redeliver many of an endpoint's messages. Svix calls them background tasks.
 
 use axum::{Json, extract::State, http::StatusCode};
-use onceward_core::{
-    format::{Capability, Format},
-    webhooks::{
-        CancelOrResumeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
-        StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag,
-    },
+use onceward_core::webhooks::{
+    CancelOrResumeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
+    StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag,
 };
 use onceward_http::{
     call::Deadline,
@@ -108,8 +105,8 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     validator.finish(Some(filter))
 }
 
-/// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
-pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
+/// Parses and validates the body of `bulk-replay`.
+pub fn parse_bulk(body: &[u8]) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
     let body: BulkBody = read_allowing_nulls(body, &mut validator)?;
     let times = parse_time_range(&mut validator, body.since, body.until);
@@ -139,9 +136,6 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
     let which = match (succeeded, status_code_class) {
         (None, None) => JobSelection::Sent,
         (Some(true), None) => JobSelection::Succeeded,
-        // Fall back to a job kind that older formats have. It sends the same messages, but is shown as
-        // `endpoint.recover`.
-        (Some(false), None) if !format.supports(Capability::ChosenMessages) => JobSelection::Failed,
         _ => JobSelection::Chosen { succeeded, status_code_class },
     };
     let event_types = event_types.map(|types| types.into_iter().collect());
@@ -364,7 +358,7 @@ pub async fn bulk_replay(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     parameters.finish(())?;
-    let what = parse_bulk(&call.body, app.service.format())?;
+    let what = parse_bulk(&call.body)?;
     start_job(&app, owner, endpoint, what, &call, deadline).await
 }
 

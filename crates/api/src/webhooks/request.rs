@@ -7,13 +7,12 @@ use axum::{
 };
 use bytes::Bytes;
 use onceward_core::{
-    format::Capability,
     idempotency::Key,
     operation::UnexpectedReply,
     sha256::Sha256,
     webhooks::{
         AppId, AppRef, DeliveryAttemptId, EndpointRef, ListPage, MessageRef, MissingObject, Name, PageRequest,
-        RequestIdempotencyKey, WebhookAction, WebhookAnswer, WebhookQuery, WebhookReply,
+        RequestIdempotencyKey, WebhookAction, WebhookAnswer, WebhookQuery, WebhookRefusal, WebhookReply,
     },
 };
 use onceward_http::{
@@ -24,7 +23,7 @@ use onceward_http::{
 use onceward_shard::WebhookWrite;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{invalid_field_problem, not_found_problem, refusal_problem};
+use super::{credentials::conflict_problem, invalid_field_problem, not_found_problem, refusal_problem};
 use crate::{App, capabilities::require_cluster_format};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -35,11 +34,7 @@ const CLUSTER_SCOPE: &str = "operational-webhook";
 /// The scope of idempotency keys for event types.
 pub const EVENT_TYPE_SCOPE: &str = "event-type";
 
-/// Describes, for error messages, the uids that need format 3.
-const EXTENDED_UID_DESCRIPTION: &str =
-    "a uid that reads like an id, or has other characters than letters, digits, '-', '_' and '.',";
-
-/// Describes, for error messages, the event types that need format 9.
+/// Describes, for error messages, a group of event types.
 pub(super) const TYPE_GROUP_DESCRIPTION: &str = "an event type that ends in .*";
 
 /// An extractor for the owner of the endpoints or messages in a path: an application that the caller may access, or the
@@ -75,17 +70,9 @@ impl FromRequestParts<App> for ResourceOwner {
             }
             _ => caller.check_account(&text)?,
         }
-        let named = parsed
-            .map_err(|error| invalid_field_problem(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))?;
-        require_cluster_format(app, EXTENDED_UID_DESCRIPTION, named.required_format()).map_err(
-            |problem| match problem.code {
-                // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
-                // that the message was already published.
-                Code::Conflict => Problem::not_found(problem.detail),
-                _ => problem,
-            },
-        )?;
-        Ok(ResourceOwner(named))
+        parsed
+            .map(ResourceOwner)
+            .map_err(|error| invalid_field_problem(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))
     }
 }
 
@@ -247,17 +234,11 @@ pub async fn submit_action<R>(
 where
     R: TryFrom<WebhookReply, Error = UnexpectedReply>,
 {
-    let what = match action {
-        _ if action.names_type_group() => TYPE_GROUP_DESCRIPTION,
-        WebhookAction::StartJob(_) => "this filter",
-        _ if action.changes_endpoint_options() && action.required_format() == Capability::SecondSignatures.format() => {
-            "an endpoint's secondSignature or oauth.resource"
-        }
-        _ if action.changes_endpoint_options() => "an endpoint's filter, template, preset or oauth",
-        _ => EXTENDED_UID_DESCRIPTION,
-    };
+    let what = if action.names_type_group() { TYPE_GROUP_DESCRIPTION } else { "this call" };
     require_cluster_format(app, what, action.required_format())?;
+    let sets_headers = matches!(action, WebhookAction::SetHeaders(_));
     match app.service.webhook_write(WebhookWrite { action, request }, deadline).await? {
+        WebhookReply::Refused(WebhookRefusal::TwoCredentials) if sets_headers => Err(conflict_problem("headers")),
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
     }

@@ -14,8 +14,7 @@ use tokio::time::Instant;
 use super::request::run_query;
 use crate::App;
 
-/// The prefix of the notification to the nodes, which is followed by the encoded endpoint. Nodes of older releases
-/// ignore it.
+/// The prefix of the notification to the nodes, which is followed by the encoded endpoint.
 const NOTIFICATION_PREFIX: &[u8] = b"renew token!";
 
 pub(super) async fn allow_renewal(

@@ -83,7 +83,7 @@ pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) 
     let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
         print_notice(
-            "warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids",
+            "warning: the amount is a guess; purchases from before version 0.4.0 have no date, and count by their ids",
         );
     }
     format.print(

@@ -208,11 +208,7 @@ impl PolicyChange {
             overrides.extend(self.deny.into_iter().map(|key| (key, json!("deny"))));
             overrides.extend(self.overrides);
         }
-        // Add `plans` only if needed, because a node of an earlier release rejects the field even if it is empty.
-        if !self.plans.is_empty() {
-            policy.entry("plans").or_insert_with(|| json!({}));
-        }
-        if let Some(Value::Object(plans)) = policy.get_mut("plans") {
+        if let Value::Object(plans) = policy.entry("plans").or_insert_with(|| json!({})) {
             plans.retain(|name, _| !self.remove_plan.contains(name));
             plans.extend(self.plans);
         }

@@ -42,8 +42,6 @@ pub struct RestoreArgs {
 #[derive(Default, Deserialize)]
 struct DeletedPolicyList {
     deleted: Vec<DeletedPolicy>,
-    #[serde(default)]
-    deletions_are_final: bool,
 }
 
 #[derive(Deserialize)]
@@ -78,16 +76,13 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
         .error_for_status()
         .map_err(|failure| failure.with_advice_for_code("not_found", not_found_advice(&name)))?;
     print(&id.map_or(format!("deleted the policy {name}"), |id| format!("purged the deleted policy {id} of {name}")))?;
-    // Ignore errors, because an older node doesn't have this list.
-    let DeletedPolicyList { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
+    // Ignore errors, because the deletion has succeeded.
+    let deleted = list(&client, &name).await.unwrap_or_default().deleted;
     if let Some(DeletedPolicy { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
         let choice = if deleted.len() > 1 || *replaced { format!(" --id {id}") } else { String::new() };
         print_notice(&format!(
             "Until {until}, `onceward policy restore {name}{choice}` brings back the one deleted at {deleted_at}."
         ));
-    }
-    if deletions_are_final && !purge {
-        print_notice("warning: it can't be restored, because `onceward upgrade finish` has not run yet");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -98,15 +93,8 @@ async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<A
     let all = list(client, name).await?.deleted;
     let meant: Vec<_> = all.iter().filter(|it| id.map_or(it.last, |id| it.id == id)).collect();
     match (&meant[..], all.len()) {
-        // Before format 6, a cluster can only purge all deleted policies of a name at once.
-        ([_], 1) => client.send(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
         ([only], _) => {
-            let response =
-                client.send(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await?;
-            let advice = format!(
-                "Until `onceward upgrade finish`, only DELETE /v1/policies/{name}/deleted purges them, all at once."
-            );
-            if response.status == 409 { Err(response.to_error().with_advice(advice)) } else { Ok(response) }
+            client.send(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await
         }
         (_, 0) if id.is_some() => Err(CliError::new(format!("nothing was purged: {name} has no deleted policy"))),
         (_, 0) => Err(CliError::new(format!("there is no policy {name}")).with_advice(not_found_advice(name))),

@@ -540,6 +540,11 @@ impl Group {
         self.read(|rows| Format::load(rows))
     }
 
+    /// Returns whether the shard was converted from format 1, and still needs [`Group::sync_after_migration`].
+    pub fn has_unsynced_replicas(&self) -> bool {
+        self.inner.state.is_converted()
+    }
+
     /// Finishes the migration from storage format 1, in which each replica [converts](crate::format1) its own rows. The
     /// leader sends its rows to the other replicas so that all are identical. Returns whether all have them now.
     pub fn sync_after_migration(&self) -> GroupFuture<'_, bool> {

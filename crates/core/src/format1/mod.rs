@@ -15,14 +15,33 @@ pub use entries::convert_entry;
 pub use rows::{ConversionStats, convert_batch, dry_run_conversion};
 
 use crate::{
-    format::Format,
+    codec::{self, keys},
+    format::{Format, RaiseFormat},
     limits,
-    rows::{Rows, RowsError},
+    rows::{ReadRows, Rows, RowsError, Table},
     webhooks::DeliveryVerdict,
 };
 
 /// The only operational event types of format 1. That format stored them whenever any operational endpoint existed.
 pub(crate) const OPERATIONAL_EVENT_TYPES: [&str; 2] = ["endpoint.disabled", "message.attempt.exhausted"];
+
+/// The command with which a leader records that all replicas of a converted shard have its rows.
+pub const REPLICAS_SYNCED: RaiseFormat = RaiseFormat { to: Format::ONE };
+
+/// Returns whether the shard was converted, and some replica may still have the bytes of its own conversion.
+pub fn has_unsynced_replicas(rows: &(impl ReadRows + ?Sized)) -> Result<bool, RowsError> {
+    Ok(Format::load(rows)? == Format::ONE || rows.get(Table::State, &keys::CONVERSION)?.is_some())
+}
+
+/// Keeps a row from a converted shard's upgrade until [`REPLICAS_SYNCED`], so that the shard can serve while a replica is
+/// down. Logs that upgrade it to a format below the floor need no row, because their leaders synced all replicas first.
+pub(crate) fn track_unsynced_replicas(rows: &mut dyn Rows, before: Format, command: &RaiseFormat) {
+    if before == Format::ONE && command.to >= Format::FLOOR {
+        rows.put(Table::State, keys::CONVERSION.clone(), codec::encode(&()));
+    } else if *command == REPLICAS_SYNCED {
+        rows.delete(Table::State, keys::CONVERSION.clone());
+    }
+}
 
 /// Returns whether the entry being applied was converted from format 1. Converted entries have term 0, while all others
 /// carry their leader's term.

@@ -5,8 +5,7 @@ use std::iter;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    Anonymous, IdentifySpec, KeyPart, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, ReceiveSpec,
-    RefusalTemplate,
+    Anonymous, IdentifySpec, KeyPart, KeyTemplate, LimitSpec, PathMatching, PathPattern, ReceiveSpec, RefusalTemplate,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, KeyPlaceholder},
 };
@@ -217,80 +216,17 @@ impl GateSpec {
         self.account.iter().chain(self.limits().flat_map(LimitSpec::templates))
     }
 
-    /// Returns a feature of this gate that needs a newer format than 2, together with that format.
+    /// Returns a feature of this gate that needs a newer format than [`Format::FLOOR`], together with that format.
     pub fn required_format(&self) -> Option<(&'static str, Format)> {
-        let has_credential = |slot: &KeyPlaceholder| slot.filters.contains(&Filter::Credential);
-        let has_filter = |filter: Filter| {
-            let credential = self.options.identify.iter().map(|spec| &spec.credential);
-            let ordering_keys = self.receiving_routes().filter_map(|(_, spec)| spec.ordering_key.as_ref());
-            let mut slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::placeholders);
-            slots.any(|slot| slot.filters.contains(&filter))
-        };
         let has_claims = || self.templates().flat_map(KeyTemplate::placeholders).any(KeyPlaceholder::is_claim);
-        let newest = [
+        let has_replaced_secret = self.receiving_routes().any(|(_, it)| !it.succession.replaced.is_empty());
+        let features = [
             ("anonymous", self.routes.iter().any(|route| route.anonymous.is_some()), Capability::StatedCallers),
             ("a claim of identify", self.jwt.is_none() && has_claims(), Capability::StatedCallers),
-            (
-                "a replaced secret",
-                self.receiving_routes().any(|(_, it)| !it.succession.replaced.is_empty()),
-                Capability::ReplacedSecrets,
-            ),
-            ("key_header", self.options.key_header.is_some(), Capability::GateContracts),
-            ("refusal", self.options.refusal.is_some(), Capability::GateContracts),
-            ("guesses", self.options.never_guesses, Capability::StatedReadings),
-            ("rails in paths", self.paths == PathMatching::Rails, Capability::StatedReadings),
-            ("the filter stem", has_filter(Filter::Stem), Capability::StatedReadings),
-            (
-                "successors",
-                self.receiving_routes().any(|(_, it)| !it.succession.is_empty()),
-                Capability::SubscriberSecrets,
-            ),
-            ("resets in a limit", self.limits().any(|limit| !limit.options.resets.is_empty()), Capability::Logins),
-            (
-                "background in a limit",
-                self.limits().any(|it| it.options.tokens.background.is_some()),
-                Capability::FailedCalls,
-            ),
-            ("the filter nfkc", has_filter(Filter::Nfkc), Capability::Logins),
-            (
-                "a third secret, or this provider or scheme",
-                self.receiving_routes().any(|(_, spec)| spec.requires_format_above_4()),
-                Capability::Subscribers,
-            ),
-            ("receive", self.receiving_routes().next().is_some(), Capability::Inboxes),
-            ("identify", self.options.identify.is_some(), Capability::PaidGates),
-            (
-                "the filter credential",
-                self.templates().flat_map(KeyTemplate::placeholders).any(has_credential),
-                Capability::PaidGates,
-            ),
-            (
-                "estimate or include_usage in a limit",
-                self.limits().any(|it| !is_default(&it.options.tokens)),
-                Capability::PaidGates,
-            ),
-            ("read_on_ms", self.routes.iter().any(|route| route.timeouts.read_on_ms.is_some()), Capability::PaidGates),
+            ("a replaced secret", has_replaced_secret, Capability::ReplacedSecrets),
         ];
-        if let Some((feature, _, capability)) = newest.into_iter().find(|(_, is_used, _)| *is_used) {
-            return Some((feature, capability.format()));
-        }
-        let frees_503 = |route: &RouteSpec| route.idempotency.as_ref().is_some_and(|keyed| keyed.frees.contains(&503));
-        let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.options));
-        let features = [
-            ("upstreams", !self.options.further_upstreams.is_empty()),
-            ("host_header", !is_default(&self.options.host_header)),
-            ("a host with *.", self.hosts.iter().any(|host| host.starts_with("*."))),
-            ("* in cors_origins", self.cors_origins.iter().any(|origin| origin == ANY_ORIGIN)),
-            ("a timeout of a route", self.routes.iter().any(|route| !is_default(&route.timeouts))),
-            ("503 in frees", self.routes.iter().any(frees_503)),
-            ("plan in a limit", of_limit(|options| options.plan.is_some())),
-            ("settle in a limit", of_limit(|options| options.settle.is_some())),
-            ("counts in a limit", of_limit(|options| !options.counts.is_empty())),
-        ];
-        features
-            .into_iter()
-            .find(|(_, is_used)| *is_used)
-            .map(|(feature, _)| (feature, Capability::GateOptions.format()))
+        let (feature, _, capability) = features.into_iter().find(|(_, is_used, _)| *is_used)?;
+        Some((feature, capability.format()))
     }
 }
 

@@ -1,19 +1,12 @@
 //! The settings of a route that receives webhooks: whose signature it expects, and how its events are forwarded to the
 //! upstream.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use super::{GateSpec, KeyTemplate, RouteSpec};
 use crate::{gates::InboxName, sealed::SealedSecret};
-
-/// The number of secrets, the providers and the scheme fields that nodes of format 4 support.
-const FORMAT_4_SECRETS: usize = 2;
-const FORMAT_4_PROVIDERS: &str =
-    "stripe github shopify slack paddle twilio meta whatsapp standard-webhooks svix gitlab onceward";
-const FORMAT_4_FIELDS: &str = "signature_header separator signature_prefix timestamp_prefix timestamp_header \
-                               tolerance_s id_header signed hash encoding key event_id event_type handshake";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiveSpec {
@@ -89,18 +82,6 @@ impl SignedBy {
 impl ReceiveSpec {
     pub fn all_secrets(&self) -> impl Iterator<Item = &SealedSecret> {
         self.secrets.iter().chain(&self.verify_token)
-    }
-
-    /// Returns whether the route has more secrets than format 4 allows, or a provider or a scheme field that format 4
-    /// doesn't know.
-    pub(super) fn requires_format_above_4(&self) -> bool {
-        let lacks = |list: &str, name: &str| !list.split(' ').any(|known| known == name);
-        self.secrets.len() > FORMAT_4_SECRETS
-            || match &self.signed_by {
-                SignedBy::Provider(name) => lacks(FORMAT_4_PROVIDERS, name),
-                SignedBy::Scheme(json) => serde_json::from_str::<BTreeMap<String, IgnoredAny>>(json)
-                    .is_ok_and(|fields| fields.keys().any(|name| lacks(FORMAT_4_FIELDS, name))),
-            }
     }
 }
 

@@ -58,20 +58,11 @@ impl From<Response> for StoredResponse {
 impl StoredResponse {
     /// Compresses the response if it is large.
     pub fn compress(&mut self) {
-        self.compress_as(|_, bytes, block| Compressed::Unhashed { bytes, block });
-    }
-
-    /// Compresses the response if it is large, and stores its hash too, as storage format 5 requires.
-    pub fn compress_and_hash(&mut self) {
-        self.compress_as(|response, bytes, block| Compressed::Lz4 { digest: response.digest(), bytes, block });
-    }
-
-    fn compress_as(&mut self, form: fn(&Response, u32, Bytes) -> Compressed) {
         let StoredResponse::Plain(response) = self else { return };
         if response.bytes() >= COMPRESSED_BYTES_MIN {
             let encoded = codec::encode(response);
             let block = Bytes::copy_from_slice(&lz4_flex::block::compress(&encoded));
-            *self = StoredResponse::Compressed(form(response, encoded.len() as u32, block));
+            *self = StoredResponse::Compressed(Compressed::Unhashed { bytes: encoded.len() as u32, block });
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Layout, NODES_MAX};
-use crate::{cluster::NodeId, format::Capability};
+use crate::cluster::NodeId;
 
 /// An operator's change to the layout. Applying the same change twice has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +19,6 @@ pub enum LayoutChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutChangeError {
-    #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Capability::MovingReplicas.format())]
-    FormatTooOld,
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),
     #[error("there is no node {0} any more: it was drained")]

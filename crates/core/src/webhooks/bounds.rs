@@ -98,6 +98,9 @@ pub const SCHEMAS_BYTES_MAX: usize = 64 << 10;
 pub const REQUEST_TTL_US: u64 = 86_400_000_000;
 /// How long a message, its payload and its attempts are kept.
 pub const RETENTION_DAYS_DEFAULT: u64 = 90;
+/// The default redelivery rate, at which a million messages take about three minutes. A node that could go faster keeps
+/// the spare time for new messages.
+pub const JOB_RATE_DEFAULT: u32 = 7_000;
 
 pub const PAGE_MAX: u32 = 250;
 pub const PAGE_DEFAULT: u32 = 50;

@@ -12,7 +12,7 @@ use onceward_api::{
     App,
     hazards::{self, Force},
 };
-use onceward_core::{format::Capability, gates::bounds::SPEC_BYTES_MAX};
+use onceward_core::gates::bounds::SPEC_BYTES_MAX;
 use onceward_http::{
     call::{Deadline, PathSegments, TextBody},
     openapi::NotAppliedResponse,
@@ -24,7 +24,7 @@ use tracing::info;
 use utoipa::ToSchema;
 
 use super::node_numbers;
-use crate::envoy::{format2, rules::DomainConfig};
+use crate::envoy::rules::DomainConfig;
 
 /// The largest configuration text of a domain.
 pub const DOMAIN_BODY_BYTES_MAX: usize = SPEC_BYTES_MAX;
@@ -57,16 +57,10 @@ pub fn local_gate_table(app: &App) -> Result<Arc<GateTable>, Problem> {
 }
 
 /// Parses and validates the configuration text of a domain.
-pub fn parse_domain_config(app: &App, domain: &str, text: &str) -> Result<DomainConfig, Problem> {
+pub fn parse_domain_config(domain: &str, text: &str) -> Result<DomainConfig, Problem> {
     let read = DomainConfig::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
     if read.name != domain {
         return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
-    }
-    let format = app.service.format();
-    if !format.supports(Capability::DomainYaml)
-        && let Err(error) = format2::check_compatible(text)
-    {
-        return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));
     }
     Ok(read)
 }
@@ -96,7 +90,7 @@ pub fn adds_idle_parts(app: &App, config: &DomainConfig) -> bool {
         (status = 201, description = "created", body = DomainChangeBody),
         (status = 202, description = "stored; the nodes in pending_nodes get it later", body = DomainChangeBody),
         (status = 400, description = "invalid_request, with the line; the old limits stay"),
-        (status = 409, description = "conflict: a part has no effect, or the text needs `onceward upgrade finish`"),
+        (status = 409, description = "conflict: a part has no effect"),
         (status = 413, description = "too_large: the body is too large, or there are too many domains"),
         NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retrying is safe"),
@@ -109,7 +103,7 @@ pub async fn put_domain(
     Force(is_forced): Force,
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
-    let read = parse_domain_config(&app, &domain, &text)?;
+    let read = parse_domain_config(&domain, &text)?;
     if !is_forced && adds_idle_parts(&app, &read) {
         hazards::refuse(read.warnings.clone())?;
     }

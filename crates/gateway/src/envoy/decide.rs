@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use onceward_api::App;
-use onceward_core::{
-    format::Capability,
-    limits::{CheckItem, CheckMode, GiveBackCommand, ItemResult, Policy},
-};
+use onceward_core::limits::{CheckItem, CheckMode, GiveBackCommand, ItemResult, Policy};
 use onceward_http::{
     auth::Caller,
     bounds::{RETRY_AFTER_S_MAX, UNAVAILABLE_RETRY_AFTER_MS},
@@ -221,13 +218,9 @@ impl EnvoyRateLimiter {
         }
     }
 
-    /// Returns the name of the implicit policy for `rate`. Before format 3 the cluster has no calendar, so a month is
-    /// always 30 days.
+    /// Returns the name of the implicit policy for `rate`.
     fn policy_name(&self, rate: EnvoyRate) -> String {
-        match self.calendar_months
-            && rate.unit == TimeUnit::Month
-            && self.app.service.format().supports(Capability::Plans)
-        {
+        match self.calendar_months && rate.unit == TimeUnit::Month {
             true => Policy::implicit_name_for_monthly_quota(rate.rate().amount),
             false => rate.policy_name(),
         }

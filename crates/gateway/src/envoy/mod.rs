@@ -7,14 +7,13 @@
 //! - `grpc`: reads and authenticates the calls on the listener
 //! - `decide`: counts the descriptors of a call
 //! - [`rules`]: the limits of a domain, and which one applies to a descriptor
-//! - `yaml`, `format2`: parse these limits, as this build does and as the release with format 2 did
+//! - `yaml`: parses these limits
 //! - [`domains`], `files`: load the limits from the cluster and from files
 //! - [`proto`]: the protobuf messages
 
 mod decide;
 pub mod domains;
 mod files;
-pub(crate) mod format2;
 mod grpc;
 pub mod rules;
 mod yaml;

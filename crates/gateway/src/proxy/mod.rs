@@ -92,7 +92,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, select},
 };
-use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprints};
+use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprint};
 use idle_timeout::IdleTimeoutBody;
 use leases::{LeaseGuard, LeaseTracker};
 use long_bodies::StreamedFieldChecker;
@@ -472,7 +472,7 @@ impl ProxyState {
                 account,
                 key,
                 attempt: unguessable_id(),
-                fingerprints: RequestFingerprints::compute(gate, &host_of(head), &request, &matched.overrides, format),
+                fingerprint: RequestFingerprint::compute(gate, &host_of(head), &request, &matched.overrides),
                 target,
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 spec,

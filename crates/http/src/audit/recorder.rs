@@ -13,7 +13,6 @@ use onceward_core::{
     audit::{AuditCommand, AuditEvent, AuditReply, AuditSection},
     cluster::ShardId,
     command::Reply,
-    format::Capability,
     system::{SystemCommand, SystemReply},
 };
 use onceward_shard::{NodeService, ServiceError};
@@ -67,9 +66,8 @@ impl AuditRecorder {
         started: Option<StoreTask>,
         wait: Duration,
     ) -> Option<StoreTask> {
-        if !self.service.format().supports(Capability::AuditLog) {
-            write_to_local_log(section, &event, "not replicated: this node is no member of a cluster with format 3")
-                .await;
+        if self.service.shard_statuses().is_empty() {
+            write_to_local_log(section, &event, "not replicated: this node is no member of a cluster").await;
             return None;
         }
         let queue = &self.queues[section as usize];

@@ -44,8 +44,7 @@ impl RemoteSource {
         }
         self.next_node.fetch_add(1, Relaxed);
         let response = response.read_to_end().await.map_err(Error::Unavailable)?;
-        let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
-        let failure = response.to_error().with_advice_for_code("not_found", advice).to_string();
+        let failure = response.to_error().to_string();
         Err(if response.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
     }
 }

@@ -11,7 +11,6 @@ use onceward_core::{
     backup::{BackupCommand, BackupReply, CompletedBackup},
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
-    format::Capability,
     system::{SystemCommand, SystemReply},
 };
 use onceward_http::FrontendState;
@@ -90,14 +89,8 @@ impl BackupScheduler {
     }
 
     async fn wait_for_lease(&self) {
-        let mut has_warned = false;
         loop {
-            let is_supported = self.service.format().supports(Capability::Backups);
-            if !is_supported && !has_warned && !self.service.shard_statuses().is_empty() {
-                has_warned = true;
-                warn!("scheduled backups begin after `onceward upgrade finish`");
-            }
-            match if is_supported { self.acquire_lease().await.ok() } else { None } {
+            match self.acquire_lease().await.ok() {
                 Some(BackupReply::Done) => return,
                 Some(BackupReply::Wait { us }) => sleep(Duration::from_micros(us)).await,
                 None => sleep(RETRY_DELAY).await,

@@ -13,7 +13,7 @@ pub use from_survivors::{RecoverArgs, recover};
 use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    format::{Capability, Format},
+    format::Format,
     restore::RestoreRecord,
 };
 use onceward_dispatch::SecretPurpose;
@@ -69,9 +69,7 @@ fn claim_data_dir(dir: &Path) -> Result<RestoreDir, ProcessError> {
 }
 
 fn begin_restore(dir: &RestoreDir, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
-    restore_target(settings).check_format_supported(Capability::Backups.format()).map_err(to_process_error)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(to_process_error)?;
-    // Set the format first, because it determines how the store keeps large values.
     store.upgrade_format(restore_target(settings).format).map_err(to_process_error)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(to_process_error)
 }

@@ -85,7 +85,7 @@ impl Shard {
     }
 
     fn with_cache_if_leader<R>(&self, act: impl FnOnce(&mut LeaderBuckets, LeadershipProof) -> R) -> Option<R> {
-        if self.context.disk.is_low() || !self.leadership.borrow().am_leader {
+        if self.context.disk.is_low() || !self.leadership.borrow().am_leader || !self.has_served_format() {
             return None;
         }
         self.with_cache(|memory| self.group.leadership_proof().map(|leading| act(memory, leading)))

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeSet, iter, time::Duration};
 
-use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use onceward_consensus::Group;
 use onceward_core::{
@@ -43,6 +42,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
                 class: TrafficClass::Control,
                 method: Method::Clock.code(),
                 shard,
+                // Version 0.7.0 reports its downtime only if the body asks for it.
                 body: wire::encode(&true),
                 timeout: REQUEST_TIMEOUT,
             };
@@ -85,13 +85,6 @@ pub(crate) fn local_clock_reading(group: &Group) -> ClockReading {
         guess: group.estimate_shard_time(),
         downtime: group.assumed_downtime(),
     }
-}
-
-/// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets
-/// the reading without the `downtime` field, which it couldn't decode.
-pub(crate) fn encode_clock_response(reading: ClockReading, request: &Bytes) -> Bytes {
-    let reads_downtime = wire::decode(request).unwrap_or(false);
-    wire::encode(&ClockReading { downtime: reading.downtime.filter(|_| reads_downtime), ..reading })
 }
 
 /// Chooses the shard time to continue from, such that it is not ahead of the time that has really passed. Returns
@@ -160,18 +153,6 @@ mod tests {
         let (was_behind, is_ahead) = (rebooted(0, 5_002), rebooted(5_000, 9_000));
         assert_eq!(choose_recovered_time(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
         assert_eq!(choose_recovered_time(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
-    }
-
-    #[test]
-    fn leader_of_an_older_release_gets_a_clock_reading_that_it_can_decode() {
-        let reading = rebooted(0, 7);
-        let older: (Option<u64>, Option<ShardTime>, ShardTime) =
-            wire::decode(&encode_clock_response(reading, &Bytes::new())).unwrap();
-        assert_eq!(older, (Some(7), None, ShardTime(7_000)));
-        assert_eq!(
-            wire::decode::<ClockReading>(&encode_clock_response(reading, &wire::encode(&true))).unwrap(),
-            reading
-        );
     }
 
     #[test]

@@ -19,8 +19,9 @@ use futures::future::join_all;
 use onceward_consensus::{ConsensusError, Group, Leadership, ProposeError, StateChange};
 use onceward_core::{
     cluster::{MemberId, NodeId, ShardId},
-    command::{Command, Reply},
+    command::{Command, EntryBatch, Reply},
     faults::{self, Fault},
+    format::RaiseFormat,
     limits::{DecodedPolicies, LeaderBuckets},
     placement::ShardIdAndCount,
     rows::RowsError,
@@ -54,7 +55,7 @@ use crate::{
     },
 };
 
-/// The retry interval of a leader that needs to log its cached bucket levels, but has lost contact with its majority.
+/// The retry interval of a leader that needs to log its cached bucket levels or an upgrade, but has lost contact with its majority.
 const ENTRY_RETRY: Duration = Duration::from_millis(100);
 /// After this long without an outcome of a proposed log entry, its callers are told that the outcome is unknown. Raft
 /// may leave it open for much longer.
@@ -89,6 +90,8 @@ pub(crate) struct Shard {
     pub(super) closers: AtomicUsize,
     /// False while this replica is moving onto or off this node.
     is_settled: AtomicBool,
+    /// Caches that [`Shard::has_served_format`] was true, because a format is never lowered.
+    has_served_format: AtomicBool,
     pub catch_up: CatchUpTarget,
     pub(super) leadership: watch::Receiver<Leadership>,
     queue: CommandQueue,
@@ -153,6 +156,7 @@ impl Shard {
         Arc::new(Shard {
             id,
             is_settled: AtomicBool::new(true),
+            has_served_format: AtomicBool::new(false),
             catch_up: CatchUpTarget::new(&group),
             group,
             row_watchers,
@@ -169,8 +173,24 @@ impl Shard {
         })
     }
 
-    /// Checks that this node may accept commands: it leads the shard, and a majority has recently confirmed that.
+    /// Returns whether the shard has the format from which this node serves it. Until then, its leader proposes only the
+    /// upgrade to that format, and for all other purposes counts as not elected yet.
+    pub(crate) fn has_served_format(&self) -> bool {
+        if self.has_served_format.load(Ordering::Acquire) {
+            return true;
+        }
+        let has_format = self.group.format().is_ok_and(|format| format >= self.context.served_format());
+        self.has_served_format.fetch_or(has_format, Ordering::AcqRel) || has_format
+    }
+
+    /// Checks that this node may accept commands and reads, and do the shard's background work.
     pub(crate) fn check_leader(&self) -> Result<(), NotApplied> {
+        self.check_raft_leader()?;
+        if self.has_served_format() { Ok(()) } else { Err(NotApplied::NoQuorum) }
+    }
+
+    /// Checks that this node leads the shard, and that a majority has recently confirmed that.
+    fn check_raft_leader(&self) -> Result<(), NotApplied> {
         let leadership = *self.leadership.borrow();
         if !leadership.am_leader {
             let hint = leadership.leader.map(|member| member.node).filter(|node| *node != self.context.me.node);
@@ -479,11 +499,11 @@ impl ShardActorState {
     fn propose_queued_commands(&mut self, myself: &ActorRef<ShardMessage>) {
         let leadership = *self.shard.leadership.borrow();
         let wants_stamp = leadership.am_leader && self.stamped_term != Some(leadership.term);
-        let is_due = leadership.am_leader && self.is_entry_due(myself);
+        let is_due = leadership.am_leader && (!self.shard.has_served_format() || self.is_entry_due(myself));
         if self.shard.queue.len() == 0 && !wants_stamp && !is_due {
             return;
         }
-        if let Err(why) = self.shard.check_leader() {
+        if let Err(why) = self.shard.check_raft_leader() {
             self.shard.queue.refuse_all(why);
             if is_due {
                 self.entry_due.schedule_within(ENTRY_RETRY, myself);
@@ -669,7 +689,14 @@ async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
             ticket.report(CommandOutcome::Applied(foreseen));
         }
     }
-    let Some(batch) = shard.build_log_entry(commands, term) else {
+    let batch = if shard.has_served_format() {
+        shard.build_log_entry(commands, term)
+    } else {
+        debug_assert!(commands.is_empty(), "the queue takes no command before the upgrade");
+        let commands = vec![RaiseFormat { to: shard.context.served_format() }.into()];
+        shard.group.shard_clock().map(|stamp| EntryBatch { stamp, commands, term })
+    };
+    let Some(batch) = batch else {
         // Without the shard's clock nothing is proposed. `flush` has checked the clock, so this is only a safeguard.
         return tickets.into_iter().for_each(|ticket| ticket.refuse(NotApplied::NoQuorum));
     };

@@ -57,7 +57,8 @@ pub trait ClusterCalls {
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply>;
     /// Sends a query to the leader of a shard.
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer>;
-    /// Returns the cluster's format, as far as this node knows. Features of a newer format must not be used yet.
+    /// Returns the cluster's format as far as this node knows, and at least [`Format::FLOOR`]. Features of a newer format
+    /// must not be used yet.
     fn format(&self) -> Format;
     /// Upgrades the cluster to the newest format that all its nodes support. After that, no node can roll back to an
     /// older build.
@@ -93,7 +94,7 @@ impl ClusterCalls for Node {
         Box::pin(async move {
             match self.local.serving.load_full() {
                 Some(serving) => status::cluster_status(&self.local, &serving.router, state_hash).await,
-                None => ClusterStatus::for_standby_node(self.local.config.node),
+                None => ClusterStatus::for_standby_node(&self.local),
             }
         })
     }
@@ -136,7 +137,7 @@ impl ClusterCalls for Node {
     }
 
     fn format(&self) -> Format {
-        self.serving_node().map(|serving| serving.router.cluster_format()).unwrap_or_default()
+        self.local.serving.load().as_ref().map_or(Format::FLOOR, |it| it.router.cluster_format().max(Format::FLOOR))
     }
 
     fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {

@@ -10,7 +10,7 @@ use onceward_transport::Hello;
 use crate::{
     cluster::{
         healing::quarantine::UNOPENED_INCARNATION,
-        membership::{known_layout, local_node::LocalNode},
+        membership::{floor, known_layout, local_node::LocalNode},
     },
     routing::router::Router,
 };
@@ -35,6 +35,7 @@ pub(crate) fn check_same_cluster(node: &LocalNode, peer: &Hello) -> Result<(), S
 pub(crate) fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
     let (layout, records) = known_layout::newest(router).map_err(|error| error.to_string())?;
     let (node, build, format) = (peer.node, peer.build(), router.cluster_format());
+    floor::check_build(peer, format)?;
     if build.max_format < format {
         return Err(format!(
             "the cluster has format {format}, and node {node} (version {}) supports formats up to {}: upgrade it",

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
-use onceward_core::{cluster::NodeId, format::Capability};
-use onceward_transport::{CallError, NodeLinks};
+use onceward_core::cluster::NodeId;
+use onceward_transport::NodeLinks;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::wire::{self, Method};
@@ -50,21 +50,15 @@ impl CommonSettings {
         all.iter().filter_map(|(other, theirs)| self.decryption_error(me, (*other, theirs))).nth(members / 2)
     }
 
-    /// Fails unless the node `new` has all of this node's encryption keys, and encrypts with one of them. A node of an
-    /// older release doesn't support the request, and passes.
+    /// Fails unless the node `new` has all of this node's encryption keys, and encrypts with one of them.
     pub(crate) async fn check_peer_encryption_keys(
         &self,
         me: NodeId,
         links: &dyn NodeLinks,
         new: NodeId,
     ) -> Result<(), String> {
-        let may_be_older =
-            || links.peer_hello(new).is_some_and(|it| !it.build().max_format.supports(Capability::ComparedKeys));
-        let theirs: CommonSettings = match wire::call(links, new, Method::CommonSettings).await {
-            Ok(body) => wire::decode(&body)?,
-            Err(CallError::Refused { .. }) if may_be_older() => return Ok(()),
-            Err(_) => return Err(format!("node {new} doesn't answer")),
-        };
+        let body = wire::call(links, new, Method::CommonSettings).await;
+        let theirs: CommonSettings = wire::decode(&body.map_err(|_| format!("node {new} doesn't answer"))?)?;
         theirs
             .missing_key_error(new, me, &self.keys)
             .or_else(|| self.decryption_error(me, (new, &theirs)))

@@ -18,7 +18,9 @@ use crate::{
     cluster::{
         healing,
         layout::{planner, reconfiguration, watcher},
-        membership::{format_upgrade, identity::Membership, known_layout, local_node::LocalNode, serving::ServingNode},
+        membership::{
+            format_upgrade, format1, identity::Membership, known_layout, local_node::LocalNode, serving::ServingNode,
+        },
         mesh::prober,
         slowness::{measurement, step_down},
         speeds::LatencyReports,
@@ -77,6 +79,7 @@ pub(crate) async fn start_as_member(
     node.background.spawn(step_down::run(serving.router.clone(), store));
     node.background.spawn(reconfiguration::run(serving.router.clone()));
     node.background.spawn(format_upgrade::upgrade_led_shards(serving.router.clone(), node.config.store.clone()));
+    node.background.spawn(format1::sync_replicas(serving.router.clone()));
     node.background.spawn(planner::run(node.clone(), serving.router.clone()));
     node.background.spawn(healing::run(node.clone(), serving.router.clone()));
     node.background.spawn(watcher::run(node.clone(), serving));

@@ -11,10 +11,10 @@ use onceward_core::{
     cluster::{Generation, MemberId, NodeId},
     command::{BATCH_COMMANDS_MAX, Command},
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
-    idempotency::{Account, Key, OnLeaseExpiry},
+    idempotency::{AbandonAttemptCommand, Account, Key, OnLeaseExpiry},
     limits::{
-        CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
-        PolicyDraft, PolicyName, attempts_with_holds,
+        CheckCommand, CheckItem, CheckMode, EndHold, FenceCommand, HoldCommand, HoldId, HoldReply, PolicyDraft,
+        PolicyName, attempts_with_holds,
     },
     placement::Placement,
     query::{self, Answer, Query},
@@ -197,14 +197,15 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let shard = Placement::Key.shard("p", key, serving.router.context.manifest.data_shards);
     match ends {
         None => {
-            let hold = LegacyHold { id, attempt, items, request_id: None, lease_us: 60_000_000 };
+            // The deciding shard doesn't exist, so the hold stays however long the test takes.
+            let hold = HoldCommand { id, attempt, decider: ShardId(99), items, request_id: None };
             let reply = serving.router.submit(shard, hold, deadline()).await.into_result().unwrap();
             assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
         }
         Some(spent) => {
-            let settle = EndLegacyHold { id, attempt, spent };
+            let settle = EndHold { id, attempt, is_admitted: spent };
             let reply = serving.router.submit(shard, settle, deadline()).await.into_result().unwrap();
-            assert!(reply.settled);
+            assert!(reply);
         }
     }
 }
@@ -277,18 +278,27 @@ async fn crashed_shard_actor_is_restarted_and_the_node_keeps_serving() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_or_query_of_a_newer_format_is_refused_until_the_cluster_is_upgraded() {
-    let mut cluster = TestCluster::start_at(Format::TWO, 1).await;
+    let mut cluster = TestCluster::start_at(Format::FLOOR, 1).await;
     let refusals = async |node: &Node| {
-        let fence = Command::Fence(FenceCommand { attempt: 1 });
-        let asked = node.query(ShardId::SYSTEM, Query::Backups, deadline()).await;
-        [asked.err(), node.submit(ShardId(1), fence, deadline()).await.err()]
+        let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
+        let replay = Query::Replay {
+            account: account.clone(),
+            key: key.clone(),
+            fingerprint: "f".to_owned(),
+            bytes_max: Some(1),
+        };
+        let abandon = AbandonAttemptCommand { account, key, attempt_id: "1".to_owned() };
+        [
+            node.query(ShardId(1), replay, deadline()).await.err(),
+            node.submit(ShardId(1), abandon.into(), deadline()).await.err(),
+        ]
     };
     cluster.stop_node(1).await;
     cluster.max_format = Format::NEWEST;
     cluster.start_node(1).await;
     cluster.wait_ready().await;
-    let needs = |needed| Some(ServiceError::NeedsUpgrade { needed, format: Format::TWO });
-    assert_eq!(refusals(&cluster.nodes[&1]).await, [Format::THREE, Format::FOUR].map(needs));
+    let needs = |needed| Some(ServiceError::NeedsUpgrade { needed, format: Format::FLOOR });
+    assert_eq!(refusals(&cluster.nodes[&1]).await, [Format::NINE; 2].map(needs));
     cluster.nodes[&1].finish_upgrade(deadline()).await.unwrap();
     assert_eq!(refusals(&cluster.nodes[&1]).await, [None, None]);
     cluster.stop().await;

@@ -15,7 +15,7 @@ use crate::{
     background::run_blocking,
     cluster::{
         admission_rules::{admit_to_cluster, check_same_cluster},
-        membership::{identity::Identity, known_layout, local_node::LocalNode},
+        membership::{floor, identity::Identity, known_layout, local_node::LocalNode},
         startup::start_as_member,
     },
     protocol::wire::{self, Adoption},
@@ -54,7 +54,7 @@ impl PeerAuthorizer for PeerRequestHandler {
         }
         match node.serving.load().as_ref() {
             Some(serving) => admit_to_cluster(&serving.router, peer),
-            None => Ok(()),
+            None => floor::check_build(peer, node.config.store.format()),
         }
     }
 

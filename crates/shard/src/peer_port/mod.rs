@@ -244,9 +244,7 @@ async fn handle(serving: &ServingNode, request: InboundRequest, method: Option<M
             Ok(wire::encode(&router.context.mesh.gossip.build_response(request.from.hello.node, &wanted)))
         }
         Some(Method::Notices) => Ok(wire::encode(&status::local_stall_and_backup_notices(router))),
-        Some(Method::Clock) => {
-            Ok(clock::encode_clock_response(clock::local_clock_reading(&shard.group), &request.body))
-        }
+        Some(Method::Clock) => Ok(wire::encode(&clock::local_clock_reading(&shard.group))),
         Some(Method::ShardMembers) => Ok(wire::encode(&replacement::local_shard_members(&shard))),
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;

@@ -49,34 +49,29 @@ pub(crate) enum Method {
     Broadcast,
     /// Wraps another call with a trace context: [`TracedCall`] → the response of the inner call.
     TracedCall,
-    /// Fetches the reason why the receiver is not ready: no body → `Option<String>`. The release of format 2 refuses
-    /// it.
+    /// Fetches the reason why the receiver is not ready: no body → `Option<String>`.
     Readiness,
     /// Makes the receiver mark its data directory with a format, which locks out older builds: `Format` → no body.
     MarkFormat,
-    /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `MemoryHoldReply`. Needs format 3.
+    /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `MemoryHoldReply`.
     HoldAhead,
-    /// Ends a hold in the leader's memory: (`HoldId`, whether its tokens are spent) → whether the hold existed. Needs
-    /// format 3.
+    /// Ends a hold in the leader's memory: (`HoldId`, whether its tokens are spent) → whether the hold existed.
     SettleAhead,
-    /// Fetches the receiver's health and leaderships for the planner: no body → `NodeReport`. Needs format 3.
+    /// Fetches the receiver's health and leaderships for the planner: no body → `NodeReport`.
     Report,
-    /// Makes the receiver hand a shard's leadership to the given node: `NodeId` → no body. Needs format 3.
+    /// Makes the receiver hand a shard's leadership to the given node: `NodeId` → no body.
     HandOver,
-    /// Runs one step of reading a shard for a backup: `ExportRequest` → `ExportResponse`. Needs format 3.
+    /// Runs one step of reading a shard for a backup: `ExportRequest` → `ExportResponse`.
     Export,
-    /// Works like `HoldAhead`, for a check that has already seen enough tokens on all its shards. Needs format 4.
+    /// Works like `HoldAhead`, for a check that has already seen enough tokens on all its shards.
     HoldAfterPrecheck,
-    /// Fetches the settings that must match on all nodes: no body → `CommonSettings`. Releases up to format 3 refuse
-    /// this method and `Notices`.
+    /// Fetches the settings that must match on all nodes: no body → `CommonSettings`.
     CommonSettings,
     /// Fetches the notices that only the receiver knows, such as its stalled moves: no body → `Vec<String>`.
     Notices,
-    /// Exchanges latency measurements: the sender's `LatencyReport` → the receiver's. Releases up to format 4 refuse
-    /// it.
+    /// Exchanges latency measurements: the sender's `LatencyReport` → the receiver's.
     Speed,
-    /// Measures a round trip: any bytes → no body. Releases up to format 5 refuse this method, `Gossip`, `Relay` and
-    /// `Relayed`.
+    /// Measures a round trip: any bytes → no body.
     Ping,
     /// Fetches health reports: the nodes that the sender can't reach itself → `Vec<GossipEntry>`.
     Gossip,
@@ -86,9 +81,8 @@ pub(crate) enum Method {
     /// Delivers a call that the sender relays for a third node: `Relayed` → the response of the inner call.
     Relayed,
     /// Fetches the receiver's evidence on whether another node may heal itself: `WitnessRequest` → `WitnessResponse`.
-    /// Needs format 7.
     Witness,
-    /// Orders the receiver to quarantine its damaged data directory: `QuarantineOrder` → no body. Needs format 7.
+    /// Orders the receiver to quarantine its damaged data directory: `QuarantineOrder` → no body.
     Quarantine,
 }
 
@@ -233,7 +227,6 @@ pub(crate) struct ClockReading {
     pub log_term: Option<u64>,
     pub living: Option<ShardTime>,
     pub guess: ShardTime,
-    /// Older releases can't read this field, so it is sent only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime: Option<Downtime>,
 }

@@ -18,7 +18,7 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     format::Format,
-    limits::{CheckCommand, CheckItem, CheckMode, CheckReply},
+    limits::{CheckCommand, CheckMode, CheckReply},
     operation::Operation,
     query::{self, Answer, Query},
     rows::RowsError,
@@ -153,11 +153,12 @@ impl Router {
 
     /// Fails if a request needs a newer storage format than the cluster has. If this node's knowledge may be stale, the
     /// error is a temporary one.
-    pub(crate) fn check_format(&self, needed: Format) -> Result<(), NotApplied> {
-        // The system shard is upgraded first, so an upgraded data shard proves the new format, even if this node's
-        // replica of the system shard lags.
+    fn check_format(&self, needed: Format) -> Result<(), NotApplied> {
+        // Above the floor, the system shard is upgraded first. So an upgraded data shard proves the new format, even if
+        // this node's replica of the system shard lags.
         let is_upgraded = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
-        if self.has_format(needed) || self.local_shards().any(is_upgraded) {
+        // Each shard enforces the floor by itself.
+        if needed <= Format::FLOOR || self.has_format(needed) || self.local_shards().any(is_upgraded) {
             return Ok(());
         }
         let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.catch_up.is_reached(&it.group.status());
@@ -301,9 +302,6 @@ impl Router {
         check: BorrowedCheck<'_>,
         deadline: Instant,
     ) -> CommandOutcome<CheckReply> {
-        if let Err(why) = self.check_format(CheckItem::required_format_for_all(check.items)) {
-            return CommandOutcome::NotApplied(why);
-        }
         let mut backoff = Backoff::new(deadline);
         loop {
             let route = self.route(shard, backoff.number);

@@ -17,7 +17,6 @@ use onceward_consensus::Group;
 use onceward_core::{
     backup::{BackupState, CompletedBackup},
     cluster::{NodeId, ShardId},
-    format::Capability,
     limits::attempts_with_holds,
     query::Query,
 };
@@ -108,7 +107,6 @@ pub(crate) async fn begin(
     bytes_per_s: u64,
     deadline: Instant,
 ) -> Result<Option<ShardExport>, ServiceError> {
-    router.check_format(Capability::Backups.format())?;
     let context = router.context.clone();
     if shard.0 > context.manifest.data_shards {
         return Ok(None);

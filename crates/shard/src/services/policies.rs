@@ -6,7 +6,6 @@ use arc_swap::ArcSwap;
 use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{CopyPolicies, Policy, PolicyDataSummary, PolicyName, PolicySpec},
     query::{self, Answer, Query},
     system::{PolicyDeletionCommand, PolicyReply, SystemCommand},
@@ -97,9 +96,8 @@ pub(crate) async fn delete(
     deadline: Instant,
 ) -> Result<Option<Vec<ShardId>>, ServiceError> {
     let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
-    let can_restore = router.cluster_format().supports(Capability::DeletedPolicies);
     let command = match removal {
-        PolicyRemoval::Restorable if can_restore && policy_data_summary(router, &name, soon).await.has_data => {
+        PolicyRemoval::Restorable if policy_data_summary(router, &name, soon).await.has_data => {
             SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
         }
         PolicyRemoval::Restorable | PolicyRemoval::Purge => SystemCommand::DeletePolicy { name },

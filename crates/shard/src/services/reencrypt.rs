@@ -3,7 +3,6 @@
 
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     query::Query,
     webhooks::{EndpointKey, Reencrypt, SealedSecret, SecretPurpose, SecretReplacement, SecretsPage},
 };
@@ -58,8 +57,7 @@ pub(crate) async fn reencrypt_page(
     let mut replaced = 0;
     for command in commands.into_iter().filter(|it| !it.endpoints.is_empty() || it.gate.is_some()) {
         let count = router.submit_idempotent(shard, command, deadline).await.0.into_result()?;
-        let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
-        replaced += count.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
+        replaced += count.ok_or(ServiceError::Unknown)?;
     }
     Ok(ReencryptProgress { replaced, next: Some(next) })
 }

@@ -13,7 +13,6 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys,
-    format::Capability,
     idempotency::Key,
     query::Query,
     webhooks::{
@@ -162,9 +161,7 @@ impl WebhookService {
     /// is not from this cluster.
     pub(crate) fn prepare_command(&self, call: WebhookWrite) -> Option<PreparedCommand> {
         let WebhookWrite { mut action, request } = call;
-        if self.router.cluster_format().supports(Capability::CompressedPayloads) {
-            action.compress();
-        }
+        action.compress();
         let request = request.or_else(|| self.generate_request_key(&action));
         let shard = self.shard_of(&action, request.as_ref())?;
         let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());

@@ -26,10 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use onceward_core::{
-    format::{Capability, Format},
-    rows::Row,
-};
+use onceward_core::{format::Format, rows::Row};
 use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOptions, ReadTier, properties};
 
@@ -55,6 +52,9 @@ use crate::{
     Family, FamilyStats, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteSet, permissions, quarantine,
     restore_dir, version,
 };
+
+/// A directory of an older format gets no blob files, because the release that wrote it must be able to open it again.
+const BLOB_FILES_FORMAT: Format = Format::SIX;
 
 /// A [`Store`] on RocksDB, in its own directory. Dropping it syncs and closes it.
 pub struct RocksStore {
@@ -91,7 +91,7 @@ impl RocksStore {
         let found = blob_file::list_file_numbers(dir).unwrap_or_default();
         let mut store = RocksStore::open_with(dir, options, |_| ())?;
         store.check_blob_files(found)?;
-        if store.format().supports(Capability::BlobFiles) {
+        if store.format() >= BLOB_FILES_FORMAT {
             store.engine.stop_compressing_log();
         }
         store.reclaimer = Some(Reclaimer::start(store.engine.clone(), store.space.clone()));
@@ -137,7 +137,7 @@ impl RocksStore {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let open = |verifies_logs| {
             let families = Family::ALL.map(|family| {
-                let options = family_options(family, &cache, options, format.supports(Capability::BlobFiles));
+                let options = family_options(family, &cache, options, format >= BLOB_FILES_FORMAT);
                 ColumnFamilyDescriptor::new(family.name(), adjusted(options))
             });
             let warnings = Arc::default();
@@ -298,7 +298,7 @@ impl Store for RocksStore {
         let mut format = self.format.lock();
         if to > *format {
             version::write(&self.engine.dir, to)?;
-            if to.supports(Capability::BlobFiles) {
+            if to >= BLOB_FILES_FORMAT {
                 for family in BLOB_FAMILIES {
                     let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
                     changed.map_err(|error| self.report_error(error))?;

@@ -15,6 +15,9 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 const MIB: u64 = 1 << 20;
 
 fn open(dir: &Path, format: Format) -> RocksStore {
+    if !dir.join("VERSION").exists() {
+        fs::write(dir.join("VERSION"), format!("0.1.1, format {format}")).unwrap();
+    }
     let store = RocksStore::open(dir, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
     store.upgrade_format(format).unwrap();
     store

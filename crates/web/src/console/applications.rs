@@ -99,7 +99,7 @@ pub async fn search(
 }
 
 pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
-    let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.required_format() <= app.service.format()) else {
+    let Ok(owner) = AppRef::parse(name) else {
         return Ok(None);
     };
     match run_query(app, WebhookQuery::App { app: owner }, deadline).await {

@@ -40,11 +40,11 @@ enum NodeQuery {
     Node,
     /// Requests a list of [`FailingEndpoint`].
     Failing,
-    /// Requests a list of [`Activity`]. It needs format 3.
+    /// Requests a list of [`Activity`].
     Activity,
-    /// Requests the [`Refusals`] of an inbox. It needs format 4.
+    /// Requests the [`Refusals`] of an inbox.
     Refusals(QualifiedInboxName),
-    /// Requests a [`GatesReport`]. It needs format 5.
+    /// Requests a [`GatesReport`].
     Gates,
 }
 
@@ -96,13 +96,7 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
     }
     match codec::decode(query) {
         _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
-        Ok(NodeQuery::Now) => {
-            let mut now = console.api.traffic.live_report(now_ms());
-            if !console.api.service.format().supports(Capability::Explanations) {
-                now.refused.iter_mut().for_each(|rate| rate.reason = None);
-            }
-            codec::encode(&now)
-        }
+        Ok(NodeQuery::Now) => codec::encode(&console.api.traffic.live_report(now_ms())),
         Ok(NodeQuery::Policies) => {
             let mut policies = console.api.traffic.policies(now_ms());
             if !counts_shadows_apart(console) {
@@ -236,20 +230,13 @@ pub async fn query_node_reports(console: &Console) -> BTreeMap<NodeId, NodeRepor
 /// The recent activity of each node, by time slot.
 pub type ActivityByNode = BTreeMap<NodeId, Vec<Activity>>;
 
-/// Returns each node's recent activity. Before format 3, other nodes may not know the query, so only this node's is
-/// returned.
+/// Returns each node's recent activity.
 pub async fn query_activity(console: &Console) -> ActivityByNode {
-    if !console.api.service.format().supports(Capability::NodeActivity) {
-        return [(NodeId(console.api.frontend.node), console.history.finished_slots(now_ms()))].into();
-    }
     query_all_nodes(console, NodeQuery::Activity).await
 }
 
-/// Returns each node's gate statistics. Before format 5, only this node's are returned.
+/// Returns each node's gate statistics.
 pub async fn query_gate_reports(console: &Console) -> Vec<GatesReport> {
-    if !console.api.service.format().supports(Capability::GateTraffic) {
-        return vec![local_gates_report(console)];
-    }
     query_all_nodes(console, NodeQuery::Gates).await.into_values().collect()
 }
 

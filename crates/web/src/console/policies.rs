@@ -150,9 +150,7 @@ fn policy_from_form(
     form: &Form,
 ) -> Result<Policy, Problem> {
     let body = policy_form::apply_form(&stored.map(as_json).unwrap_or_default(), form)?.to_string();
-    let mut spec =
-        policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec), console.api.service.format())?;
-    policies::adapt_to_cluster_format(&console.api, &mut spec)?;
+    let spec = policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec))?;
     Ok(policies::unstored_policy(name.clone(), spec))
 }
 
@@ -272,7 +270,7 @@ async fn edit(
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
     if is_preview {
-        // The page of an older node asks the audited route for a preview.
+        // A page from a node of version 0.7.0 asks the audited route for a preview.
         audit::add_event_detail("dry_run", true);
     }
     let (policy, merged, outcome) = loop {

@@ -43,7 +43,7 @@ impl Form {
         Ok(Form(fields(&body).into_iter().flat_map(decoded).collect()))
     }
 
-    /// Returns the form as it was first shown, or `None` for a page from an older node, which doesn't include that.
+    /// Returns the form as it was first shown, or `None` if it doesn't include that.
     pub fn original(&self) -> Option<Form> {
         serde_json::from_str(self.first_value(ORIGINAL_FIELD)).ok().map(Form)
     }

@@ -8,10 +8,7 @@ use onceward_api::{
         usage::{UsageBody, query_usage},
     },
 };
-use onceward_core::{
-    format::Capability,
-    limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX},
-};
+use onceward_core::limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX};
 use onceward_duration::format_duration;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
@@ -74,10 +71,8 @@ pub struct UsageMeter {
 impl UsageMeter {
     /// Reads the meter of an already validated key, under the plan that its last check was counted under.
     pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
-        let plan =
-            if app.service.format().supports(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (mut usage, periods) = tokio::try_join!(
-            query_usage(app, policy, key, plan, deadline),
+            query_usage(app, policy, key, PlanChoice::Counted, deadline),
             periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)
         )?;
         // An exempt key is counted under no plan, but keeps its assignment.

@@ -107,8 +107,7 @@ async fn recover(
     let selections: &[JobSelection] = match form.first_value("which") {
         "missing" => &[JobSelection::Missing],
         _ if format.supports(Capability::SkippedDeliveries) => &[JobSelection::Undelivered],
-        _ if format.supports(Capability::Waking) => &[JobSelection::Waiting(WakeTrigger::Person), JobSelection::Failed],
-        _ => &[JobSelection::Failed],
+        _ => &[JobSelection::Waiting(WakeTrigger::Person), JobSelection::Failed],
     };
     let filter = MessageFilter { after_wall_ms: form.since_wall_ms(), ..MessageFilter::default() };
     let mut ids = Vec::new();

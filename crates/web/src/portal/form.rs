@@ -85,7 +85,7 @@ impl Form {
         fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
         // Anything that isn't a number stays a string, so that the API's validation reports the field.
         let rate = optional("throttleRate").map(|text| text.parse::<u64>().map_or(json!(text), |rate| json!(rate)));
-        // A form from an older node has none of these options, so include each only if it is present.
+        // The form of a polling endpoint lacks some of these options, so include each only if it is present.
         fields.extend(self.has("throttleRate").then(|| ("throttleRate", json!(rate))));
         fields.extend(self.has("preset").then(|| ("preset", json!(optional("preset")))));
         let client = optional("oauth.tokenUrl").or(optional("oauth.clientId")).map(|_| {

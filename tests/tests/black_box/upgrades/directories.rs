@@ -107,13 +107,11 @@ impl ReleaseFixture {
 async fn assert_data_directory_opens(name: &str, format: u64) {
     require!("faketime");
     let mut stored = ReleaseFixture::unpack(name);
-    stored.cluster.start_all();
-    stored.cluster.wait_all_ready().await;
-    stored.wait_format(format).await;
+    stored.start().await;
     stored.cluster.assert_equal_state().await;
     stored.assert_answers(&stored.cluster.api(3)).await;
     let version = fs::read_to_string(stored.cluster.node(1).data_dir.join("VERSION")).unwrap();
-    assert_eq!(version == "0.1.0\n", format == 2, "the release of format 2 opens only its own text: {version}");
+    assert!(version.ends_with(", format 8\n"), "0.7.0 opens it until the upgrade is finished: {version}");
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
     if format >= 7 {
         stored.assert_bans_are_listed().await;
@@ -138,12 +136,12 @@ async fn assert_data_directory_opens(name: &str, format: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_1_opens_after_a_clean_stop() {
-    assert_data_directory_opens("format-1-stopped", 3).await;
+    assert_data_directory_opens("format-1-stopped", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_1_opens_after_a_kill_under_load() {
-    assert_data_directory_opens("format-1-killed", 3).await;
+    assert_data_directory_opens("format-1-killed", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -265,35 +263,6 @@ async fn restored(name: &str) -> ReleaseFixture {
     stored.assert_tokens_grow().await;
     stored.cluster.assert_equal_state().await;
     stored
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conversion_waits_for_free_space_and_two_nodes_serve_before_the_third_is_converted() {
-    require!("faketime");
-    let mut stored = ReleaseFixture::unpack("format-1-killed");
-    let cluster = &mut stored.cluster;
-    cluster.set(1, "storage.min_free_bytes", 1_i64 << 44);
-    cluster.start(1);
-    assert_eq!(cluster.node(1).wait_exit(WAIT_MAX).await.code(), Some(3));
-    assert!(cluster.node(1).log().contains("Make room"));
-    assert!(!cluster.node(1).data_dir.join("VERSION").exists());
-    cluster.set(1, "storage.min_free_bytes", 0);
-
-    // Node 3 was killed earlier than the others, so it has the fewest entries. Its process dies when it begins to
-    // convert.
-    cluster.start(3);
-    cluster.node(3).wait_log(0, "converting the data directory", WAIT_MAX).await;
-    cluster.kill(3);
-    [1, 3].into_iter().for_each(|node| cluster.start(node));
-    cluster.wait_ready(1).await;
-    cluster.wait_ready(3).await;
-    assert!(command(cluster, 1, &["status"]).1.contains("The cluster is rising to format 3"));
-    stored.assert_answers(&stored.cluster.api(3)).await;
-
-    stored.cluster.start(2);
-    stored.cluster.wait_all_ready().await;
-    stored.wait_format(3).await;
-    stored.cluster.assert_equal_state().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -36,15 +36,7 @@ async fn restart(cluster: &mut Cluster, node: u16, max_format: i64) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_last_release_upgrade_and_roll_back_under_load_until_the_upgrade_is_final() {
-    upgrade_from(LAST_RELEASED_FORMAT.into()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_2_nodes_upgrade_directly_to_the_newest_format() {
-    upgrade_from(2).await;
-}
-
-async fn upgrade_from(old: i64) {
+    let old = i64::from(LAST_RELEASED_FORMAT);
     let key =
         toml::Value::try_from(json!({ "id": 1, "secret": "a key of this test, with more than 32 bytes" })).unwrap();
     let builder = Cluster::builder().data_shards(2).set("node.max_format", old).set("webhooks.keys", vec![key]);
@@ -59,14 +51,13 @@ async fn upgrade_from(old: i64) {
     restart(&mut cluster, 3, NEWEST).await;
     let refused = follow_page(&cluster, "finish").unwrap_err();
     assert!(refused.contains("node 2 (version") && refused.contains(&format!("formats up to {old}")), "{refused}");
-    assert!(restart(&mut cluster, 2, NEWEST).await.contains("`onceward upgrade finish` raises it"));
-    assert_eq!(command(&cluster, 1, &["reencrypt"]).1.contains("run `onceward upgrade finish`"), old == 2);
+    assert!(restart(&mut cluster, 2, NEWEST).await.contains("`onceward upgrade finish` upgrades to it"));
     assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, old as f64);
 
     cluster.kill(3);
     assert!(follow_page(&cluster, "finish").unwrap_err().contains("node 3 can't be reached"));
     let version = fs::read_to_string(cluster.node(1).data_dir.join("VERSION")).unwrap();
-    assert!(if old == 2 { version == "0.1.0\n" } else { version.ends_with(&format!("format {old}\n")) }, "{version}");
+    assert!(version.ends_with(&format!("format {old}\n")), "{version}");
     cluster.start(3);
     follow_page(&cluster, "until").unwrap();
     assert!(follow_page(&cluster, "finish").unwrap().contains(&format!("from format {old} to format {NEWEST}")));

@@ -154,7 +154,7 @@ impl LeaderBuckets {
             Command::GiveBack(gift) => self.mark_bucket_in_flight(&gift.policy, &gift.key, 0),
             Command::Ban(ban) => self.mark_bucket_in_flight(&ban.policy, &ban.key, 0),
             Command::Reset(reset) => self.mark_bucket_in_flight(&reset.policy, &reset.key, 0),
-            other => self.mark_legacy_hold_in_flight(other, rows),
+            _ => {}
         }
     }
 

@@ -57,7 +57,6 @@ mod answer;
 mod cache;
 mod cached_bucket;
 mod entry;
-mod format3;
 mod holds;
 
 use std::hash::{BuildHasher, DefaultHasher, Hasher};

@@ -142,10 +142,6 @@ impl NewMessage {
         }
     }
 
-    pub(crate) fn is_compressed(&self) -> bool {
-        payload::is_compressed(&self.payload)
-    }
-
     /// Publishes the message. If its event id was published before, it returns that message and `true`, or refuses if
     /// the content differs.
     pub(crate) fn publish(

@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use axum::http::HeaderName;
 use onceward_core::{
-    format::Capability,
     gates::{
         ANY_HOST, ANY_ORIGIN, Anonymous, CostEstimate, CostSource, GateName, GateOptions, GateSpec, HostHeader,
         IdempotencySpec, JwtKeys, JwtSpec, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern,
@@ -595,8 +594,7 @@ impl GateParser<'_> {
         }
         let resets = self.parse_statuses(limit.resets, &path("resets"));
         let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
-        let has_background =
-            settle == Some(CostSource::OpenAi) && self.secrets.format.supports(Capability::FailedCalls);
+        let has_background = settle == Some(CostSource::OpenAi);
         let tokens = TokenOptions {
             estimate: estimate.and_then(|estimate| self.parse_estimate(&path("estimate"), estimate)),
             include_usage: self.optional(limit.include_usage, &path("include_usage"), "true or false"),

@@ -59,13 +59,13 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
         };
         Some(format!("the route {} {what}; to rotate a secret, list both and name them in successors", to.path))
     };
-    written.iter().filter(|_| secrets.has_successors()).filter_map(warn).collect()
+    written.iter().filter_map(warn).collect()
 }
 
 impl SecretContext<'_> {
     /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
     pub(super) fn inherit_secret_history(self, routes: &mut [RouteSpec]) {
-        let Some(stored) = self.stored.filter(|_| self.has_successors()) else { return };
+        let Some(stored) = self.stored else { return };
         let (stored, written) = (self.inbox_routes(&stored.routes), self.inbox_routes(routes));
         for to in &written {
             let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
@@ -74,10 +74,6 @@ impl SecretContext<'_> {
                 succession.replaced.clear();
             }
         }
-    }
-
-    fn has_successors(self) -> bool {
-        self.format.supports(Capability::SubscriberSecrets)
     }
 
     /// Returns the routes that receive webhooks.

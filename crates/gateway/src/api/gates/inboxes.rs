@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::{Json, extract::State};
 use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::{
-    format::Capability,
     gates::GateName,
     webhooks::{InboxView, WebhookQuery},
 };
@@ -45,9 +44,6 @@ pub struct InboxOut {
 
 /// Returns the inboxes of a gate that have stored an event.
 pub async fn list_stored_inboxes(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
-    if !api.service.format().supports(Capability::Inboxes) {
-        return Ok(Vec::new());
-    }
     run_query(api, WebhookQuery::Inboxes { gate }, deadline).await
 }
 

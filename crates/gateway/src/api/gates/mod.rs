@@ -95,7 +95,7 @@ pub fn parse_gate(
     let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: secret_masker(here.as_deref()), format };
     let written = body::parse(&gateway.upstreams, secrets, name, json)?;
     let spec = &written.gate.spec;
-    // Nodes of an earlier release would require a key of every method. Stored gates may have such a route, so this is
+    // Nodes of version 0.7.0 would require a key of every method. Stored gates may have such a route, so this is
     // not part of the format that the gate's command requires.
     let requires_keys =
         |route: &RouteSpec| route.methods.is_empty() && route.idempotency.as_ref().is_some_and(|it| it.required);

@@ -84,12 +84,9 @@ pub(super) async fn unlink_replaced_secrets(
 /// Returns `after` with its replaced secrets marked, even if the cluster's format can't store that.
 fn with_replaced_secrets(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> GateSpec {
     let (api, mut after) = (&gateway.api, after.clone());
-    if api.service.format().supports(Capability::SubscriberSecrets) {
-        let gates = api.service.local_gates();
-        let (masks, format) = (secret_masker(gates.as_deref()), Capability::ReplacedSecrets.format());
-        SecretContext { vault: &api.vault, stored: Some(before), masks, format }
-            .inherit_secret_history(&mut after.routes);
-    }
+    let gates = api.service.local_gates();
+    let (masks, format) = (secret_masker(gates.as_deref()), Capability::ReplacedSecrets.format());
+    SecretContext { vault: &api.vault, stored: Some(before), masks, format }.inherit_secret_history(&mut after.routes);
     after
 }
 

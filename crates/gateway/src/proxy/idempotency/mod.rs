@@ -16,7 +16,7 @@ use axum::{
 };
 pub use budget::{MemoryReservation, ResponseMemoryBudget};
 use bytes::Bytes;
-pub use fingerprint::RequestFingerprints;
+pub use fingerprint::RequestFingerprint;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
@@ -78,7 +78,7 @@ pub struct IdempotentRequest {
     pub key: Key,
     /// A random id of this attempt, which makes it safe to retry `begin` if its reply is lost.
     pub attempt: String,
-    pub fingerprints: RequestFingerprints,
+    pub fingerprint: RequestFingerprint,
     pub(super) target: UpstreamTarget,
     /// The idle timeout within the upstream's response body.
     pub idle_timeout: Duration,
@@ -149,7 +149,7 @@ impl IdempotentRequest {
         let mut is_unclear = false;
         let mut begun = self.claim_key(&mut is_unclear).await;
         if matches!(begun, Ok(BeginOutcome::FingerprintMismatch)) {
-            mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
+            self.fingerprint.switch_to_format2(&self.request);
             begun = self.claim_key(&mut is_unclear).await;
         }
         // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
@@ -210,7 +210,7 @@ impl IdempotentRequest {
         BeginRequest {
             account: self.account.clone(),
             key: self.key.clone(),
-            fingerprint: self.fingerprints.current.clone(),
+            fingerprint: self.fingerprint.hash.clone(),
             ttl_ms: self.spec.ttl_ms,
             lease_ms: CALL_LEASE_MS,
             on_lease_expiry: self.spec.on_lease_expiry,
@@ -374,8 +374,7 @@ impl IdempotentRequest {
     /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
     async fn release_key(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
-        let retires = self.gateway.api.service.format().supports(Capability::RetiredAttempts);
-        let abandon = AbandonCommand { account, key, token, retires };
+        let abandon = AbandonCommand { account, key, token, retires: true };
         retry_abandon(|deadline| self.gateway.api.service.abandon(abandon.clone(), deadline)).await;
     }
 

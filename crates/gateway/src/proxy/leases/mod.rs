@@ -23,7 +23,6 @@ use background_read::BackgroundReader;
 use cost::CostTracker;
 pub use guard::{LeaseGuard, SettlementWait};
 use onceward_core::{
-    format::Capability,
     gates::{LimitSpec, RequestPlan, RouteMatch},
     limits::{CheckItem, CheckMode, ItemResult, LimitRefusal, UsageKind},
 };
@@ -142,10 +141,9 @@ impl LeaseTracker {
         read_on: BackgroundReader,
     ) -> (CheckResult, Admission) {
         let mut items = checks.to_vec();
-        let has_expiry_costs = context.gateway.api.service.format().supports(Capability::FailedCalls);
         for (item, limit) in items.iter_mut().zip(limits) {
             item.options.lease_us = self.needs_lease(context.gateway, limit).then_some(CALL_LEASE_MS * 1_000);
-            item.options.expiry_cost = Some(limit.cost).filter(|cost| has_expiry_costs && *cost < item.cost);
+            item.options.expiry_cost = Some(limit.cost).filter(|cost| *cost < item.cost);
         }
         let report = Arc::new(CostTracker::new(&items, limits));
         let ended = self.stopping.child_token();

@@ -8,7 +8,7 @@ use onceward_core::{
 };
 use onceward_shard::GateTable;
 
-use super::{format5::UnrecordedEdit, signer::RouteSigner};
+use super::{inboxes::default_inbox_name, signer::RouteSigner};
 
 const NO_SECRET: &str = "no route of the gate has both the event's path and its secret; give that secret to the route \
                          for the path, with a successor if it was rotated";
@@ -75,10 +75,10 @@ impl<'g> EventDestination<'g> {
         let (route, spec) = receiving_at(respelled.as_deref().unwrap_or(path)).ok_or(NO_SECRET)?;
         let signer = RouteSigner::from_spec(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
-        if secrets.is_empty() {
-            let (at_path, at_target) = (at_path.map(|(route, _)| route), respelled.is_some().then_some(route));
-            let edit = UnrecordedEdit { heir, at_path, at_target, format: api.service.format() };
-            secrets = edit.guess_signing_secrets(request, inbox, &signer.fingerprints);
+        // An event of format 4 names neither its route nor its secret. If the inbox is named after the event's path, its
+        // route had no wildcard.
+        if then.is_none() && (at_path.is_some() || default_inbox_name(path) == inbox) {
+            secrets = signer.fingerprints.signing_indexes_for(&signer.fingerprints.present);
         }
         if secrets.is_empty() {
             return Err(NO_SECRET.to_owned());

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use memchr::memmem;
 use onceward_core::{
     codec,
-    format::Capability,
     gates::KeyTemplate,
     sha256::Sha256,
     webhooks::{
@@ -44,12 +43,11 @@ impl IncomingWebhook<'_> {
         let owned =
             |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), Bytes::copy_from_slice(value.as_bytes()));
         let headers = headers.iter().filter(|(name, _)| is_kept(name)).map(owned).collect();
-        let route =
-            self.context.gateway.api.service.format().supports(Capability::Subscribers).then(|| RouteAtArrival {
-                path: self.found.route.path.clone(),
-                secrets: fingerprints.present.clone(),
-                verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
-            });
+        let route = Some(RouteAtArrival {
+            path: self.found.route.path.clone(),
+            secrets: fingerprints.present.clone(),
+            verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
+        });
         ReceivedRequest { target, headers, body, route }
     }
 
@@ -76,8 +74,7 @@ impl IncomingWebhook<'_> {
             .route
             .is_some()
             .then(|| self.digest_of_format5(scheme, (&event_id, &named_type), &request, fill).into());
-        let has_secrets = gateway.api.service.format().supports(Capability::SubscriberSecrets);
-        let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
+        let subscriber = request.route.as_ref().map(|route| {
             // The displayed id hashes the URL as it was spelled, but one signature may be valid for several spellings.
             // So duplicates are detected by the body alone.
             let id = if named_id.is_none() && self.spec.public_url.is_some() {

@@ -7,7 +7,7 @@
 //! - [`handshake`]: the requests with which providers verify a URL
 //! - [`inboxes`]: a node's in-memory state for each inbox
 //! - [`destination`], [`forward`]: delivery of stored events to the upstream
-//! - [`format5`]: duplicates and edits under earlier formats
+//! - [`format5`]: duplicates of the events that format 5 has stored
 
 pub mod arrival_tags;
 mod destination;

@@ -563,7 +563,7 @@ impl ClusterCalls for FakeService {
     ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
         self.call(format!("order {order:?}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Err(LayoutChangeError::FormatTooOld))
+            Ok(Err(LayoutChangeError::TooManyNodes))
         })
     }
 
@@ -643,7 +643,7 @@ pub fn policy(name: &str) -> Policy {
     let body = br#"{"rate": "2/s", "burst": 20, "exempt": ["health", "internal-*"],
         "overrides": {"vip": {"rate": "5000/15min"}, "bad": "deny"}}"#;
     let name = PolicyName::parse(name).unwrap();
-    let spec = onceward_api::policies::parse(&name, body, None, onceward_core::format::Format::NEWEST).unwrap();
+    let spec = onceward_api::policies::parse(&name, body, None).unwrap();
     Policy { name, revision: 7, created_revision: 3, spec, placement: Default::default() }
 }
 

@@ -7,7 +7,6 @@ use futures::future::join_all;
 use onceward_core::{
     audit::{Actor, AuditEvent},
     cluster::{NodeId, ShardId},
-    format::Capability,
     system::{GrantPermit, NodeRecord, NodeReply, PermitRefusal, SystemCommand},
 };
 use onceward_transport::{BuildInfo, Hello};
@@ -86,9 +85,6 @@ impl HealingCandidate<'_> {
     /// precondition that isn't met yet.
     async fn take_next_healing_step(&self, members: &[NodeRecord]) -> Result<(), String> {
         let (router, id) = (self.router, self.hello.node);
-        if !router.cluster_format().supports(Capability::SelfHealing) {
-            return Err("that needs `onceward upgrade finish`".to_owned());
-        }
         match PermitRefusal::find_reason(self.record, members, self.every_us, system_shard_time(router)) {
             // An operator is already replacing this node, and the status reports that.
             Some(PermitRefusal::BeingReplaced(other)) if other == id => return Ok(()),

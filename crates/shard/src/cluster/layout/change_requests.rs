@@ -1,10 +1,7 @@
 //! Handles an operator's requests to change the layout: to add a node, to drain a node, or to change the number of
 //! replicas.
 
-use onceward_core::{
-    format::Capability,
-    layout::{Layout, LayoutChange, LayoutChangeError},
-};
+use onceward_core::layout::{Layout, LayoutChange, LayoutChangeError};
 use tokio::time::Instant;
 
 use crate::{
@@ -23,9 +20,6 @@ pub(crate) async fn submit(
     order: &LayoutChange,
     deadline: Instant,
 ) -> Result<Result<Layout, LayoutChangeError>, ServiceError> {
-    if !router.cluster_format().supports(Capability::MovingReplicas) {
-        return Ok(Err(LayoutChangeError::FormatTooOld));
-    }
     let layout = read_from_leader(router, deadline).await?;
     let healthy =
         survey::summarize_reports(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;

@@ -64,7 +64,7 @@ use std::time::Duration;
 
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
+    format::Format,
     layout::Layout,
     query::Query,
     system::{NodeRecord, SystemCommand},
@@ -90,7 +90,7 @@ async fn read_from_leader(router: &Router, deadline: Instant) -> Result<Layout, 
 async fn compare_and_swap(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
     if !changed.is_stored() {
         // Once a layout is stored, no node bootstraps a shard any more. So make sure that all shards exist.
-        format_upgrade::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
+        format_upgrade::upgrade_data_shards(router, Format::FLOOR, deadline).await?;
     }
     changed.revision += 1;
     router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.downcast().into_result()

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use onceward_core::{
     cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
-    format::Capability,
     layout::{ClusterHealthSnapshot, Layout, ReplicaMove, ReplicaRole},
 };
 use onceward_transport::{Request, TrafficClass};
@@ -60,7 +59,7 @@ impl Planner<'_> {
     fn may_change_layout(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
-        layout.is_stored() || (is_asked_for && self.router.cluster_format().supports(Capability::MovingReplicas))
+        layout.is_stored() || is_asked_for
     }
 
     /// Makes at most one change to the layout or the leaders, and returns whether more may follow soon.

@@ -104,7 +104,7 @@ pub(crate) async fn probe_nodes_for_manifest(node: &LocalNode, cluster_id: u128,
             responses.iter().filter(|(_, response)| response.is_none()).map(|(node, _)| node.to_string()).collect();
         if !missing.is_empty() {
             info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
-            *node.bootstrap_blocker.lock() =
+            *node.start_blocker.lock() =
                 Some(format!("waiting for the other nodes of the cluster: {}", missing.join(", ")));
             sleep(PROBE_INTERVAL).await;
             continue;
@@ -122,7 +122,7 @@ pub(crate) async fn probe_nodes_for_manifest(node: &LocalNode, cluster_id: u128,
             format = format.min(build.max_format);
             nodes.push(probed.to_node_entry(id, Generation(0)));
         }
-        node.bootstrap_blocker.lock().clone_from(&obstacle);
+        node.start_blocker.lock().clone_from(&obstacle);
         let Some(why) = obstacle else {
             nodes.sort_by_key(|entry| entry.id);
             return Some(Manifest { cluster_id, data_shards, nodes, format });

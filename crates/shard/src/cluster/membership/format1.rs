@@ -1,45 +1,41 @@
-//! Converts a data directory of format 1 before the node starts. Each step is one atomic write that records its own
-//! progress, so an interrupted conversion resumes at the next start.
+//! Converts a data directory of format 1 before its replicas open, and makes the replicas identical afterwards. Each
+//! step of the conversion is one atomic write that records its own progress, so an interrupted one resumes.
 
 use std::{sync::Arc, time::Duration};
 
 use onceward_consensus::format1::convert_log;
 use onceward_core::{
-    cluster::ShardId,
+    cluster::{Manifest, NodeId, ShardId},
     format::Format,
-    format1::{ConversionStats, convert_batch, dry_run_conversion},
+    format1::{ConversionStats, REPLICAS_SYNCED, convert_batch, dry_run_conversion},
     rows::RowsError,
 };
 use onceward_storage::{ShardState, Store};
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::{
     cluster::membership::identity::{Identity, Membership},
     config::{NodeConfig, StartError},
+    routing::router::Router,
 };
 
-/// The format to which a directory is converted. It skips format 2, because the release of that format would not make
-/// the converted replicas identical.
-const TARGET: Format = Format::THREE;
+/// The format that a converted directory's manifest names. The first release can't read a manifest that names one.
+const MANIFEST_FORMAT: Format = Format::THREE;
 /// How many times a converted row may be on disk at once: in the write-ahead log, in a new table file, and in the
 /// output of a compaction.
 const COPIES: u64 = 3;
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node looks for replicas to sync while it has a converted shard. Otherwise it uses [`IDLE_INTERVAL`].
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
+/// Fails unless all data can be converted, and the disk has space for that. It changes nothing.
+pub(crate) fn check(config: &NodeConfig, manifest: &Manifest) -> Result<(), StartError> {
     let store = &config.store;
-    if config.tuning.max_format < TARGET {
-        return Err(StartError::Config(format!("format 1 is converted to format {TARGET}: remove node.max_format")));
-    }
-    let Some(mut identity) = Identity::load(store.as_ref(), config.node)? else {
-        return Ok(store.upgrade_format(TARGET)?);
-    };
-    let Membership::Member { manifest } = &mut identity.membership else { return Ok(store.upgrade_format(TARGET)?) };
-    let shards: Vec<ShardId> =
-        manifest.shards().filter(|shard| manifest.replica_nodes(*shard).contains(&config.node)).collect();
-
     info!("the data directory has format 1: checking that it can be converted");
-    let all = dry_run(store, &shards)?;
+    let all = dry_run(store, &shards_on(config.node, manifest))?;
     let (free_bytes, wanted_bytes) = (store.free_bytes()?, COPIES * all.bytes + config.tuning.min_free_bytes);
     if free_bytes < wanted_bytes {
         return Err(StartError::Conversion(format!(
@@ -48,30 +44,61 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
             store.location()
         )));
     }
-    // The release of format 1 can't read this identity, so it won't start on converted rows.
-    manifest.format = TARGET;
-    identity.save(store.as_ref())?;
+    info!(rows = all.rows, bytes = all.bytes, "the data directory can be converted");
+    Ok(())
+}
 
-    info!(rows = all.rows, bytes = all.bytes, "converting the data directory");
-    let (mut done, mut logged_us) = (0, config.clock.monotonic_us());
+/// Converts the store of `node`, and marks it with [`Format::FLOOR`].
+pub(crate) fn convert(store: &Arc<dyn Store>, node: NodeId) -> Result<(), StartError> {
+    let mut shards = Vec::new();
+    if let Some(mut identity) = Identity::load(store.as_ref(), node)?
+        && let Membership::Member { manifest } = &mut identity.membership
+    {
+        shards = shards_on(node, manifest);
+        // This keeps the first release from starting on converted rows.
+        manifest.format = MANIFEST_FORMAT;
+        identity.save(store.as_ref())?;
+    }
+    info!("converting the data directory");
+    let (mut rows, mut logged_at) = (0, Instant::now());
     for shard in shards {
         let mut state = ShardState::open(store.clone(), shard)?;
         store.write(&convert_log(store.as_ref(), shard, state.applied())?)?;
         while let Some(batch) = convert_batch(&mut state).map_err(unreadable_rows_error(shard))? {
             state.flush()?;
-            done += batch.rows;
-            let now_us = config.clock.monotonic_us();
-            if Duration::from_micros(now_us - logged_us) >= PROGRESS_LOG_INTERVAL {
-                info!(done, rows = all.rows, "converted {} %", 100 * done / all.rows);
-                logged_us = now_us;
+            rows += batch.rows;
+            if logged_at.elapsed() >= PROGRESS_LOG_INTERVAL {
+                info!(rows, "still converting");
+                logged_at = Instant::now();
             }
         }
         state.flush()?;
     }
     store.sync()?;
-    store.upgrade_format(TARGET)?;
-    info!(format = %TARGET, "the data directory is converted");
+    store.upgrade_format(Format::FLOOR)?;
+    info!(rows, "the data directory is converted");
     Ok(())
+}
+
+/// Sends the rows of each converted shard that this node leads to its other replicas. Once all have them, it records
+/// that in the shard.
+pub(crate) async fn sync_replicas(router: Arc<Router>) {
+    loop {
+        let unsynced: Vec<_> = router.local_shards().filter(|shard| shard.group.has_unsynced_replicas()).collect();
+        // Sync one shard at a time, because each snapshot takes disk space on both the sender and the receiver.
+        for shard in &unsynced {
+            if shard.check_leader().is_ok() && shard.group.sync_after_migration().await {
+                shard.execute(REPLICAS_SYNCED.into(), Instant::now() + COMMAND_TIMEOUT).await;
+            }
+        }
+        let interval = if unsynced.is_empty() { IDLE_INTERVAL } else { SYNC_POLL_INTERVAL };
+        drop(unsynced);
+        sleep(interval).await;
+    }
+}
+
+fn shards_on(node: NodeId, manifest: &Manifest) -> Vec<ShardId> {
+    manifest.shards().filter(|shard| manifest.replica_nodes(*shard).contains(&node)).collect()
 }
 
 /// Runs the whole conversion without storing anything, and returns how many rows and bytes it would write.

@@ -65,15 +65,11 @@ pub(crate) async fn upgrade_led_shards(router: Arc<Router>, store: Arc<dyn Store
         let target = router.cluster_format();
         let led: Vec<_> =
             router.local_shards().filter(|shard| shard.check_leader().is_ok() && lags(shard, target)).collect();
-        // Upgrade one shard at a time, because each snapshot takes disk space on both the sender and the receiver.
         for shard in led {
-            if lags(&shard, Format::TWO) && !shard.group.sync_after_migration().await {
-                continue;
-            }
             if let CommandOutcome::Applied(format) =
                 upgrade_shard(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await
             {
-                info!(shard = %shard.id, %format, "the shard has risen");
+                info!(shard = %shard.id, %format, "the shard is upgraded");
             }
         }
         let is_upgrading = router.local_shards().any(|shard| lags(&shard, target));

@@ -7,7 +7,7 @@ use std::sync::{
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use onceward_core::{cluster::NodeId, layout::Layout};
+use onceward_core::{cluster::NodeId, format::Format, layout::Layout};
 use onceward_transport::NodeLinks;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
@@ -56,8 +56,8 @@ pub(crate) struct LocalNode {
     /// Set once the damaged store is marked for quarantine, so that the node starts with an empty one next time.
     pub quarantined: SetOnce<()>,
     pub background: Arc<BackgroundTasks>,
-    /// The reason why this node can't bootstrap its cluster yet.
-    pub bootstrap_blocker: Mutex<Option<String>>,
+    /// The reason why this node can't bootstrap its cluster, or upgrade its directory, yet.
+    pub start_blocker: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
     pub broadcast_handler: OnceLock<Box<BroadcastHandler>>,
 }
@@ -84,7 +84,7 @@ impl LocalNode {
             verifications: FileVerifications::default(),
             quarantined: SetOnce::new(),
             background: Arc::default(),
-            bootstrap_blocker: Mutex::default(),
+            start_blocker: Mutex::default(),
             broadcast_handler: OnceLock::new(),
             config,
         }
@@ -152,6 +152,11 @@ impl LocalNode {
         others.into_iter().find_map(|node| links.last_refusal(node))
     }
 
+    /// Returns the format of a member's directory that waits to be upgraded, see [`floor`](super::floor).
+    pub(crate) fn outdated_format(&self) -> Option<Format> {
+        Some(self.config.store.format()).filter(|format| *format < Format::FLOOR)
+    }
+
     pub(crate) fn standby_reason(&self) -> String {
         if self.has_left_cluster() {
             return known_layout::drained_message(self.config.node);
@@ -163,7 +168,7 @@ impl LocalNode {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
             (None, _) => {
-                let why = self.bootstrap_blocker.lock().clone();
+                let why = self.start_blocker.lock().clone();
                 format!("not yet a serving member: {}", why.as_deref().unwrap_or("waiting for the other nodes of the cluster"))
             }
         }

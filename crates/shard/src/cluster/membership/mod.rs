@@ -51,11 +51,13 @@
 //! - [`bootstrap`] creates a cluster. The [`local_node`] waits until it is [`serving`], and stores its
 //!   [`known_layout`].
 //! - [`start_history`] detects a stale copy of a directory, which has the right incarnation but has forgotten writes.
-//! - [`format_upgrade`] upgrades the cluster's format, and [`format1`] converts a directory of the first release.
+//! - [`format_upgrade`] upgrades the cluster's format when an operator asks. [`floor`] upgrades one that is too old to
+//!   serve, and [`format1`] converts a directory of the first release.
 //! - [`restoration`] builds a new cluster from a backup, or from [`survivors`], whose damaged replicas [`salvage`]
 //!   combines.
 
 pub(crate) mod bootstrap;
+pub(crate) mod floor;
 pub(crate) mod format1;
 pub(crate) mod format_upgrade;
 pub(crate) mod identity;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use onceward_consensus::{ConsensusError, restore::bootstrap_single_voter};
 use onceward_core::{
     cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
-    format::{Capability, Format},
+    format::Format,
     layout::Layout,
     placement::ShardIdAndCount,
     restore::{DataShardRewriter, HighestSyncedRevisions, RestoreRecord, rewrite_system_shard},
@@ -96,7 +96,6 @@ impl ShardLoader {
 
 impl Restoration {
     pub fn begin(store: Arc<dyn Store>, data_shards: u16, min_free_bytes: u64) -> Result<Restoration, RestoreError> {
-        store.upgrade_format(Capability::Backups.format())?;
         Ok(Restoration { free_space: DiskSpace::new(store.clone(), min_free_bytes), store, data_shards })
     }
 
@@ -176,7 +175,6 @@ impl Restoration {
 impl RestoreTarget {
     /// Fails if the data has a newer format than the restored cluster would have.
     pub fn check_format_supported(&self, format: Format) -> Result<(), RestoreError> {
-        let format = format.max(Capability::Backups.format());
         if format <= self.format {
             return Ok(());
         }

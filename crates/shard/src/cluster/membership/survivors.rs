@@ -15,6 +15,7 @@ use onceward_core::{
 use onceward_storage::{Family, ShardState, StorageError, Store, keys};
 
 use crate::cluster::membership::{
+    format1,
     identity::{Identity, Membership},
     known_layout,
     restoration::{Restoration, RestoreError},
@@ -35,6 +36,7 @@ pub struct Survivors {
 /// A data directory of the old cluster.
 pub struct OldDirectory {
     pub name: String,
+    /// A working copy of its store, which may be changed.
     pub store: Arc<dyn Store>,
     /// The error that shows that the directory has lost writes that it had acknowledged, if it has.
     pub loss: Option<StorageError>,
@@ -250,16 +252,14 @@ impl SurvivingDirectory {
         has_lost_writes: bool,
     ) -> Result<Option<SurvivingDirectory>, RestoreError> {
         let refused = |why: &str| RestoreError::Refused(format!("{name} {why}"));
-        if store.format() == Format::ONE {
-            return Err(refused(
-                "has format 1: start a node on a copy of it, which converts that, and recover from the copy",
-            ));
-        }
         let identity = store.get(Family::RaftMeta, &keys::identity())?.map(|row| codec::decode::<Identity>(&row));
         let identity = identity.transpose().map_err(|error| refused(&format!("has a corrupt identity: {error}")))?;
         let Some(identity @ Identity { membership: Membership::Member { manifest }, .. }) = &identity else {
             return Ok(None);
         };
+        if store.format() == Format::ONE {
+            format1::convert(&store, identity.node).map_err(|error| refused(&format!("is not usable: {error}")))?;
+        }
         let (member, layout) =
             (MemberId::new(identity.node, identity.generation()), known_layout::load(store.as_ref(), manifest)?);
         Ok(Some(SurvivingDirectory { name, store, has_lost_writes, member, manifest: manifest.clone(), layout }))

@@ -28,8 +28,7 @@ const SLOW_NODE_MS: u16 = 1_000;
 /// A node's report of its own health and links, which is spread by gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeHealth {
-    /// The node's measurements of its link to each other member. It is empty for an older release, which neither probes
-    /// nor relays.
+    /// The node's measurements of its link to each other member.
     pub links: BTreeMap<NodeId, LinkLatency>,
     /// How much the node's own load adds to a round trip.
     pub load_ms: u16,

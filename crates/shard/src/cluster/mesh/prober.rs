@@ -184,7 +184,7 @@ impl Prober {
 
     fn record_result(&mut self, ProbeResult { to, class, sent, response }: ProbeResult) {
         let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.classes.get_mut(&class)) else { return };
-        let MemberContext { mesh, speeds, .. } = self.context.as_ref();
+        let mesh = &self.context.mesh;
         if response == Err(CallError::TimedOut) && probes.last_ms < UNREACHABLE_MS && mesh.relay_to(to).is_some() {
             // Drop the connections, so that the calls that hang on this link fail and can be retried through the relay.
             self.node.direct_links().drop_connections_of(to);
@@ -194,16 +194,8 @@ impl Prober {
             Ok(_) | Err(CallError::Refused { .. }) => millis(sent.elapsed()),
             Err(_) => UNREACHABLE_MS,
         };
-        match response {
-            _ if class != TrafficClass::Control => {}
-            Ok(body) => mesh.gossip.record(to, wire::decode(&body).unwrap_or_default()),
-            // An older release doesn't support the gossip request.
-            Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {
-                let is_slow = speeds.slow().contains(&to);
-                let health = NodeHealth { is_slow, is_on_probation: is_slow, ..NodeHealth::default() };
-                mesh.gossip.record(to, vec![GossipEntry { node: to, hops: 1, health }]);
-            }
-            Err(_) => {}
+        if let (TrafficClass::Control, Ok(body)) = (class, response) {
+            mesh.gossip.record(to, wire::decode(&body).unwrap_or_default());
         }
     }
 }

@@ -157,10 +157,11 @@ impl IdempotencyService {
     }
 
     fn prepare_begin(&self, request: BeginRequest, now: Instant) -> (BeginCommand, BeginCall) {
-        let supports = |capability: Capability| self.router.has_format(capability.format());
         let call = BeginCall {
             shard: self.shard_for_account(&request.account),
-            replay_bytes_max: request.replay_bytes_max.filter(|_| supports(Capability::BoundedReplays)),
+            replay_bytes_max: request
+                .replay_bytes_max
+                .filter(|_| self.router.has_format(Capability::BoundedReplays.format())),
             try_max: request.deadline.saturating_duration_since(now),
             wait_until: now + Duration::from_millis(request.wait_ms),
             deadline: request.deadline,
@@ -178,7 +179,7 @@ impl IdempotencyService {
                 None => AttemptId::Drawn(self.context.entropy.nonce()),
             },
             wall_ms: self.context.clock.wall_ms(),
-            request: request.request.filter(|_| supports(Capability::Explanations)),
+            request: request.request,
         };
         (command, call)
     }
@@ -387,12 +388,8 @@ impl IdempotencyService {
         command.wall_ms = self.context.clock.wall_ms();
         command.publishing.nonce = random_nonce(&self.context);
         command.trace = onceward_trace::current();
-        if self.router.has_format(Capability::CompressedPayloads.format()) {
-            command.response.compress();
-            command.publishing.compress();
-        } else if self.router.has_format(Capability::CompressedResponses.format()) {
-            command.response.compress_and_hash();
-        }
+        command.response.compress();
+        command.publishing.compress();
         command
     }
 

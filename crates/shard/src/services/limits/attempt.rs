@@ -6,11 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
-    limits::{
-        CheckCommand, CheckItem, DecideCommand, EndHold, EndLegacyHold, ForgetOutcome, HoldCommand, HoldId, LegacyHold,
-        bounds::HOLD_LEASE_US,
-    },
+    limits::{CheckCommand, CheckItem, DecideCommand, EndHold, ForgetOutcome, HoldCommand, HoldId},
 };
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -24,16 +20,12 @@ pub(super) struct CommitAttempt {
     /// request share a reservation.
     pub hold: HoldId,
     pub nonce: u128,
-    /// Set under older storage formats, where no shard records the decision. A reservation that is never committed or
-    /// released then expires, and counts as spent.
-    pub holds_expire: bool,
 }
 
 impl CommitAttempt {
     pub(super) fn new(router: &Router, BorrowedCheck { items, request_id }: BorrowedCheck<'_>) -> CommitAttempt {
         let nonce = router.context.entropy.nonce();
-        let holds_expire = !router.cluster_format().supports(Capability::DecidedHolds);
-        CommitAttempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, holds_expire }
+        CommitAttempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce }
     }
 
     pub(super) async fn hold(
@@ -45,10 +37,6 @@ impl CommitAttempt {
         wait: CallDeadlines,
     ) -> ShardReply {
         let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, to_owned_command(check));
-        if self.holds_expire {
-            let hold = LegacyHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
-            return limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
-        }
         let hold = HoldCommand { id, attempt, decider, items, request_id };
         limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await
     }
@@ -69,10 +57,6 @@ impl CommitAttempt {
     /// `None` if the command was refused or its outcome is unknown.
     pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
-        if self.holds_expire {
-            let reply = router.submit(shard, EndLegacyHold { id, attempt, spent: is_admitted }, deadline).await;
-            return Some(reply.into_reply()?.settled);
-        }
         router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.into_reply()
     }
 

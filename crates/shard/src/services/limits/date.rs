@@ -15,7 +15,6 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use onceward_core::{
     cluster::{NodeId, ShardId},
     faults::{self, Fault},
-    format::Capability,
     limits::{CopyPolicies, PolicyChange, SetDate, ShardDate},
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -98,9 +97,7 @@ pub(crate) async fn set_before_policy_change(
 ) -> bool {
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
-    zones.is_empty()
-        || !router.cluster_format().supports(Capability::DatedQuotas)
-        || set_with_zones(router, shard, &zones, deadline).await
+    zones.is_empty() || set_with_zones(router, shard, &zones, deadline).await
 }
 
 async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadline: Instant) -> bool {
@@ -128,7 +125,6 @@ pub(crate) async fn set_operator_confirmed_date(
     confirmed_ms: u64,
     deadline: Instant,
 ) -> Result<Result<u64, u64>, ServiceError> {
-    router.check_format(Capability::GuardedDate.format())?;
     let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
     let zones = policies.iter().filter_map(|policy| Some(policy.spec.kind.calendar()?.time_zone.clone()));

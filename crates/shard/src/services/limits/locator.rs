@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{CheckItem, Policy},
     placement::Placement,
     system::deleted_policies,
@@ -21,9 +20,6 @@ use crate::{routing::router::Router, services::policies::PolicySnapshot};
 pub(super) struct BucketLocator<'r> {
     router: &'r Router,
     pub policies: PolicySnapshot,
-    /// The placement assumed for policies that this node doesn't know yet. It is computed on first use, and stays fixed
-    /// for the request.
-    default_placement: Option<Placement>,
     /// The policies for which a shard has refused a bucket as misplaced, so that the other placement is used.
     corrected: Vec<String>,
     /// Set to search every bucket at its other possible shard, where a deleted policy of the same name may have put it.
@@ -41,7 +37,7 @@ pub(super) struct ShardItems {
 
 impl BucketLocator<'_> {
     pub(super) fn new(router: &Router, policies: PolicySnapshot) -> BucketLocator<'_> {
-        BucketLocator { router, policies, default_placement: None, corrected: Vec::new(), is_reversed: false }
+        BucketLocator { router, policies, corrected: Vec::new(), is_reversed: false }
     }
 
     pub(super) fn with_opposite_placement(self) -> Self {
@@ -50,9 +46,8 @@ impl BucketLocator<'_> {
 
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
     /// refund or a settlement may have to go there.
-    pub(super) fn shard_under_deleted_policy(&mut self, policy: &str, key: &str) -> Option<ShardId> {
-        if !self.router.cluster_format().supports(Capability::PolicyGenerations) || !self.has_deleted_generation(policy)
-        {
+    pub(super) fn shard_under_deleted_policy(&self, policy: &str, key: &str) -> Option<ShardId> {
+        if !self.has_deleted_generation(policy) {
             return None;
         }
         let (own, shards) = (self.shard(policy, key), self.router.context.manifest.data_shards);
@@ -70,11 +65,11 @@ impl BucketLocator<'_> {
         deleted.is_none_or(|deleted| !deleted.is_empty())
     }
 
-    pub(super) fn shard(&mut self, policy: &str, key: &str) -> ShardId {
+    pub(super) fn shard(&self, policy: &str, key: &str) -> ShardId {
         let assumed = match self.policies.get_stored(policy) {
             Some(policy) => policy.placement,
             None if Policy::rate_from_implicit_name(policy).is_some() => Placement::PolicyAndKey,
-            None => *self.default_placement.get_or_insert_with(|| Placement::for_format(self.router.cluster_format())),
+            None => Placement::Key,
         };
         let placement =
             if self.was_placement_switched(policy) != self.is_reversed { assumed.opposite() } else { assumed };
@@ -95,14 +90,14 @@ impl BucketLocator<'_> {
     }
 
     /// Returns the shard of the items if they are all on the same one, and `None` otherwise.
-    pub(super) fn common_shard(&mut self, items: &[CheckItem]) -> Option<ShardId> {
+    pub(super) fn common_shard(&self, items: &[CheckItem]) -> Option<ShardId> {
         let mut shards = items.iter().map(|item| self.shard(&item.policy, &item.key));
         let first = shards.next()?;
         shards.all(|shard| shard == first).then_some(first)
     }
 
     /// Groups the items by shard, in the order of the shards' ids.
-    pub(super) fn group_by_shard(&mut self, items: &[CheckItem]) -> Vec<ShardItems> {
+    pub(super) fn group_by_shard(&self, items: &[CheckItem]) -> Vec<ShardItems> {
         let mut parts: BTreeMap<ShardId, ShardItems> = BTreeMap::new();
         for (position, item) in items.iter().enumerate() {
             let shard = self.shard(&item.policy, &item.key);

@@ -48,13 +48,11 @@ async fn resolve_overdue_check(router: &Arc<Router>, shard: ShardId, overdue: Ov
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
                 let is_admitted = router.submit(decider, fence, deadline).await.into_reply()?;
                 let is_admitted = is_admitted || faults::active(Fault::CommitUnasked);
-                CommitAttempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
+                CommitAttempt { hold: id, nonce }.end_hold(router, shard, is_admitted).await?;
             }
         }
         OverdueCheck::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
-            CommitAttempt { hold: id, nonce: attempt, holds_expire: false }
-                .commit_holds(router.clone(), holders, Some(shard))
-                .await;
+            CommitAttempt { hold: id, nonce: attempt }.commit_holds(router.clone(), holders, Some(shard)).await;
         }
         OverdueCheck::Hold { .. } | OverdueCheck::Admission { .. } => {}
     }

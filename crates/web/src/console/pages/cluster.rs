@@ -201,7 +201,7 @@ fn render_nodes_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeRep
             span {
                 "The cluster has format " (format) "."
                 @if status.nodes.iter().all(|node| node.build.is_some_and(|build| build.max_format > format)) {
-                    " All nodes support a newer one. To raise it, run " code { "onceward upgrade finish" } "."
+                    " All nodes support a newer one. To upgrade it, run " code { "onceward upgrade finish" } "."
                 }
             }
         }
@@ -270,7 +270,7 @@ fn render_shards_table(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeRe
 
 #[cfg(test)]
 mod tests {
-    use onceward_core::format::Capability;
+    use onceward_core::format::Format;
     use onceward_core::{
         cluster::{Generation, Manifest, NodeEntry},
         layout::Layout,
@@ -288,12 +288,7 @@ mod tests {
             peer_address: String::new(),
         };
         let nodes = (1..=3).map(entry).collect();
-        let mut layout = Layout::initial(&Manifest {
-            cluster_id: 1,
-            data_shards: 1,
-            nodes,
-            format: Capability::MovingReplicas.format(),
-        });
+        let mut layout = Layout::initial(&Manifest { cluster_id: 1, data_shards: 1, nodes, format: Format::NEWEST });
         layout.awaited.insert(NodeId(4), "four:4101".to_owned());
         layout.nodes.get_mut(&NodeId(3)).unwrap().is_draining = true;
         let replicas = &mut layout.shards[1].replicas;
@@ -303,7 +298,7 @@ mod tests {
         let status = ClusterStatus {
             cluster_id: Some(1),
             node: NodeId(1),
-            format: Some(Capability::MovingReplicas.format()),
+            format: Some(Format::NEWEST),
             warnings: Vec::new(),
             notices: Vec::new(),
             never_backed_up: false,

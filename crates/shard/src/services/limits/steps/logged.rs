@@ -4,9 +4,6 @@
 //! last one is the *decider*: if it admits its own part, it records the admission of the whole check in the same entry.
 //! That entry is the commit point. The node then commits or releases the holds. If it dies first, their shards
 //! [ask the decider](crate::services::limits::overdue).
-//!
-//! Under older storage formats, the decider records nothing, and a hold that is never committed or released expires and
-//! counts as spent.
 
 use futures::future::join_all;
 use onceward_core::{cluster::ShardId, limits::CheckMode};
@@ -38,10 +35,7 @@ impl CheckCoordinator {
                     None => self.hold_or_decide(part, decider).await,
                 },
             };
-            let is_in_doubt = reply.may_have_counted()
-                && is_last
-                && !self.attempt.holds_expire
-                && !self.shards_with_holds().is_empty();
+            let is_in_doubt = reply.may_have_counted() && is_last && !self.shards_with_holds().is_empty();
             if reply.may_have_counted() && !is_last {
                 self.unsure.push(part.shard);
             }
@@ -96,7 +90,7 @@ impl CheckCoordinator {
         let (check, holders) = (self.request.to_borrowed_check(&part.items), self.shards_with_holds());
         if part.shard != decider {
             self.attempt.hold(&self.limits, part.shard, check, decider, self.call_deadlines()).await
-        } else if holders.is_empty() || self.attempt.holds_expire {
+        } else if holders.is_empty() {
             self.limits.check_on_shard(decider, check, || self.call_deadlines()).await
         } else {
             self.attempt.submit_to_decider(&self.limits, decider, check, holders, self.call_deadlines()).await
@@ -120,34 +114,22 @@ impl CheckCoordinator {
     }
 
     /// Releases the check's reservations on all shards. A shard that this doesn't reach releases its own later, after
-    /// asking the deciding shard. Only under older storage formats does that reservation count as spent.
+    /// asking the deciding shard.
     async fn abort(&mut self) {
         let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
         let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
-        let ended = join_all(held.iter().chain(&unsure).map(abort)).await;
-        let (held, unsure) = ended.split_at(held.len());
-        let is_back = held.iter().all(|ended| *ended == Some(true)) && unsure.iter().all(Option::is_some);
-        self.is_all_released &= is_back || !self.attempt.holds_expire;
+        join_all(held.iter().chain(&unsure).map(abort)).await;
     }
 
-    /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
-    ///
-    /// - Under a storage format that records admissions, no shard has recorded this one, because the deciding shard was
-    ///   down. The others would later release their reservations.
-    /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
-    ///   committed.
+    /// Commits the check's reservations, usually in the background. It waits if no shard has recorded the admission,
+    /// because the deciding shard was down. The others would later release their reservations.
     async fn commit(&mut self, decided_by: Option<ShardId>) {
-        let (holders, holds_expire) = (self.shards_with_holds(), self.attempt.holds_expire);
+        let holders = self.shards_with_holds();
         if holders.is_empty() {
             return;
         }
-        let commit = tokio::spawn(self.attempt.commit_holds(
-            self.limits.router.clone(),
-            holders,
-            decided_by.filter(|_| !holds_expire),
-        ));
-        let waits = if holds_expire { self.request.request_id.is_some() } else { decided_by.is_none() };
-        if waits {
+        let commit = tokio::spawn(self.attempt.commit_holds(self.limits.router.clone(), holders, decided_by));
+        if decided_by.is_none() {
             drop(timeout_at(self.call_deadlines().reply_by, commit).await);
         }
     }

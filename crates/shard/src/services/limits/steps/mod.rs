@@ -22,7 +22,6 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
-    format::Capability,
     limits::{
         CheckItem, CheckMode, CheckReply, Decision, EffectiveRule, Escrow, ItemResult, LimitRefusal, OnUnavailable,
         OtherShardsStatus, PeekQuery, PolicyKind, RecordRefusalCommand,
@@ -94,10 +93,7 @@ impl LimitService {
                 }
             })
         };
-        request.mode != CheckMode::Peek
-            && request.request_id.is_none()
-            && self.router.has_format(Capability::AnsweringAhead.format())
-            && request.items.iter().all(has_advance)
+        request.mode != CheckMode::Peek && request.request_id.is_none() && request.items.iter().all(has_advance)
     }
 
     async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: CallDeadlines) -> ShardReply {
@@ -182,7 +178,7 @@ impl CheckCoordinator {
             OwnedCheckRequest { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
         let attempt = CommitAttempt::new(&limits.router, request.to_borrowed_check(&request.items));
-        let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.holds_expire, undecided.unwrap_or_default());
+        let (may_hold_ahead, undecided) = (undecided.is_some(), undecided.unwrap_or_default());
         CheckCoordinator {
             limits,
             request,
@@ -212,15 +208,13 @@ impl CheckCoordinator {
         mut parts: Vec<ShardItems>,
         peeks_first: bool,
     ) -> Result<CheckDecision, CheckError> {
-        if !self.attempt.holds_expire {
-            // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
-            // check can't be admitted while that shard is down, so its admission is then always recorded.
+        // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
+        // check can't be admitted while that shard is down, so its admission is then always recorded.
+        let denies = |item: &CheckItem| {
             let policies = self.limits.policies.load();
-            let denies = |item: &CheckItem| {
-                policies.get_stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
-            };
-            parts.sort_by_key(|part| part.items.iter().any(denies));
-        }
+            policies.get_stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
+        };
+        parts.sort_by_key(|part| part.items.iter().any(denies));
         if parts.len() == 1 || self.request.mode == CheckMode::Peek {
             return self.decide(&parts, peeks_first).await;
         }
