@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::join_all;
 use onceward_core::{
     cluster::{MemberId, ShardId},
-    format1::convert_entry,
+    replay::conversion::convert_entry,
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};

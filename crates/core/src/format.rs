@@ -260,7 +260,7 @@ impl Capability {
 }
 
 impl Format {
-    /// The format of a shard from its [conversion](crate::format1) until its replicas are identical.
+    /// The format of a shard from its [conversion](crate::replay::conversion) until its replicas are identical.
     pub const ONE: Format = Format(1);
     /// Data in this format carries no format number, so this is the default wherever the number is missing.
     pub const TWO: Format = Format(2);

@@ -422,7 +422,7 @@ fn read_delivery_rows(
             return Ok(None);
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
-        let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
+        let omits_failed_probes = now < delivery.item.at && onceward_core::replay::omits_failed_probes(rows)?;
         let event = match target.options.has_custom_body() || target.options.second_signature.is_some() {
             true => webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,

@@ -1,4 +1,4 @@
-//! The older rules that idempotency keys follow up to storage format 8.
+//! The rules that idempotency keys follow until their shard is upgraded from format 8 to format 9.
 
 use crate::format::{Capability, Format};
 

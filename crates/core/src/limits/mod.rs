@@ -9,7 +9,6 @@
 pub mod bounds;
 mod commands;
 mod counter;
-mod format3;
 mod items;
 mod leader;
 mod notice;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{PolicyReply, SetOwner, format5, policies, read_owners};
+use super::{PolicyReply, SetOwner, policies, read_owners};
 use crate::{
     codec::{
         self,
@@ -17,6 +17,7 @@ use crate::{
         Policy, PolicyName,
         bounds::{RESTORABLE_MAX, RESTORABLE_US},
     },
+    replay,
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
     time::ShardTime,
 };
@@ -130,7 +131,7 @@ fn store_as_restorable(
     let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
     let owner = read_owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
     let (is_last, owner) =
-        if format5::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
+        if replay::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
     let deleted = DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last };
     let row = DeletedPolicyRow { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
     rows.put(Table::Expiry, keys::expiry_entry(row.until, &row.key()), Bytes::new());

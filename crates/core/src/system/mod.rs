@@ -3,7 +3,6 @@
 
 mod deleted_policies;
 mod domains;
-mod format5;
 mod gate_set;
 mod gates;
 mod healing;

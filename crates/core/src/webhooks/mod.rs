@@ -54,8 +54,8 @@
 //! - `background`: redelivery jobs and bulk deletion, in batches.
 //! - `receiving`: inboxes, which use the same queue for incoming webhooks.
 //! - `queries`: reads for the API.
-//! - `expire`, `restore`, `old_formats`, `bounds`: retention, restores from backups, older storage formats, and size
-//!   limits.
+//! - `expire`, `restore`, `bounds`: retention, restores from backups, and size limits.
+//! - `format8`: what differs until the cluster's upgrade is finished.
 
 mod apps;
 mod background;
@@ -64,10 +64,10 @@ mod command;
 mod deliveries;
 mod endpoints;
 mod expire;
+pub mod format8;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod messages;
-mod old_formats;
 mod queries;
 mod receiving;
 mod restore;
@@ -89,6 +89,7 @@ pub use deliveries::dispatch::{
     has_running_jobs, is_inbox_endpoint, pending_delivery, pending_endpoints, read_delivery_target,
     read_message_metadata, recent_failed_responses,
 };
+pub(crate) use deliveries::ordering::QueueId;
 pub use deliveries::ordering::{DeliveryOrder, SkipDelivery};
 pub(crate) use deliveries::outcome::OPERATIONAL_EVENT_ROWS;
 pub use deliveries::outcome::{
@@ -117,7 +118,7 @@ pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
 pub(crate) use messages::message::EventIdMatch;
 pub use messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoint_count};
-pub use old_formats::{format5, format8};
+pub(crate) use messages::payload::to_uncompressed as uncompressed_payload;
 pub use queries::query::{
     AttemptFilter, DeliveryView, EndpointMessageView, ListPage, MessageFilter, MissingObject, PageRequest, Tally,
     WebhookAnswer, WebhookQuery,
@@ -126,8 +127,10 @@ pub(crate) use queries::read::answer;
 pub use receiving::inbox::{DuplicateArrivals, InboxView, QualifiedInboxName, list_inboxes, waiting_events};
 pub use receiving::inbox_subscriber::InboxSubscriber;
 pub use receiving::receive::ReceiveEvent;
+pub(crate) use receiving::receive::event_id_with_hash_suffix;
 pub use receiving::received_request::{ReceivedRequest, RouteAtArrival};
 pub use restore::SequenceGap;
+pub(crate) use rows::{Digest, EventIdRow, MessageRow};
 pub(crate) use transaction::WebhookTx;
 
 pub use crate::{

@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(crate) struct WebhookTx<'a> {
-    pub(super) rows: &'a mut dyn Rows,
+    pub(crate) rows: &'a mut dyn Rows,
     pub(super) now: ShardTime,
     shard: ShardId,
     /// Collects the keys of the state rows of endpoints that the dispatcher must check again.
@@ -81,7 +81,7 @@ impl<'a> WebhookTx<'a> {
         self.rows
     }
 
-    pub(super) fn format(&self) -> Result<Format, RowsError> {
+    pub(crate) fn format(&self) -> Result<Format, RowsError> {
         Format::load(self.rows)
     }
 

@@ -1,6 +1,11 @@
 //! Example-based tests of each rate-limit command.
 
-use onceward_core::{command::*, limits::*, time::ShardTime};
+use onceward_core::{
+    command::*,
+    limits::*,
+    replay::{ABORTED_ATTEMPTS_MAX, GRANTS_MAX},
+    time::ShardTime,
+};
 
 use crate::kit::{MemoryRows, Shard, denying, items_of, sliding_window, token_bucket};
 

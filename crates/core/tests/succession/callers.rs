@@ -6,6 +6,7 @@ use onceward_core::{
     command::Command,
     format::{Capability, Format},
     limits::{bounds::HOLD_LEASE_US, *},
+    replay::{EndLegacyHold, LegacyHold},
 };
 
 use crate::{

@@ -4,7 +4,8 @@
 use onceward_core::{
     codec::keys,
     command::{Command, EntryBatch},
-    limits::{Bucket, CheckCommand, LeadershipProof, LegacyHold, ROW_ADVANCE_AGE_US, SpendCommand},
+    limits::{Bucket, CheckCommand, LeadershipProof},
+    replay::{LegacyHold, ROW_ADVANCE_AGE_US, SpendCommand},
     time::ShardTime,
 };
 

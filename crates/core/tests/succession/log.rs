@@ -7,6 +7,7 @@ use onceward_core::{
     codec,
     command::{Command, EntryBatch, Reply},
     limits::{bounds::ADMITTED_ID_US, *},
+    replay::LegacyHold,
     time::ShardTime,
 };
 

@@ -13,11 +13,12 @@ use onceward_core::{
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
     idempotency::{Account, Key, OnLeaseExpiry},
     limits::{
-        CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
-        PolicyDraft, PolicyName, attempts_with_holds,
+        CheckCommand, CheckItem, CheckMode, FenceCommand, HoldCommand, HoldId, HoldReply, PolicyDraft, PolicyName,
+        attempts_with_holds,
     },
     placement::Placement,
     query::{self, Answer, Query},
+    replay::{EndLegacyHold, LegacyHold},
     system::ReplaceState,
     time::ShardTime,
     webhooks::{

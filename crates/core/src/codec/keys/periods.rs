@@ -17,11 +17,11 @@ pub fn quota_with_revision(policy: &str, created_revision: u64, key: &str) -> By
 
 /// Returns the key of format 5's record of lost periods. The trailing byte sorts it after the policy's prefix, where
 /// the removal of a policy's rows starts scanning.
-pub fn format5_lost_periods(policy: &str, created_revision: u64) -> Bytes {
+pub fn last_lost_day(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
-/// Returns the key of the record of lost periods that replaces [`format5_lost_periods`] from format 6 on.
+/// Returns the key of the record of lost periods that replaces [`last_lost_day`] from format 6 on.
 pub fn period_losses(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[1]])
 }

@@ -41,7 +41,7 @@ struct AssessedCounterItems<'a> {
     evaluation: Result<Box<EvaluatedCounter>, ItemResult>,
 }
 
-pub(super) struct EvaluatedCounter {
+pub(crate) struct EvaluatedCounter {
     effective_limit: EffectiveLimit,
     verdict: CheckVerdict,
     counter: LoadedRow<Counter>,
@@ -272,7 +272,7 @@ impl<'a> CheckAssessment<'a> {
     }
 
     /// Returns the evaluation and the total cost of each item's counter.
-    pub(super) fn item_evaluations(&self) -> impl Iterator<Item = (&Result<Box<EvaluatedCounter>, ItemResult>, u64)> {
+    pub(crate) fn item_evaluations(&self) -> impl Iterator<Item = (&Result<Box<EvaluatedCounter>, ItemResult>, u64)> {
         self.assessed_items().map(|it| (&it.evaluation, it.demand.cost))
     }
 

@@ -8,8 +8,6 @@ mod check;
 mod copy_policies;
 mod credits;
 mod decide;
-mod format2;
-mod format3;
 mod generations;
 mod hold;
 mod lease;
@@ -22,8 +20,8 @@ mod refund;
 mod reset;
 mod set_date;
 
+pub(crate) use self::assess::{ChargeOrigin, PendingCharge};
 pub use self::{
-    ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*,
-    generations::*, hold::*, lease::*, list_bans::*, peek::*, periods::*, policy_data::*, purchases::*, refund::*,
-    reset::*, set_date::*,
+    ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, generations::*, hold::*, lease::*,
+    list_bans::*, peek::*, periods::*, policy_data::*, purchases::*, refund::*, reset::*, set_date::*,
 };

@@ -11,7 +11,7 @@ mod succession;
 
 use std::sync::Arc;
 
-pub use self::{bucket::format2::*, bucket::format3::*, bucket::*, date::*, fill::*, local_bucket::*, succession::*};
+pub use self::{bucket::*, date::*, fill::*, local_bucket::*, succession::*};
 pub(crate) use self::{ledger::*, quota::periods::*, quota::*, slots::*};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US};

@@ -18,16 +18,16 @@ pub struct LeaderChangeHistory {
     pub(crate) term: u64,
     /// The time from which the previous leader can no longer answer from memory, or `None` if there was no previous
     /// leader.
-    pub(super) predecessor_silent_at: Option<ShardTime>,
+    pub(crate) predecessor_silent_at: Option<ShardTime>,
     /// The debits for crashed leaders. It is `None` until the shard is first opened for answers from memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) debits: Option<Debits>,
+    pub(crate) debits: Option<Debits>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Debits {
+pub(crate) struct Debits {
     /// The term in which the shard was first opened. Leaders from this term on don't use format 2's advances in rows.
-    pub(super) first_term: u64,
+    pub(crate) first_term: u64,
     is_open: bool,
     /// The due times of the most recent debits, in ascending order.
     due: Vec<ShardTime>,

@@ -1,7 +1,7 @@
 //! Support for the hold commands of storage formats 2 and 3, in the leader's cache of buckets.
 
 use super::{AppliedRowsReader, LeaderBuckets, entry::cached_row};
-use crate::limits::tx::LegacyHoldRow;
+use crate::replay::LegacyHoldRow;
 use crate::{codec::keys, command::Command};
 
 impl LeaderBuckets {

@@ -146,6 +146,12 @@ impl PolicyChain {
         self.bucket_rules.for_debits.get_or_insert(DebitHistory { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
+    /// Returns whether a bucket keeps its debt when its algorithm or its window changes. It doesn't if the last
+    /// change was made under the old rules, which recorded no edits.
+    pub(crate) fn keeps_debt_on_limit_change(&self) -> bool {
+        self.bucket_rules.quota_edits.is_some()
+    }
+
     /// Records that `revision` is about to replace the current one, from format 4 on. For a quota, `times_s` has the
     /// local times of the edit and of the date's last set-back, and the zone's UTC offset.
     pub(crate) fn record_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {

@@ -7,10 +7,10 @@ mod chain;
 mod draft;
 mod effective_limit;
 mod exempt;
-mod format3;
 mod parse_error;
 mod rate;
 mod spec;
+mod stored;
 
 use std::{collections::BTreeMap, fmt};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Algorithm, Calendar, EffectiveLimit, EffectiveRule, Escrow, Exemptions, Rate, format3::StoredSpec};
+use super::{Algorithm, Calendar, EffectiveLimit, EffectiveRule, Escrow, Exemptions, Rate, stored::StoredSpec};
 
 /// A validated policy specification. See [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! The results of checks, and the refusals of commands.
 
 mod billing;
-mod format3;
+mod stored;
 
 use serde::{Deserialize, Serialize};
 

@@ -25,6 +25,11 @@ impl LimitsView<'_> {
         Ok(Bucket::without_row(of, plan, read_default_bucket(self.rows, of, plan)?, self.succession, self.now))
     }
 
+    /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
+    pub(crate) fn bucket(&self, of: &KeyWithPolicy<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
+        self.bucket_with_plan(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
+    }
+
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under `plan`.
     pub(crate) fn bucket_with_plan(
         &self,

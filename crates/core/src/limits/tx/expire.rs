@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{AdmittedId, LegacyHoldRow, LimitsTx};
+use super::{AdmittedId, LimitsTx};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
 use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState, Quota};
 use crate::limits::policy::PolicyKind;
+use crate::replay::LegacyHoldRow;
 use crate::rows::{RowsError, Table, corruption_error, read};
 use crate::{expire::ExpiryAction, time::ShardTime};
 

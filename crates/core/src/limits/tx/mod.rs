@@ -7,10 +7,6 @@ mod bans;
 mod buckets;
 mod counters;
 mod expire;
-mod format3;
-mod format4;
-mod format5;
-mod format7;
 mod holds;
 mod leases;
 mod lost_periods;
@@ -24,7 +20,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::{admitted_ids::*, buckets::*, leases::*, policies::*};
-pub use self::{assignments::*, format3::*, holds::*, lost_periods::CalendarSpan, purchases::*};
+pub use self::{assignments::*, holds::*, lost_periods::CalendarSpan, purchases::*};
 use crate::{
     codec::{self, keys},
     format::Format,

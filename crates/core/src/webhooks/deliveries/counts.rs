@@ -14,10 +14,10 @@ use crate::{
     codec::keys::{self, Kind},
     id::{AppId, Id, MessageId},
     paging::CountingReader,
+    replay,
     rows::{ReadRows, RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
-        old_formats::format6,
         queries::{
             query::{MessageFilter, PageRequest, Tally},
             read::read_page_in_id_range,
@@ -75,7 +75,7 @@ fn interval_containing(id: Id) -> Range<Id> {
 impl WebhookTx<'_> {
     /// Must be called for each new message. The first message in format 7 is recorded as the start of the counts.
     pub(crate) fn record_first_counted_message(&mut self, message: MessageId) -> Result<(), RowsError> {
-        if self.first_counted_message()?.is_none() && !format6::lacks_delivery_counts(self)? {
+        if self.first_counted_message()?.is_none() && !replay::lacks_delivery_counts(self)? {
             self.put(keys::FIRST_COUNTED.clone(), &message);
             self.first_counted = Some(message);
         }

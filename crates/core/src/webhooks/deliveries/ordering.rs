@@ -22,7 +22,7 @@ use crate::{
     time::ShardTime,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
-        old_formats::format8,
+        format8,
         rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedMessageRow},
         transaction::{WebhookTx, find_message},
     },

@@ -8,16 +8,16 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format1,
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId, Nonce},
+    replay::{self, conversion},
     rows::{RowsError, Table, corruption_error, decode, read},
     webhooks::{
         bounds::OPERATIONAL_ENDPOINTS_MAX,
         endpoints::operational::{
             self, AttemptDetails, DisableTrigger, EndpointDetails, LastAttempt, OperationalEvent,
         },
+        format8,
         messages::endpoint_cache::CachedEndpoint,
-        old_formats::{format2, format4, format8},
         rows::{
             AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, Postponement, QueuePosition,
         },
@@ -208,14 +208,14 @@ impl RecordOutcomes {
         if settled.is_some() && outcome.verdict != DeliveryVerdict::Gone {
             return Ok(true);
         }
-        if cached.row.spec.is_inbox() && !format4::lacks_wake_jobs(tx)? {
+        if cached.row.spec.is_inbox() && !replay::lacks_wake_jobs(tx)? {
             match outcome.verdict {
                 DeliveryVerdict::Succeeded => tx.wake_after_success(endpoint, due, self.creation_context(outcome))?,
                 DeliveryVerdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
                 _ => {}
             }
         }
-        let verdict = format1::endpoint_health_verdict(tx.rows, outcome.verdict)?;
+        let verdict = conversion::endpoint_health_verdict(tx.rows, outcome.verdict)?;
         let failing = self.update_failing_since(tx, endpoint, verdict)?;
         // Operational endpoints cause no operational events themselves, and are never disabled automatically.
         if outcome.app != AppId::OPERATIONAL {
@@ -272,7 +272,7 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let scheduled = delivery.resends.scheduled.take();
         match verdict {
-            DeliveryVerdict::Retry { after_us } if settled.is_none() && !format2::counts_resends_as_retries(tx)? => {
+            DeliveryVerdict::Retry { after_us } if settled.is_none() && !replay::counts_resends_as_retries(tx)? => {
                 delivery.resends.scheduled = Some(self.next_retry_time(tx, after_us, scheduled));
             }
             DeliveryVerdict::Retry { .. } => {}

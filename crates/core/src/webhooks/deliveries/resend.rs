@@ -14,11 +14,11 @@ use crate::{
     codec::keys,
     id::{CreationContext, MessageId},
     names::{AppRef, EndpointRef, MessageRef},
+    replay,
     rows::RowsError,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
         endpoints::endpoint::EndpointSpec,
-        old_formats::format2,
         rows::{DeliveryRow, DueTime, EndpointState, MessageRow},
         transaction::{WebhookTx, find_message},
     },
@@ -81,7 +81,7 @@ impl WebhookTx<'_> {
             place => {
                 if let Some(due) = delivery.due {
                     self.delete(keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message }));
-                    if delivery.status_before_resend.is_none() && !format2::counts_resends_as_retries(self)? {
+                    if delivery.status_before_resend.is_none() && !replay::counts_resends_as_retries(self)? {
                         delivery.resends.scheduled.get_or_insert(due);
                     }
                 }

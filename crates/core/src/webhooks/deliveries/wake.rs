@@ -10,6 +10,7 @@ use super::dispatch::{DueDelivery, DueIndexEntry, EndpointKey, due_deliveries};
 use crate::{
     codec::keys,
     id::{CreationContext, JobId},
+    replay,
     rows::RowsError,
     time::ShardTime,
     webhooks::{
@@ -17,7 +18,6 @@ use crate::{
             job::{self, JobRow, JobSelection, JobState},
             scheduler::TaskProgress,
         },
-        old_formats::format5,
         rows::{DeliveryRow, DueTime, EndpointState, ExtraAttempts, WakeState},
         transaction::WebhookTx,
     },
@@ -83,7 +83,7 @@ impl WebhookTx<'_> {
             keys::parse_delivery_due(&job.reached).map(|(_, item)| item),
             capacity,
         )?;
-        let backs_off = by == WakeTrigger::Probe && !format5::wakes_without_backoff(self)?;
+        let backs_off = by == WakeTrigger::Probe && !replay::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
             // A woken delivery that fails again may be rescheduled ahead of the job's cursor, so don't wake it twice.

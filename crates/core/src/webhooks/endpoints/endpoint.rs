@@ -18,6 +18,7 @@ use crate::{
     codec::keys,
     id::{AppId, CreationContext, EndpointId},
     names::{AppRef, EndpointRef, Name},
+    replay,
     rows::RowsError,
     sealed::SealedSecret,
     time::ShardTime,
@@ -28,7 +29,6 @@ use crate::{
         },
         command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{dispatch::EndpointKey, ordering::DeliveryOrder},
-        old_formats::format2,
         rows::{EndpointRow, EndpointState, PreviousSecret},
         transaction::{StoredApp, StoredEndpoint, WebhookTx, find_endpoint_id_by_uid},
     },
@@ -161,7 +161,7 @@ fn reject_conflicting_credentials<'n>(
     url: &str,
     headers: impl IntoIterator<Item = &'n String>,
 ) -> ActionResult<()> {
-    if has_credentials(url) && has_authorization_header(headers) && !format2::allows_two_credentials(tx)? {
+    if has_credentials(url) && has_authorization_header(headers) && !replay::allows_two_credentials(tx)? {
         return Err(WebhookRefusal::TwoCredentials.into());
     }
     Ok(())

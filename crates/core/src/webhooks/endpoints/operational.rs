@@ -13,17 +13,16 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format1,
     gates::GateName,
     id::{AppId, CreationContext, EndpointId},
     limits::{LimitEvent, LimitNotice, PeriodCharges},
     names::Name,
+    replay::{self, conversion},
     rows::{ReadRows, RowsError, read, read_clock},
     time::ShardTime,
     webhooks::{
         deliveries::dispatch::EndpointKey,
         messages::{endpoint_cache::EndpointCache, message::NewMessage},
-        old_formats::format4,
         rows::{AppRow, EndpointRow, PreviousSecret},
         transaction::WebhookTx,
     },
@@ -321,8 +320,8 @@ impl OperationalEvent {
     ) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
         let subscribers = tx.endpoint_cache.get_or_load(tx.rows, AppId::OPERATIONAL)?;
-        let has_recipient = match format1::is_applying_converted_entry(tx.rows)? {
-            true => format1::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
+        let has_recipient = match conversion::is_applying_converted_entry(tx.rows)? {
+            true => conversion::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
             false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
         };
         if !has_recipient {
@@ -364,7 +363,7 @@ impl LimitNotice {
                 policy_id,
             ) => {
                 let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
-                let carried_debt = (!format4::omits_carried_debt(tx)?).then_some(carried_debt);
+                let carried_debt = (!replay::omits_carried_debt(tx)?).then_some(carried_debt);
                 OperationalEvent::PeriodClosed {
                     policy,
                     policy_id,

@@ -10,15 +10,11 @@ use super::operational;
 use crate::{
     codec::keys::{self, Kind},
     gates::GateName,
+    replay,
     rows::{ReadRows, RowsError, Table, decode, read},
     sealed::{SealedSecret, SecretPurpose, SecretReplacement},
     system,
-    webhooks::{
-        EndpointKey,
-        old_formats::{format2, format8},
-        rows::EndpointRow,
-        transaction::WebhookTx,
-    },
+    webhooks::{EndpointKey, format8, rows::EndpointRow, transaction::WebhookTx},
 };
 
 const PAGE_ROWS: usize = 256;
@@ -42,7 +38,7 @@ pub struct Reencrypt {
 
 impl Reencrypt {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<Option<u32>, RowsError> {
-        if format2::refuses_reencryption(tx)? {
+        if replay::refuses_reencryption(tx)? {
             return Ok(None);
         }
         let mut replaced = match &self.gate {

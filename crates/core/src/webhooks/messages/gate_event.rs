@@ -10,12 +10,12 @@ use crate::{
     gates::GateName,
     id::{AppId, CreationContext},
     names::Name,
+    replay,
     rows::RowsError,
     webhooks::{
         apps::app::{self, AppSpec},
         command::WebhookRefusal,
         endpoints::operational::OperationalEvent,
-        old_formats::format2,
         transaction::WebhookTx,
     },
 };
@@ -81,7 +81,7 @@ impl GateEvent {
 /// Creates the application of an account that has none.
 fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: CreationContext) -> Result<AppId, EarlyExit<String>> {
     let refused = |why: String| EarlyExit::Refused(format!("the account can't have an application: its name {why}"));
-    let uid = match format2::restricts_uids(tx)? {
+    let uid = match replay::restricts_uids(tx)? {
         false => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
         true => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,
     };

@@ -12,10 +12,10 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     codec::keys,
     id::{AppId, MessageId},
+    replay,
     rows::{RowsError, Table, read},
     webhooks::{
         deliveries::{dispatch::EndpointKey, ordering::QueueId},
-        old_formats::format5,
         rows::{Digest, EventIdRow},
         transaction::WebhookTx,
     },
@@ -84,7 +84,7 @@ impl InboxSubscriber {
     /// Returns the ordering queue in which the subscriber's earlier events with this key are waiting, or else the id
     /// for a new queue.
     fn queue(&self, tx: &WebhookTx<'_>, endpoint: EndpointKey, key: &str) -> Result<Option<QueueId>, RowsError> {
-        for queue in self.marker_hashes(key.as_bytes()).chain(format5::legacy_ordering_queue(key)) {
+        for queue in self.marker_hashes(key.as_bytes()).chain(replay::legacy_ordering_queue(key)) {
             if tx.rows.get(Table::State, &keys::ordering_queue(endpoint, &queue))?.is_some() {
                 return Ok(Some(queue));
             }

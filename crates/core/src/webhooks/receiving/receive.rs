@@ -15,6 +15,7 @@ use crate::{
     faults::{self, Fault},
     id::{AppId, CreationContext, MessageId},
     names::{EndpointRef, MessageRef, Name},
+    replay,
     rows::{RowsError, Table, read},
     webhooks::{
         bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
@@ -24,7 +25,6 @@ use crate::{
             outcome::DeliveryStatus,
         },
         messages::{message::NewMessage, payload},
-        old_formats::{format4, format5},
         rows::MessageRow,
         transaction::{WebhookTx, find_message},
     },
@@ -39,7 +39,7 @@ pub struct ReceiveEvent {
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
     pub retention_us: u64,
-    /// The hash by which [format 5](format5) identifies the event and its subscriber. Requires format 5.
+    /// The hash that identifies the event and its subscriber in old rows. See [`replay::legacy_event_id`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<ByteArray<32>>,
     /// The identity of the event and its subscriber. It requires format 6, and is only set together with `digest`.
@@ -83,7 +83,7 @@ impl ReceiveEvent {
         let arrivals = *row.arrivals.get_or_insert(first);
         if arrivals.last_nonce != stamp.nonce {
             row.arrivals = Some(DuplicateArrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
-            if !format4::lacks_wake_jobs(tx)? {
+            if !replay::lacks_wake_jobs(tx)? {
                 self.retry_undelivered_original(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
             }
         }
@@ -103,11 +103,11 @@ impl ReceiveEvent {
             return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
         }
         // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
-        let event_id = format5::legacy_event_id(tx, app, self)?;
+        let event_id = replay::legacy_event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
             (None, _) => DuplicateCheck::New { event_id, is_taken: false },
-            (Some(stored), Some(subscriber)) if !format5::is_legacy_duplicate(tx, app, &stored, subscriber)? => {
+            (Some(stored), Some(subscriber)) if !replay::is_legacy_duplicate(tx, app, &stored, subscriber)? => {
                 DuplicateCheck::New { event_id, is_taken: true }
             }
             (Some(stored), _) => DuplicateCheck::Duplicate(Box::new(stored)),

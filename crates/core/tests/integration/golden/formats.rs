@@ -6,10 +6,10 @@ use onceward_core::{
     codec::{self, keys, keys::Kind},
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
-    format1::{convert_batch, convert_entry, dry_run_conversion},
     gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, RouteTimeouts},
     limits::{Bucket, PolicyChain},
     query::{self, Answer, Query},
+    replay::conversion::{convert_batch, convert_entry, dry_run_conversion},
     system::SystemCommand,
     time::ShardTime,
     webhooks::{

@@ -9,6 +9,7 @@ use onceward_core::{
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
     limits::*,
+    replay::{EndLegacyHold, LegacyHold, SpendCommand},
     time::ShardTime,
 };
 use xxhash_rust::xxh3::Xxh3;

@@ -33,6 +33,7 @@ use onceward_core::{
     idempotency::*,
     limits::*,
     query::{Answer, Query},
+    replay::{EndLegacyHold, EndLegacyHoldReply, LegacyHold},
     system::*,
     time::ShardTime,
 };

@@ -7,6 +7,7 @@ use onceward_core::{
     format::Format,
     limits::*,
     query::Query,
+    replay::LegacyHold,
 };
 
 use super::{assert_golden, bytes_of, hex};

@@ -16,6 +16,7 @@ use onceward_core::{
     limits::{bounds, *},
     placement::Placement,
     query::{Answer, Query, answer},
+    replay::{EndLegacyHold, LegacyHold, SpendCommand},
     restore::ResumeAfterRestore,
     rows::RowsError,
     system::SystemCommand,

@@ -2,7 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use onceward_core::{cluster::ShardId, command::*, limits::*, query::Query, time::ShardTime};
+use onceward_core::{
+    cluster::ShardId,
+    command::*,
+    limits::*,
+    query::Query,
+    replay::{EndLegacyHold, LegacyHold},
+    time::ShardTime,
+};
 use proptest::{
     collection::{btree_map, vec},
     option,

@@ -11,6 +11,7 @@ use onceward_core::{
     command::Reply,
     format::{Format, RaiseFormat},
     limits::*,
+    replay::ABORTED_ATTEMPTS_MAX,
 };
 use proptest::prelude::*;
 

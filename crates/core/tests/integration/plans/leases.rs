@@ -1,6 +1,7 @@
 //! Tests of reservations and slots.
 
 use onceward_core::limits::bounds::{LATE_SETTLE_US, LEASES_OF_ID_MAX};
+use onceward_core::replay::GRANTS_MAX;
 
 use super::*;
 use crate::kit::decision;

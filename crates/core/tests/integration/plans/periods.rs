@@ -4,6 +4,7 @@ use onceward_core::{
     codec::keys,
     format::{Format, RaiseFormat},
     limits::bounds::{ADMITTED_ID_US, CLOSING_BATCH_MAX, LATE_SETTLE_US},
+    replay::{EndLegacyHold, LegacyHold},
     system::{PolicyReply, SystemCommand, SystemReply},
 };
 use serde_json::json;

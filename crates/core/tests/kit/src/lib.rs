@@ -25,6 +25,7 @@ use onceward_core::{
     limits::*,
     machine::ShardStateMachine,
     placement::Placement,
+    replay::{EndLegacyHold, EndLegacyHoldReply, LegacyHold},
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
     webhooks::{AppId, next_batch_due},

@@ -7,7 +7,7 @@ use onceward_consensus::format1::convert_log;
 use onceward_core::{
     cluster::ShardId,
     format::Format,
-    format1::{ConversionStats, convert_batch, dry_run_conversion},
+    replay::conversion::{ConversionStats, convert_batch, dry_run_conversion},
     rows::RowsError,
 };
 use onceward_storage::{ShardState, Store};

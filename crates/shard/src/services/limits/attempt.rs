@@ -8,9 +8,9 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        CheckCommand, CheckItem, DecideCommand, EndHold, EndLegacyHold, ForgetOutcome, HoldCommand, HoldId, LegacyHold,
-        bounds::HOLD_LEASE_US,
+        CheckCommand, CheckItem, DecideCommand, EndHold, ForgetOutcome, HoldCommand, HoldId, bounds::HOLD_LEASE_US,
     },
+    replay::{EndLegacyHold, LegacyHold},
 };
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;

@@ -31,20 +31,18 @@
 //! check can take 16. If the next use is at 12 s instead, the bucket refills to 30 by 6 s, pays 12, and refills to 28.
 
 mod ban;
-pub(super) mod format2;
-pub(super) mod format3;
 mod report;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 pub(crate) use self::ban::Ban;
-use self::{format2::RowAdvance, format3::Grant};
 use super::{Claim, ClaimPurpose, FillLevel, KeyWithPolicy, LeaderChangeHistory, ledger::Ledger};
 use crate::faults::{self, Fault};
 use crate::format::Format;
 use crate::limits::bounds::BURST_MAX;
 use crate::limits::policy::{Algorithm, EffectiveLimit, EffectiveRule, PolicyChain};
 use crate::limits::results::CheckVerdict;
+use crate::replay::{Grant, RowAdvance};
 use crate::{codec, time::ShardTime};
 
 /// The key under which a policy's default bucket is evaluated. Keys without a row start as copies of that bucket. No
@@ -66,7 +64,7 @@ pub struct Bucket {
     pub(crate) as_of: ShardTime,
     pub(crate) fill: FillLevel,
     /// The tokens reserved by multi-shard checks in storage formats 2 and 3, ordered by expiry time.
-    grants: Vec<Grant>,
+    pub(crate) grants: Vec<Grant>,
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -74,7 +72,7 @@ pub struct Bucket {
     /// A deduction that has yet to be made, for what a previous format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
-    row_debit: Option<PendingDebit>,
+    pub(crate) row_debit: Option<PendingDebit>,
     /// The sum of the deductions for crashed leaders that fall due after `as_of`. These tokens can't be admitted
     /// meanwhile.
     #[serde(skip)]
@@ -96,7 +94,7 @@ pub(crate) struct BucketAccounting {
     pub(crate) plan: Option<String>,
     /// The unsettled leases that were made under the older storage format 3. It charged a running call's estimated cost
     /// at once instead of reserving it, and only listed the lease here for the later correction.
-    listed: Ledger,
+    pub(crate) listed: Ledger,
     #[serde(default)]
     ledger: Ledger,
     #[serde(default)]
@@ -127,6 +125,28 @@ pub(crate) enum PlanState {
     Unknown,
     /// The key has lost its plan, and the policy denies it now. The bucket keeps refilling under the lost plan's limit.
     Withdrawn,
+}
+
+/// Omits trailing fields that have their defaults, so that a row which uses none of them keeps the bytes that older
+/// releases wrote.
+impl Serialize for BucketAccounting {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let BucketAccounting { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban } =
+            self;
+        match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
+            _ if ban.is_some() => {
+                (plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban)
+                    .serialize(serializer)
+            }
+            (true, PlanState::InUse, None, None) => (plan, listed).serialize(serializer),
+            _ if refilled_late.is_none() => {
+                (plan, listed, ledger, plan_state, paid_at_switches, claims_since).serialize(serializer)
+            }
+            _ => {
+                (plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late).serialize(serializer)
+            }
+        }
+    }
 }
 
 impl BucketAccounting {
@@ -162,10 +182,10 @@ impl BucketAccounting {
 
 /// A scheduled deduction from a bucket, for the tokens that a previous leader may have admitted without logging them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PendingDebit {
-    tokens: u64,
+pub(crate) struct PendingDebit {
+    pub(crate) tokens: u64,
     /// When the tokens are deducted. Until then they stay in the bucket, but no check may take them.
-    taken_at: ShardTime,
+    pub(crate) taken_at: ShardTime,
 }
 
 impl PendingDebit {
@@ -357,7 +377,7 @@ impl Bucket {
     }
 
     /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
-    fn pay_debit(&mut self, effective_limit: &EffectiveLimit, debit: PendingDebit) {
+    pub(crate) fn pay_debit(&mut self, effective_limit: &EffectiveLimit, debit: PendingDebit) {
         self.refill(EffectiveRule::Limit(*effective_limit), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
             self.take(effective_limit, debit.tokens);
@@ -367,7 +387,7 @@ impl Bucket {
 
     /// Refills the bucket until `until`. It stops at each reservation's expiry, because reserved tokens lower the level
     /// that a refill can reach, and count as spent once they expire.
-    fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
+    pub(crate) fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
         loop {
             let ends = [self.earliest_grant_expiry(), self.accounting.ledger.first_expiry()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
@@ -388,7 +408,7 @@ impl Bucket {
     }
 
     /// Returns the total of the tokens that the row reserves for leases and undecided checks.
-    fn reserved_tokens(&self) -> u64 {
+    pub(crate) fn reserved_tokens(&self) -> u64 {
         self.granted().saturating_add(self.accounting.ledger.total())
     }
 
@@ -462,7 +482,7 @@ impl Bucket {
     /// caller has already removed the reservation from the ledger.
     pub(super) fn settle(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         if claim.is_listed {
-            return self.settle_format3_lease(effective_limit, claim, cost);
+            return self.settle_listed_lease(effective_limit, claim, cost);
         }
         let (unused, reserved) = (claim.cost.saturating_sub(cost), self.reserved_tokens());
         let is_own = self.ledger_for(claim).is_some();

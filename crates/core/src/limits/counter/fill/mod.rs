@@ -28,7 +28,6 @@
 //! `reserved`. A token bucket has already subtracted them, and refills only up to its capacity less `reserved`. A
 //! sliding window adds them to its counts.
 
-mod format3;
 mod tokens;
 mod window;
 

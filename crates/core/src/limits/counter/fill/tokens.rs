@@ -17,7 +17,7 @@ pub struct TokenLevel {
     /// How far the bucket is overdrawn, in the same units as `level`. A refill pays this off before it raises the
     /// level.
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub(super) debt: u128,
+    pub(crate) debt: u128,
 }
 
 impl TokenLevel {
@@ -52,7 +52,7 @@ impl TokenLevel {
         self.level = self.level.saturating_sub(units);
     }
 
-    pub(super) fn whole_debt(&self) -> u64 {
+    pub(crate) fn whole_debt(&self) -> u64 {
         if self.debt == 0 { 0 } else { u64::try_from(self.debt.div_ceil(self.window_us.into())).unwrap_or(u64::MAX) }
     }
 

@@ -56,7 +56,7 @@ impl WindowCounter {
         self.newest = self.newest.max(index);
     }
 
-    pub(super) fn tokens_in_window(&self, at: ShardTime) -> u64 {
+    pub(crate) fn tokens_in_window(&self, at: ShardTime) -> u64 {
         let index = WindowCounter::sub_window_index(self.window_us, at);
         let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
         self.counts[..COUNTERS - steps].iter().fold(0, |sum, &count| sum.saturating_add(count))

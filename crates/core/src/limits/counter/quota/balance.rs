@@ -12,23 +12,23 @@ use crate::time::ShardTime;
 
 /// What a key has used in its present period, and its credits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QuotaBalance {
+pub(crate) struct QuotaBalance {
     /// The epoch at which the current count began, with a new period or a reset.
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     pub(super) limit: u64,
     pub(super) taken: u64,
     pub(super) debt: u64,
-    pub(super) carried: CarriedDebts,
-    pub(super) credits: Credits,
-    pub(super) sources: PaymentSources,
-    pub(super) before_reset: PaymentSources,
+    pub(crate) carried: CarriedDebts,
+    pub(crate) credits: Credits,
+    pub(crate) sources: PaymentSources,
+    pub(crate) before_reset: PaymentSources,
     /// The plan under which the period was last charged or paid a debt.
     pub(super) billed_plan: Option<BilledPlan>,
 }
 
 /// The name and the allowance of a plan, as a period's billing line shows them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BilledPlan {
+pub(crate) struct BilledPlan {
     pub(super) name: Option<String>,
     pub(super) limit: u64,
 }
@@ -36,27 +36,27 @@ pub(super) struct BilledPlan {
 /// The debts that past periods passed on. Each entry has a period's first epoch, and how much of the current count is a
 /// debt that arose in that period or passed through it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CarriedDebts(Vec<(u64, u64)>);
+pub(crate) struct CarriedDebts(Vec<(u64, u64)>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct JournalStep {
-    pub(super) epoch: u64,
-    pub(super) change: BalanceChange,
-    pub(super) limit: u64,
-    pub(super) overage_cap: u64,
-    pub(super) date_ms: u64,
+pub(crate) struct JournalStep {
+    pub(crate) epoch: u64,
+    pub(crate) change: BalanceChange,
+    pub(crate) limit: u64,
+    pub(crate) overage_cap: u64,
+    pub(crate) date_ms: u64,
     /// The time until which a settlement or a refund may still lower this step's cost.
-    pub(super) open_until: ShardTime,
+    pub(crate) open_until: ShardTime,
     /// The credits and the overage that paid for this step, fixed once its period is final or it is merged with another
     /// step. A replay reuses them.
-    pub(super) fixed_payment: Option<PaymentSources>,
-    pub(super) plan: BilledPlan,
+    pub(crate) fixed_payment: Option<PaymentSources>,
+    pub(crate) plan: BilledPlan,
     /// Whether the step ever had a cost, even if all of it was given back.
-    pub(super) had_cost: bool,
+    pub(crate) had_cost: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum BalanceChange {
+pub(crate) enum BalanceChange {
     /// Charges a cost, and pays off as much of the debt as possible.
     Charge(u64),
     Purchase {
@@ -175,7 +175,7 @@ impl QuotaBalance {
 
     /// Removes units from the count, and returns the sources that this frees. The units first lower the debt, and `pop`
     /// chooses the sources of the rest.
-    pub(super) fn remove_units(
+    pub(crate) fn remove_units(
         &mut self,
         units: u64,
         pop: impl FnOnce(&mut PaymentSources, u64) -> PaymentSources,
@@ -198,7 +198,7 @@ impl CarriedDebts {
 
     /// Gives units back to the past period that began at `epoch`. Returns by how much that lowers the debt that it
     /// passed on to the current one.
-    pub(super) fn refund_to_past_period(&mut self, epoch: u64, units: u64) -> u64 {
+    pub(crate) fn refund_to_past_period(&mut self, epoch: u64, units: u64) -> u64 {
         let Some(at) = self.0.iter().position(|(own, _)| *own == epoch) else { return 0 };
         let given = units.min(self.0[at].1);
         self.0[at..].iter_mut().for_each(|(_, debt)| *debt = debt.saturating_sub(given));
@@ -208,7 +208,7 @@ impl CarriedDebts {
     }
 
     /// Returns the first epoch of the past period that contains `epoch`.
-    pub(super) fn period_containing(&self, epoch: u64) -> Option<u64> {
+    pub(crate) fn period_containing(&self, epoch: u64) -> Option<u64> {
         self.0.iter().map(|(first, _)| *first).rfind(|first| *first <= epoch)
     }
 }

@@ -21,11 +21,11 @@ impl Quota {
     }
 
     /// Returns how many units the credits and the overage can still pay.
-    pub(super) fn credits_and_overage_left(&self) -> u64 {
+    pub(crate) fn credits_and_overage_left(&self) -> u64 {
         self.credits().saturating_add(self.overage_left())
     }
 
-    pub(super) fn overage_left(&self) -> u64 {
+    pub(crate) fn overage_left(&self) -> u64 {
         self.read.overage_cap.saturating_sub(self.units_paid_by(PaymentSource::is_overage))
     }
 
@@ -53,7 +53,7 @@ impl Quota {
         later
     }
 
-    pub(super) fn debt(&self, limit: u64) -> u64 {
+    pub(crate) fn debt(&self, limit: u64) -> u64 {
         self.debt.min(self.taken.saturating_sub(limit))
     }
 
@@ -157,7 +157,7 @@ impl Quota {
         }
     }
 
-    pub(super) fn apply_step(&mut self, mut step: JournalStep) -> JournalStep {
+    pub(crate) fn apply_step(&mut self, mut step: JournalStep) -> JournalStep {
         let mut balance = self.balance();
         balance.apply_step(&mut step);
         if step.change.starts_new_count() {
@@ -227,7 +227,7 @@ impl Quota {
 
     /// Returns the tally of the current period, and creates it under the key's plan if there is none. Returns `None` at
     /// format 3, which has no tallies.
-    pub(super) fn ensure_tally(&mut self, limit: u64) -> Option<&mut PeriodTally> {
+    pub(crate) fn ensure_tally(&mut self, limit: u64) -> Option<&mut PeriodTally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
         if self.accounting.current_tally().is_none() {
             // After the policy's time zone has moved west, the start of the current period may still be in the future.

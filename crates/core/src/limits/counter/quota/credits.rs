@@ -40,7 +40,7 @@ impl Credits {
         valid.len() < CREDIT_EXPIRIES_MAX || valid.iter().any(|&(own, _)| own == expires_ms)
     }
 
-    pub(super) fn add(&mut self, expires_ms: u64, units: u64) {
+    pub(crate) fn add(&mut self, expires_ms: u64, units: u64) {
         match self.0.binary_search_by_key(&expires_ms, |&(own, _)| own) {
             Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(units),
             Err(at) => self.0.insert(at, (expires_ms, units)),
@@ -48,11 +48,11 @@ impl Credits {
     }
 
     /// Adds back credits that a refund or a settlement has freed.
-    pub(super) fn restore(&mut self, credits: impl Iterator<Item = (u64, u64)>) {
+    pub(crate) fn restore(&mut self, credits: impl Iterator<Item = (u64, u64)>) {
         credits.filter(|(_, units)| *units > 0).for_each(|(expires_ms, units)| self.add(expires_ms, units));
     }
 
-    pub(super) fn remove(&mut self, expires_ms: u64, units: u64) {
+    pub(crate) fn remove(&mut self, expires_ms: u64, units: u64) {
         self.0
             .iter_mut()
             .filter(|(own, _)| *own == expires_ms)
@@ -61,7 +61,7 @@ impl Credits {
     }
 
     /// Spends at most `units` of the credits that expire first. Returns their expiry, and how many it has spent.
-    pub(super) fn spend(&mut self, units: u64, date_ms: u64) -> Option<(u64, u64)> {
+    pub(crate) fn spend(&mut self, units: u64, date_ms: u64) -> Option<(u64, u64)> {
         let at = self.expired_count(date_ms);
         let (expires_ms, left) = *self.0.get(at).filter(|_| units > 0)?;
         match units < left {

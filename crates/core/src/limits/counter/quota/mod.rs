@@ -56,10 +56,6 @@
 mod balance;
 mod charges;
 mod credits;
-mod format3;
-mod format4;
-mod format5;
-mod format6;
 mod journal;
 mod payment_sources;
 pub(super) mod periods;
@@ -70,82 +66,83 @@ mod thresholds;
 
 use serde::{Deserialize, Serialize};
 
-use self::balance::{BalanceChange, CarriedDebts, JournalStep};
-pub(crate) use self::{balance::Revocation, credits::NEVER_MS, tally::PeriodTally};
-use self::{
-    credits::Credits, format5::WithheldCredits, journal::Journal, payment_sources::PaymentSource,
-    shortage_events::ShortageState,
+use self::{balance::CarriedDebts, credits::Credits, journal::Journal, shortage_events::ShortageState};
+pub(crate) use self::{
+    balance::{BalanceChange, JournalStep, QuotaBalance, Revocation},
+    credits::NEVER_MS,
+    payment_sources::{PaymentSource, PaymentSources},
+    tally::PeriodTally,
 };
 use super::{KeyWithPolicy, ShardDate, ledger::Ledger};
 use crate::limits::bounds::BUCKET_RECHECK_US;
 use crate::limits::policy::{Period, PeriodAnchor, PeriodUnit, UNLIMITED};
-use crate::{codec, format::Format, time::ShardTime};
+use crate::{codec, format::Format, replay::WithheldCredits, time::ShardTime};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     pub(crate) created_revision: u64,
     /// The first epoch of the current count, which began with a new period or a reset. A refund or a settlement goes to
     /// the epoch that was charged.
-    epoch: u64,
+    pub(crate) epoch: u64,
     pub(crate) plan: Option<String>,
     /// Used only by format 3: a hash of the period unit, the time zone and the anchor.
-    schedule: u64,
-    period: Period,
+    pub(crate) schedule: u64,
+    pub(crate) period: Period,
     /// The units that count against this period's allowance, including reservations and debt.
-    taken: u64,
+    pub(crate) taken: u64,
     /// The units that calls cost beyond their estimates and beyond the limit. Only this part of the count carries over
     /// into the next period.
-    debt: u64,
+    pub(crate) debt: u64,
     /// A bit set of the thresholds that were published in this period. Bit n stands for n %.
-    published_thresholds: u128,
+    pub(crate) published_thresholds: u128,
     pub(crate) ledger: Ledger,
     /// The state that later formats keep across periods and policy edits. It is `None` at format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    history: Option<QuotaHistory>,
+    pub(crate) history: Option<QuotaHistory>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) accounting: QuotaAccounting,
     #[serde(skip)]
-    read: QuotaReadContext,
+    pub(crate) read: QuotaReadContext,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QuotaHistory {
+pub(crate) struct QuotaHistory {
     /// The policy revision up to which edits have been applied to this row.
-    revision: u64,
-    carried: CarriedDebts,
+    pub(crate) revision: u64,
+    pub(crate) carried: CarriedDebts,
     /// How often the shard's date had been set back when the row was last brought up to date.
-    set_backs: u32,
+    pub(crate) set_backs: u32,
     /// For each threshold in `told`, the highest limit under which it was published.
-    published_under_limit: Vec<(u8, u64)>,
+    pub(crate) published_under_limit: Vec<(u8, u64)>,
 }
 
 /// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in a row of
 /// format 3.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaAccounting {
-    credits: Credits,
+    pub(crate) credits: Credits,
     /// The totals of the periods that are not final yet, oldest first.
     pub(crate) tallies: Vec<PeriodTally>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    prepaid: CreditState,
+    pub(crate) prepaid: CreditState,
 }
 
 /// The state around a key's credits, apart from their balance: the shortage events that were published, and the record
 /// of how they were spent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct CreditState {
+pub(crate) struct CreditState {
     shortages: ShortageState,
-    withheld: WithheldCredits,
+    pub(crate) withheld: WithheldCredits,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     journal: Journal,
 }
 
 impl QuotaAccounting {
-    fn current_tally(&mut self) -> Option<&mut PeriodTally> {
+    pub(crate) fn current_tally(&mut self) -> Option<&mut PeriodTally> {
         self.tallies.last_mut().filter(|tally| !tally.has_ended)
     }
 
-    fn tally_for_epoch(&mut self, epoch: u64) -> Option<&mut PeriodTally> {
+    pub(crate) fn tally_for_epoch(&mut self, epoch: u64) -> Option<&mut PeriodTally> {
         self.tallies.iter_mut().find(|tally| tally.contains_epoch(epoch))
     }
 
@@ -156,21 +153,21 @@ impl QuotaAccounting {
 
 /// The date, the policy's settings and the format as of the moment when the quota's row was read. It is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct QuotaReadContext {
+pub(crate) struct QuotaReadContext {
     date: Option<ShardDate>,
-    date_ms: u64,
+    pub(crate) date_ms: u64,
     /// Whether the shard has a date that was set in this Raft term, and the offsets of the policy's time zone.
     is_current: bool,
     /// The policy's notification thresholds as a bit set. Bit n stands for n %.
     thresholds: u128,
-    calendar: Option<(PeriodUnit, Option<PeriodAnchor>)>,
-    now: ShardTime,
-    format: Format,
+    pub(crate) calendar: Option<(PeriodUnit, Option<PeriodAnchor>)>,
+    pub(crate) now: ShardTime,
+    pub(crate) format: Format,
     /// Whether the shard's format has no journals. Unlike `format`, this is set even if the row could not be brought up
     /// to date.
-    lacks_journals: bool,
+    pub(crate) lacks_journals: bool,
     /// The key's allowance and overage cap under its plan.
-    limit: u64,
+    pub(crate) limit: u64,
     overage_cap: u64,
     /// Whether the stored row was out of date: it had yet to apply policy edits or a date that was set back, or to pay
     /// a debt.

@@ -8,7 +8,7 @@ use crate::limits::bounds::SOURCES_MAX;
 
 /// A way to pay for a unit of a quota. The variants are ordered from the cheapest to the most expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum PaymentSource {
+pub(crate) enum PaymentSource {
     /// The allowance of this period or, for a debt, that of a later one.
     Allowance,
     Credits {
@@ -18,7 +18,7 @@ pub(super) enum PaymentSource {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PaymentSources(pub(super) Vec<(PaymentSource, u64)>);
+pub(crate) struct PaymentSources(pub(crate) Vec<(PaymentSource, u64)>);
 
 /// A marker for credits that were spent and then revoked. It counts as always expired, so giving it back returns
 /// nothing to the key.
@@ -37,7 +37,7 @@ impl PaymentSources {
     }
 
     /// Removes the `units` with the most expensive sources, latest first, and returns them.
-    pub(super) fn pop_most_expensive(&mut self, mut units: u64) -> PaymentSources {
+    pub(crate) fn pop_most_expensive(&mut self, mut units: u64) -> PaymentSources {
         let mut free = PaymentSources::default();
         while let Some(most_expensive) = self.0.iter().map(|(source, _)| *source).max().filter(|_| units > 0) {
             let part = self.pop(units, |source| source == most_expensive);
@@ -58,12 +58,12 @@ impl PaymentSources {
         }
     }
 
-    pub(super) fn pop_latest(&mut self, units: u64) -> PaymentSources {
+    pub(crate) fn pop_latest(&mut self, units: u64) -> PaymentSources {
         self.pop(units, PaymentSource::is_any)
     }
 
     /// Reassigns up to `units` of the earliest overage to the source `by`, and returns how many it reassigned.
-    pub(super) fn reassign_overage(&mut self, by: PaymentSource, units: u64) -> u64 {
+    pub(crate) fn reassign_overage(&mut self, by: PaymentSource, units: u64) -> u64 {
         let covered = self.sum(PaymentSource::is_overage).min(units);
         self.reassign_units(PaymentSource::Overage, 0..units, by);
         covered
@@ -91,7 +91,7 @@ impl PaymentSources {
         }
     }
 
-    pub(super) fn push(&mut self, source: PaymentSource, units: u64) {
+    pub(crate) fn push(&mut self, source: PaymentSource, units: u64) {
         match self.0.last_mut() {
             _ if units == 0 => {}
             Some((last, sum)) if *last == source => *sum = sum.saturating_add(units),
@@ -111,12 +111,12 @@ impl PaymentSources {
         self.0[earlier].1 = self.0[earlier].1.saturating_add(units);
     }
 
-    pub(super) fn append(&mut self, later: PaymentSources) {
+    pub(crate) fn append(&mut self, later: PaymentSources) {
         later.0.into_iter().for_each(|(source, units)| self.push(source, units));
     }
 
     /// Removes the last `units` whose source satisfies `is_selected`, and returns them.
-    pub(super) fn pop(&mut self, mut units: u64, is_selected: impl Fn(PaymentSource) -> bool) -> PaymentSources {
+    pub(crate) fn pop(&mut self, mut units: u64, is_selected: impl Fn(PaymentSource) -> bool) -> PaymentSources {
         let mut popped = Vec::new();
         for (source, own) in self.0.iter_mut().rev().filter(|(source, _)| is_selected(*source)) {
             let part = units.min(*own);
@@ -127,12 +127,12 @@ impl PaymentSources {
         PaymentSources(popped)
     }
 
-    pub(super) fn sum(&self, is_selected: impl Fn(PaymentSource) -> bool) -> u64 {
+    pub(crate) fn sum(&self, is_selected: impl Fn(PaymentSource) -> bool) -> u64 {
         self.0.iter().filter(|(source, _)| is_selected(*source)).fold(0, |sum, (_, units)| sum.saturating_add(*units))
     }
 
     /// Returns the entries that credits paid for, as pairs of an expiry date and a number of units.
-    pub(super) fn credits(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn credits(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.iter().filter_map(|&(source, units)| match source {
             PaymentSource::Credits { expires_ms } => Some((expires_ms, units)),
             PaymentSource::Allowance | PaymentSource::Overage => None,
@@ -141,11 +141,11 @@ impl PaymentSources {
 }
 
 impl PaymentSource {
-    pub(super) fn is_any(self) -> bool {
+    pub(crate) fn is_any(self) -> bool {
         true
     }
 
-    pub(super) fn is_allowance(self) -> bool {
+    pub(crate) fn is_allowance(self) -> bool {
         self == PaymentSource::Allowance
     }
 

@@ -5,11 +5,12 @@
 //! by the unit and the anchor in force at that time. So the calendar stands still after the time zone moves west, and
 //! skips ahead after it moves east. A period pays off a debt with the limit that is in force when it ends.
 
+use super::QuotaReadContext;
 use super::balance::{BalanceChange, JournalStep};
-use super::{QuotaReadContext, format5};
 use crate::limits::bounds::SKIPPED_PERIODS_MAX;
 use crate::limits::counter::{DateSetBack, KeyWithPolicy, Quota, ShardDate};
 use crate::limits::policy::{Calendar, PeriodAnchor, PeriodUnit, ZoneOffsets};
+use crate::replay;
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, format::Format, time::ShardTime};
 
@@ -32,7 +33,7 @@ impl Quota {
         self.ledger.expire(now);
         self.accounting.tallies.iter_mut().for_each(|tally| tally.expire(now));
         let format = Format::load(rows)?;
-        let lacks_journals = format5::lacks_journals(format);
+        let lacks_journals = replay::lacks_journals(format);
         self.read = QuotaReadContext { now, lacks_journals, ..QuotaReadContext::default() };
         let Some(date) = ShardDate::load(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
@@ -40,7 +41,7 @@ impl Quota {
         self.accounting.credits.forget_expired(date_ms);
         let zone = || read::<ZoneOffsets>(rows, &keys::time_zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
-        if self.history.is_none() && !self.catch_up_format3_row(schedule, date_ms, set_back, zone)? {
+        if self.history.is_none() && !self.catch_up_undated_row(schedule, date_ms, set_back, zone)? {
             return Ok(());
         }
         let newest = (schedule.of.chain.revision(), set_back.count);
@@ -74,7 +75,7 @@ impl Quota {
 
     /// Applies the policy edits that the row has missed, in order, and returns the latest local time among all edits.
     /// If the date was set back, the row and the earlier edits count as no later than the time that it was set back to.
-    pub(super) fn apply_policy_edits(
+    pub(crate) fn apply_policy_edits(
         &mut self,
         schedule: PeriodContext<'_>,
         set_back: DateSetBack,
@@ -115,7 +116,7 @@ impl Quota {
 
     /// Moves the quota to the period that contains the shard's date. With `keeps_count`, the current period is only
     /// renumbered, and the count is not renewed.
-    pub(super) fn move_to_date(
+    pub(crate) fn move_to_date(
         &mut self,
         schedule: PeriodContext<'_>,
         zone: &ZoneOffsets,
@@ -172,7 +173,7 @@ impl Quota {
 
     /// Starts the period `number` with a fresh count, if it is later than the current one. Each skipped period pays off
     /// `limit` plus `overage_cap` of the debt.
-    pub(super) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
+    pub(crate) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
         self.history.iter_mut().for_each(|history| history.published_under_limit.clear());
         self.accounting.prepaid.shortages.begin_period();

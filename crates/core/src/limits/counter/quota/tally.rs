@@ -4,13 +4,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::balance::BilledPlan;
-use super::format5::PaymentRunBoundaries;
 use super::payment_sources::{PaymentSource, PaymentSources};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::LATE_SETTLE_US;
 use crate::limits::counter::{Claim, ClaimPurpose, ExpiringAmounts};
 use crate::limits::policy::{Day, Period, PeriodUnit};
 use crate::limits::results::PeriodCharges;
+use crate::replay::PaymentRunBoundaries;
 use crate::time::ShardTime;
 
 /// The granularity to which the settlement deadlines of leases are rounded up, so that their list stays short.
@@ -21,15 +21,15 @@ pub(crate) struct PeriodTally {
     /// The period's first epoch, which identifies the tally. Each journal step starts a further epoch.
     pub(crate) first_epoch: u64,
     /// The period's latest epoch.
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     /// The period's totals. Its `prepaid` and `overage` are not maintained here, but computed from the sources.
-    pub(super) count: PeriodCharges,
+    pub(crate) count: PeriodCharges,
     pub(crate) last_day: Day,
     pub(crate) has_ended: bool,
     /// The sources that paid for the units since the last reset, including the debt that the period began with.
-    pub(super) sources: PaymentSources,
+    pub(crate) sources: PaymentSources,
     /// The sources that paid for the units before the last reset, which are still billed.
-    pub(super) before_reset: PaymentSources,
+    pub(crate) before_reset: PaymentSources,
     /// The estimates of the leases that can still be settled, by their deadlines.
     pub(super) unsettled: ExpiringAmounts,
     holds: u32,
@@ -39,7 +39,7 @@ pub(crate) struct PeriodTally {
     pub(crate) scheduled: Option<(Day, u64)>,
     /// Format 5's run boundaries for `sources`, and for `before_reset`.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
-    pub(super) runs: (PaymentRunBoundaries, PaymentRunBoundaries),
+    pub(crate) runs: (PaymentRunBoundaries, PaymentRunBoundaries),
 }
 
 impl PeriodTally {
@@ -96,7 +96,7 @@ impl PeriodTally {
     }
 
     /// Sets the plan on the period's billing line. `None` leaves it unchanged.
-    pub(super) fn set_billed_plan(&mut self, plan: Option<BilledPlan>) {
+    pub(crate) fn set_billed_plan(&mut self, plan: Option<BilledPlan>) {
         if let Some(BilledPlan { name, limit }) = plan {
             (self.count.plan, self.count.limit) = (name, limit);
         }
@@ -106,7 +106,7 @@ impl PeriodTally {
         self.count.end_ms
     }
 
-    pub(super) fn contains_epoch(&self, epoch: u64) -> bool {
+    pub(crate) fn contains_epoch(&self, epoch: u64) -> bool {
         (self.first_epoch..=self.epoch).contains(&epoch)
     }
 
@@ -119,7 +119,7 @@ impl PeriodTally {
         }
     }
 
-    pub(super) fn stay_open_until(&mut self, until: ShardTime) {
+    pub(crate) fn stay_open_until(&mut self, until: ShardTime) {
         self.open_until = self.open_until.max(until);
     }
 

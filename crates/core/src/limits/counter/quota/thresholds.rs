@@ -14,7 +14,7 @@ impl Quota {
     }
 
     /// Marks these thresholds as published under this limit.
-    pub(super) fn mark_published(&mut self, thresholds: u128, limit: u64) {
+    pub(crate) fn mark_published(&mut self, thresholds: u128, limit: u64) {
         self.published_thresholds |= thresholds;
         if let Some(history) = &mut self.history {
             history.published_under_limit.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);

@@ -1,25 +1,17 @@
-//! The inbox behaviour that is specific to storage formats up to 5, and duplicate detection for the events that those
-//! formats stored.
+//! Duplicate detection for the inbox events that formats 4 and 5 stored. Such events outlive an upgrade.
 //!
-//! Format 5 identifies an event and its subscriber by one digest, which doesn't cover the secret. The first copy is
-//! stored under the event's id, and each further copy under that id with a part of its digest appended.
+//! Format 4 doesn't record an event's subscriber. Format 5 identifies an event and its subscriber by one digest, which
+//! doesn't cover the secret. The first copy is stored under the event's id, and each further copy under that id with a
+//! part of its digest appended.
 
-use super::format4;
 use crate::{
-    codec::keys,
-    format::{Capability, Format},
+    codec::{self, keys},
     id::{AppId, MessageId},
     names::Name,
-    rows::{ReadRows, RowsError, read},
+    rows::{RowsError, read},
     webhooks::{
-        deliveries::ordering::{DeliveryOrder, QueueId},
-        receiving::{
-            inbox_subscriber::InboxSubscriber,
-            receive::{ReceiveEvent, event_id_with_hash_suffix},
-            received_request::ReceivedRequest,
-        },
-        rows::{Digest, EventIdRow, MessageRow},
-        transaction::WebhookTx,
+        DeliveryOrder, Digest, EventIdRow, InboxSubscriber, MessageRow, NewMessage, QueueId, ReceiveEvent,
+        ReceivedRequest, WebhookTx, event_id_with_hash_suffix, uncompressed_payload,
     },
 };
 
@@ -34,7 +26,7 @@ pub(crate) fn legacy_event_id(tx: &WebhookTx<'_>, app: AppId, event: &ReceiveEve
     let is_other = known(&suffixed)?.is_some()
         || match known(plain)? {
             Some(first) if first.digest == Digest::default() => {
-                format4::differs_from_stored(tx, &event.message, app, first.message)?
+                differs_from_stored(tx, &event.message, app, first.message)?
             }
             Some(first) => first.digest != *digest,
             None => false,
@@ -64,12 +56,18 @@ pub(crate) fn legacy_ordering_queue(ordering_key: &str) -> Option<QueueId> {
     DeliveryOrder::FifoByKey.queue(Some(ordering_key))
 }
 
-/// Returns whether a successful probe wakes an event regardless of how often that event has failed.
-pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
-    Ok(!tx.format()?.supports(Capability::ListedProbes))
+/// Returns whether a new event differs from the event `first`, which was stored without a subscriber. It compares the
+/// event types, and the URLs if the stored request still exists.
+fn differs_from_stored(tx: &WebhookTx<'_>, new: &NewMessage, app: AppId, first: MessageId) -> Result<bool, RowsError> {
+    let row: Option<MessageRow> = read(tx.rows, &keys::message(app, first))?;
+    let own = uncompressed_payload(&new.payload).and_then(|plain| codec::decode(&plain).ok());
+    let requests = ReceivedRequest::load(tx.rows, app, first)?.zip(own);
+    Ok(row.is_some_and(|row| row.event_type != new.event_type)
+        || requests.is_some_and(|(stored, own)| !have_same_path_and_query([&stored, &own])))
 }
 
-/// Returns whether the shard can't record that a probe has failed.
-pub fn omits_failed_probes(rows: &dyn ReadRows) -> Result<bool, RowsError> {
-    Ok(!Format::load(rows)?.supports(Capability::ListedProbes))
+/// Returns whether both requests have the same query, and the same path apart from case and trailing slashes.
+fn have_same_path_and_query(requests: [&ReceivedRequest; 2]) -> bool {
+    let [(path, query), (other_path, other_query)] = requests.map(ReceivedRequest::path_and_query);
+    query == other_query && path.trim_end_matches('/').eq_ignore_ascii_case(other_path.trim_end_matches('/'))
 }

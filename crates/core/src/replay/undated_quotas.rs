@@ -3,11 +3,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::QuotaHistory;
 use crate::format::Format;
 use crate::limits::bounds::LATE_SETTLE_US;
-use crate::limits::counter::{DateSetBack, PeriodContext, Quota};
-use crate::limits::policy::{Period, PeriodUnit, ZoneOffsets};
+use crate::limits::{DateSetBack, Period, PeriodContext, PeriodUnit, Quota, QuotaHistory, ZoneOffsets};
 use crate::{codec, rows::RowsError};
 
 /// An upper bound on how far a period's start or end differs between any two time zones.
@@ -16,7 +14,7 @@ const ZONES_APART_MS: u64 = 15 * 3_600_000;
 impl Quota {
     /// Brings a format 3 row up to date, and gives it a history if the shard's format has been upgraded. Returns false
     /// if that needs the offsets of a time zone that the shard lacks.
-    pub(super) fn catch_up_format3_row(
+    pub(crate) fn catch_up_undated_row(
         &mut self,
         schedule: PeriodContext<'_>,
         date_ms: u64,
@@ -27,7 +25,7 @@ impl Quota {
         if is_upgraded && self.try_upgrade_row(schedule) {
             return Ok(true);
         }
-        if !self.renew_format3_period(schedule, date_ms, &zone)? {
+        if !self.renew_undated_period(schedule, date_ms, &zone)? {
             return Ok(false);
         }
         if is_upgraded {
@@ -41,7 +39,7 @@ impl Quota {
         Ok(true)
     }
 
-    fn renew_format3_period(
+    fn renew_undated_period(
         &mut self,
         PeriodContext { of, calendar, anchor, now, .. }: PeriodContext<'_>,
         date_ms: u64,

@@ -1,33 +1,15 @@
-//! The older rules that limits follow up to storage format 5. It records only the latest day whose periods a policy may
-//! have lost, and nothing about purged policies. Calls can't be settled or refunded while their policy is deleted.
+//! The record of lost quota periods up to format 5. That format records only the latest day whose periods a policy may
+//! have lost, and nothing about purged policies. Earlier formats record nothing, so the day is estimated.
 
-use super::{LimitsTx, LimitsView};
 use crate::codec::keys;
-use crate::format::Capability;
-use crate::limits::counter::ShardDate;
-use crate::limits::policy::{Day, Policy, PolicyChain, ZoneOffsets};
+use crate::limits::{Day, LimitsTx, LimitsView, Policy, PolicyChain, ShardDate, ZoneOffsets};
 use crate::rows::{RowsError, read};
 
 impl LimitsView<'_> {
-    pub(crate) fn lacks_loss_records(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.supports(Capability::PolicyGenerations))
-    }
-
-    /// Returns whether the format predates storing the overage cap in a quota's row.
-    pub(crate) fn lacks_stored_overage_caps(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.supports(Capability::Journals))
-    }
-
-    /// Returns whether the format ignores earlier generations of a policy's name, so that settlements, refunds and
-    /// events only concern the live policy.
-    pub(crate) fn ignores_earlier_generations(&self) -> Result<bool, RowsError> {
-        Ok(!self.format()?.supports(Capability::PolicyGenerations))
-    }
-
     /// Returns the last day of the latest period that a policy may have lost. If that was never recorded, or the policy
     /// keeps no periods, it assumes the latest period that is too old to be kept.
-    pub(super) fn estimate_last_lost_day(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
-        let (kept, noted) = (chain.spec().keep_periods(), keys::format5_lost_periods(policy, chain.created_revision));
+    pub(crate) fn estimate_last_lost_day(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
+        let (kept, noted) = (chain.spec().keep_periods(), keys::last_lost_day(policy, chain.created_revision));
         if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
             return Ok(noted);
         }
@@ -58,13 +40,13 @@ impl LimitsTx<'_> {
     }
 
     /// Records that the periods up to this day may be lost. `None` means that none is lost so far.
-    pub(super) fn record_last_lost_day(
+    pub(crate) fn record_last_lost_day(
         &mut self,
         policy: &str,
         created_revision: u64,
         last_day: Option<Day>,
     ) -> Result<(), RowsError> {
-        let row = keys::format5_lost_periods(policy, created_revision);
+        let row = keys::last_lost_day(policy, created_revision);
         let is_format_5 = self.view().lacks_loss_records()? && !self.view().has_inexact_billing()?;
         if is_format_5 && read::<Option<Day>>(self.rows, &row)? < Some(last_day) {
             self.put(row, &last_day);

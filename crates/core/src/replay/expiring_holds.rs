@@ -1,4 +1,4 @@
-//! The holds of formats 2 and 3, which count as spent when they expire.
+//! The holds of formats 2 and 3, which count as spent when they expire after 5 s.
 //!
 //! A commit by any attempt that shares the hold is final. An abort gives nothing back while another attempt may have
 //! been admitted by the same hold. It also leaves a tombstone, so that a hold that arrives after its abort takes
@@ -6,11 +6,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assess::{ChargeOrigin, PendingCharge};
-use crate::limits::counter::{Counter, ExpiringAmounts, KeyWithPolicy};
-use crate::limits::items::{CheckItem, HoldId, first_item_per_counter};
-use crate::limits::results::{Decision, HoldReply};
-use crate::limits::tx::{LeaseKind, LegacyHoldRow, LimitsTx, LoadedRow, OpenLegacyHold, TentativeCharge};
+use super::expiring_hold_rows::{LegacyHoldRow, OpenLegacyHold, TentativeCharge};
+use crate::limits::{
+    ChargeOrigin, CheckItem, Counter, Decision, ExpiringAmounts, HoldId, HoldReply, KeyWithPolicy, LeaseKind, LimitsTx,
+    LoadedRow, PendingCharge, first_item_per_counter,
+};
 use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

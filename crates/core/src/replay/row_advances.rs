@@ -1,12 +1,15 @@
-//! Compatibility with storage format 2, in which each bucket's row stores its *advance*: how many tokens a leader may
-//! admit from memory before they are logged. Later formats compute that number from the policy.
+//! Answering ahead at format 2, where each bucket's row stores its *advance*: how many tokens a leader may admit from
+//! memory before it logs them with a [`SpendCommand`]. Later formats compute that number from the policy.
+//!
+//! `apply` keeps giving rows such an advance until the shard is first opened. A row pays a previous leader's advance
+//! once.
 
 use serde::{Deserialize, Serialize};
 
-use super::PendingDebit;
-use crate::limits::counter::{Bucket, LeaderChangeHistory};
-use crate::limits::policy::{Algorithm, EffectiveLimit, EffectiveRule, Escrow};
-use crate::time::ShardTime;
+use crate::limits::{
+    Algorithm, Bucket, CheckItem, EffectiveLimit, EffectiveRule, Escrow, LeaderChangeHistory, LimitsTx, PendingDebit,
+};
+use crate::{rows::RowsError, time::ShardTime};
 
 /// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the previous
 /// leader is certain to have stopped answering.
@@ -18,9 +21,32 @@ pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 /// How many tokens the format 2 leader of `term` may admit from this bucket without logging them. Rows stop getting
 /// this field once the shard uses the scheme of later formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowAdvance {
+pub(crate) struct RowAdvance {
     pub(crate) term: u64,
     pub(crate) tokens: u64,
+}
+
+/// The command that logs the tokens that a leader of format 2 has admitted from memory, with one item for each bucket.
+/// It comes first in its entry, so that the other commands are decided by what is left. The callers already have their
+/// replies, so it is never refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpendCommand {
+    pub items: Vec<CheckItem>,
+}
+
+impl SpendCommand {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
+        for item in &self.items {
+            // If the policy was deleted, the bucket is gone too.
+            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
+            let mut bucket = tx.view().bucket(of)?;
+            if let EffectiveRule::Limit(effective_limit) = of.counter_rule(None) {
+                bucket.value.take(&effective_limit, item.cost);
+                tx.put_bucket(of, bucket);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Bucket {
@@ -49,7 +75,7 @@ impl Bucket {
     /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader,
     /// which may have used it without logging. The leader that switched the shard to the scheme of later formats uses
     /// no such allowance, and neither do its successors.
-    pub(super) fn schedule_row_debit(&mut self, succession: &LeaderChangeHistory) {
+    pub(crate) fn schedule_row_debit(&mut self, succession: &LeaderChangeHistory) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.predecessor_silent_at);
         self.row_debit =
@@ -58,14 +84,14 @@ impl Bucket {
 
     /// Refills the bucket until `until`, and deducts a previous format 2 leader's allowance if that falls due. The
     /// caller handles the deductions of later formats.
-    pub(super) fn refill_and_pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
+    pub(crate) fn refill_and_pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
         self.pay_row_debit(allowance, until);
         self.refill(allowance, until);
     }
 
     /// Deducts a previous leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies
     /// the key altogether, the deduction waits, because the bucket neither refills nor admits then.
-    pub(super) fn pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
+    pub(crate) fn pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
         if let EffectiveRule::Limit(effective_limit) = allowance
             && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)
         {

@@ -1,11 +1,8 @@
-//! The rows of the holds of formats 2 and 3.
+//! The rows of the [expiring holds](super::expiring_holds) of formats 2 and 3.
 
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsView, LoadedRow};
-use crate::limits::counter::{Bucket, Claim, ClaimPurpose, KeyWithPolicy};
-use crate::limits::items::{CheckItem, HoldId};
-use crate::limits::results::{Decision, LimitRefusal};
+use crate::limits::{CheckItem, Claim, ClaimPurpose, Decision, HoldId, LimitRefusal, LimitsView, LoadedRow};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 /// How long an ended hold, or an abort that arrived before its hold, is remembered. That is far longer than a command
@@ -20,47 +17,47 @@ pub const ABORTED_ATTEMPTS_MAX: usize = 8;
 pub(crate) struct LegacyHoldRow {
     pub(crate) held: Option<OpenLegacyHold>,
     /// The aborted attempts, oldest first. Their hold commands may still be in transit.
-    pub(crate) aborted: Vec<u128>,
+    pub(super) aborted: Vec<u128>,
     /// The time until which `aborted` is kept.
-    pub(crate) remembered_until: ShardTime,
+    pub(super) remembered_until: ShardTime,
 }
 
 /// A hold of format 2 or 3 that has been neither committed nor aborted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OpenLegacyHold {
     /// The newest attempt that shares the hold.
-    pub(crate) attempt: u128,
+    pub(super) attempt: u128,
     pub(crate) items: Vec<CheckItem>,
-    pub(crate) request_id: Option<String>,
-    pub(crate) decision: Decision,
-    pub(crate) ends_at: ShardTime,
+    pub(super) request_id: Option<String>,
+    pub(super) decision: Decision,
+    pub(super) ends_at: ShardTime,
     /// The other attempts that share the hold, each of which may have been admitted or may yet be. At most
     /// [`ABORTED_ATTEMPTS_MAX`] are kept. With the newest, that is more than can be remembered as aborted, so a hold
     /// with a full list is never released.
     #[serde(default)]
-    pub(crate) earlier: Vec<u128>,
+    pub(super) earlier: Vec<u128>,
     /// The indexes of the items for which nothing was taken, because their key is exempt or had already admitted the
     /// `request_id`. A refund may end that admission meanwhile, and then the hold must not renew it.
     #[serde(default)]
-    pub(crate) untaken: Vec<u32>,
+    pub(super) untaken: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) tentative: Vec<TentativeCharge>,
+    pub(super) tentative: Vec<TentativeCharge>,
 }
 
 /// A cost that a hold has taken from a quota or under a lease, and that an abort gives back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TentativeCharge {
+pub(super) struct TentativeCharge {
     /// The index of the first item that uses the counter.
-    pub(crate) item_index: u32,
-    pub(crate) epoch: u64,
-    pub(crate) taken_at: ShardTime,
+    pub(super) item_index: u32,
+    pub(super) epoch: u64,
+    pub(super) taken_at: ShardTime,
     /// The time until which the counter's ledger lists the cost as held.
-    pub(crate) until: ShardTime,
-    pub(crate) is_leased: bool,
+    pub(super) until: ShardTime,
+    pub(super) is_leased: bool,
 }
 
 impl TentativeCharge {
-    pub(crate) fn claim(&self, cost: u64) -> Claim {
+    pub(super) fn claim(&self, cost: u64) -> Claim {
         let purpose = if self.is_leased { ClaimPurpose::HeldLease } else { ClaimPurpose::Hold };
         Claim { purpose, epoch: self.epoch, taken_at: self.taken_at, ends_at: self.until, cost, is_listed: true }
     }
@@ -72,22 +69,22 @@ impl LegacyHoldRow {
     }
 
     /// Returns the hold, unless it has expired.
-    pub(crate) fn unexpired_hold(&self, now: ShardTime) -> Option<&OpenLegacyHold> {
+    pub(super) fn unexpired_hold(&self, now: ShardTime) -> Option<&OpenLegacyHold> {
         self.held.as_ref().filter(|held| held.ends_at > now)
     }
 
     /// Removes and returns the hold if a commit by this attempt ends it.
-    pub(crate) fn take_if_committed(&mut self, attempt: u128, now: ShardTime) -> Option<OpenLegacyHold> {
+    pub(super) fn take_if_committed(&mut self, attempt: u128, now: ShardTime) -> Option<OpenLegacyHold> {
         self.held.take_if(|held| held.ends_at > now && held.is_held_by(attempt))
     }
 
     /// Removes and returns the hold if all attempts that share it have aborted.
-    pub(crate) fn take_if_all_aborted(&mut self, now: ShardTime) -> Option<OpenLegacyHold> {
+    pub(super) fn take_if_all_aborted(&mut self, now: ShardTime) -> Option<OpenLegacyHold> {
         let aborted = &self.aborted;
         self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
     }
 
-    pub(crate) fn record_aborted(&mut self, attempt: u128, now: ShardTime) {
+    pub(super) fn record_aborted(&mut self, attempt: u128, now: ShardTime) {
         if !self.aborted.contains(&attempt) {
             if self.aborted.len() >= ABORTED_ATTEMPTS_MAX {
                 self.aborted.remove(0);
@@ -99,7 +96,7 @@ impl LegacyHoldRow {
 }
 
 impl OpenLegacyHold {
-    pub(crate) fn matches_check(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
+    pub(super) fn matches_check(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
         self.items == items && self.request_id.as_deref() == request_id
     }
 
@@ -107,11 +104,11 @@ impl OpenLegacyHold {
         self.earlier.iter().copied().chain([self.attempt])
     }
 
-    pub(crate) fn is_held_by(&self, attempt: u128) -> bool {
+    pub(super) fn is_held_by(&self, attempt: u128) -> bool {
         self.holders().any(|holder| holder == attempt)
     }
 
-    pub(crate) fn add_holder(&mut self, attempt: u128) {
+    pub(super) fn add_holder(&mut self, attempt: u128) {
         let earlier = std::mem::replace(&mut self.attempt, attempt);
         if self.earlier.len() < ABORTED_ATTEMPTS_MAX {
             self.earlier.push(earlier);
@@ -120,7 +117,7 @@ impl OpenLegacyHold {
 
     /// Returns whether the hold relied on an earlier admission of its `request_id` that has been refunded since. A new
     /// attempt must then be charged again.
-    pub(crate) fn relies_on_refunded_admission(&self, view: LimitsView<'_>) -> Result<bool, RowsError> {
+    pub(super) fn relies_on_refunded_admission(&self, view: LimitsView<'_>) -> Result<bool, RowsError> {
         let Some(request_id) = &self.request_id else { return Ok(false) };
         for item in self.untaken.iter().filter_map(|&item_index| self.items.get(item_index as usize)) {
             let earlier = view.admitted_id(item, request_id)?.value;
@@ -132,12 +129,12 @@ impl OpenLegacyHold {
     }
 
     /// Returns whether the hold took anything for the item at this index.
-    pub(crate) fn has_charged_item(&self, item_index: usize) -> bool {
+    pub(super) fn has_charged_item(&self, item_index: usize) -> bool {
         !self.untaken.iter().any(|&untaken| untaken as usize == item_index)
     }
 
     /// Returns the refusal for another hold with the same id but different items, which reuses the `request_id`.
-    pub(crate) fn id_reused_refusal(&self) -> LimitRefusal {
+    pub(super) fn id_reused_refusal(&self) -> LimitRefusal {
         let (policy, key, admitted_cost) =
             self.items.first().map_or_else(Default::default, |item| (item.policy.clone(), item.key.clone(), item.cost));
         LimitRefusal::RequestIdReused { policy, key, admitted_cost }
@@ -145,11 +142,6 @@ impl OpenLegacyHold {
 }
 
 impl LimitsView<'_> {
-    /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
-    pub(crate) fn bucket(&self, of: &KeyWithPolicy<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
-        self.bucket_with_plan(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
-    }
-
     /// Returns the decision of a hold that an earlier attempt of the same check has left.
     pub(crate) fn legacy_hold_decision(
         &self,
@@ -164,7 +156,7 @@ impl LimitsView<'_> {
         Ok((!held.relies_on_refunded_admission(*self)?).then(|| held.decision.clone()))
     }
 
-    pub(crate) fn legacy_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LegacyHoldRow>>, RowsError> {
+    pub(super) fn legacy_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LegacyHoldRow>>, RowsError> {
         self.load_row(keys::legacy_hold(id))
     }
 }

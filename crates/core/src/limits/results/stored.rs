@@ -1,4 +1,5 @@
-//! Serialises a result without its absent trailing fields, which older formats lack.
+//! The stored layout of a result. Absent trailing fields are left out, so that it keeps the bytes that older releases
+//! wrote.
 
 use serde::{Serialize, Serializer, ser::SerializeTuple};
 

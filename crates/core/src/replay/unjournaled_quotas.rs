@@ -8,21 +8,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::balance::{BalanceChange, JournalStep, QuotaBalance};
-use super::payment_sources::{PaymentSource, PaymentSources};
-use super::{PeriodTally, Quota};
 use crate::format::{Capability, Format};
 use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, LATE_SETTLE_US, LEASE_MS_MAX, SOURCES_MAX};
+use crate::limits::{BalanceChange, JournalStep, PaymentSource, PaymentSources, PeriodTally, Quota, QuotaBalance};
 use crate::time::ShardTime;
 
 /// The boundaries between the runs of payment sources: for each run but the first, when it began and how many units
 /// come before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PaymentRunBoundaries(Vec<(ShardTime, u64)>);
+pub(crate) struct PaymentRunBoundaries(Vec<(ShardTime, u64)>);
 
 /// Revoked credits that open calls had reserved, and that must not return to the key when those calls are settled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct WithheldCredits(Vec<RevokedReservedCredits>);
+pub(crate) struct WithheldCredits(Vec<RevokedReservedCredits>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct RevokedReservedCredits {
@@ -34,13 +32,13 @@ struct RevokedReservedCredits {
     spent: u64,
 }
 
-pub(super) fn lacks_journals(format: Format) -> bool {
+pub(crate) fn lacks_journals(format: Format) -> bool {
     !format.supports(Capability::Journals)
 }
 
 impl PaymentRunBoundaries {
-    /// Works like [`PaymentRunBoundaries::refund_units`] for units that are older than the journal. Without runs, it frees the most
-    /// expensive sources.
+    /// Works like [`PaymentRunBoundaries::refund_units`] for units that are older than the journal. Without runs, it
+    /// frees the most expensive sources.
     fn refund_pre_journal_units(
         &mut self,
         sources: &mut PaymentSources,
@@ -91,7 +89,7 @@ impl PaymentRunBoundaries {
 }
 
 impl WithheldCredits {
-    pub(super) fn expire(&mut self, now: ShardTime) {
+    pub(crate) fn expire(&mut self, now: ShardTime) {
         self.0.retain(|it| now.since_us(it.at) < LEASE_MS_MAX * 1_000 + LATE_SETTLE_US);
     }
 
@@ -137,13 +135,13 @@ impl Quota {
 
     /// Returns whether the older rule applies that `CreditsExhausted` is not published again at a balance of zero if a
     /// denial has already published it.
-    pub(super) fn publishes_exhaustion_once(&self) -> bool {
+    pub(crate) fn publishes_exhaustion_once(&self) -> bool {
         self.lacks_journal()
     }
 
     /// Returns whether the older rule applies that credits count as spent if they were reserved before the last reset
     /// or in an earlier period.
-    pub(super) fn ignores_earlier_claims(&self) -> bool {
+    pub(crate) fn ignores_earlier_claims(&self) -> bool {
         self.lacks_journal()
     }
 
@@ -154,7 +152,7 @@ impl Quota {
     }
 
     /// Returns the credits among the freed sources, less those that were revoked at format 5.
-    pub(super) fn unrevoked_credits(
+    pub(crate) fn unrevoked_credits(
         &mut self,
         free: &PaymentSources,
         taken_at: ShardTime,
@@ -166,7 +164,7 @@ impl Quota {
     }
 
     /// Gives back a cost that is older than the journal, by changing the balance before the journal's first step.
-    pub(super) fn refund_before_journal(
+    pub(crate) fn refund_before_journal(
         &mut self,
         start: &mut QuotaBalance,
         (epoch, taken_at): (u64, ShardTime),
@@ -205,7 +203,7 @@ impl Quota {
         start.credits.restore(self.unrevoked_credits(&free, taken_at));
     }
 
-    pub(super) fn record_step_without_journal(&mut self, step: JournalStep) {
+    pub(crate) fn record_step_without_journal(&mut self, step: JournalStep) {
         match step.change {
             BalanceChange::Charge(cost) => {
                 if let Some(tally) = self.ensure_tally(step.limit) {
@@ -274,7 +272,7 @@ impl Quota {
 
     /// Removes units that were taken at `taken_at` from the current count, and returns how many it removed. They first
     /// lower the debt.
-    pub(super) fn remove_units_without_journal(&mut self, taken_at: ShardTime, units: u64) -> u64 {
+    pub(crate) fn remove_units_without_journal(&mut self, taken_at: ShardTime, units: u64) -> u64 {
         let debt = if self.read.has_inexact_billing() { 0 } else { self.debt(self.read.limit).min(units) };
         let free = self.accounting.current_tally().map(|tally| {
             let forgiven = tally.sources.pop(debt, PaymentSource::is_allowance).sum(PaymentSource::is_any);
@@ -301,7 +299,7 @@ impl Quota {
         }
     }
 
-    pub(super) fn refund_without_journal(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+    pub(crate) fn refund_without_journal(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
         let is_present = epoch == self.epoch;
         let arriving = if is_present {
             cost

@@ -1,4 +1,4 @@
-//! The webhook behaviour that is specific to storage formats up to 8.
+//! The rules that webhooks follow until their shard is upgraded from format 8 to format 9.
 
 use crate::{
     format::{Capability, Format},

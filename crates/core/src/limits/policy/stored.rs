@@ -1,11 +1,11 @@
-//! The stored layout of a policy specification, as formats 2 and 3 defined it: the fields of a rate, followed by
-//! options that can make it a quota or slots.
+//! The stored layout of a policy specification: the fields of a rate, followed by options that can make it a quota or
+//! slots.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::chain::{BucketRules, PolicyChain};
+use super::chain::BucketRules;
 use super::{Algorithm, Calendar, Escrow, Exemptions, OnUnavailable, Override, PolicyKind, PolicySpec, Rate};
 use crate::codec;
 
@@ -99,13 +99,6 @@ impl From<PolicySpec> for StoredSpec {
         };
         let options = StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
-    }
-}
-
-impl PolicyChain {
-    /// Returns whether a bucket keeps its debt when its algorithm or its window changes. Before format 4, it doesn't.
-    pub(crate) fn keeps_debt_on_limit_change(&self) -> bool {
-        self.bucket_rules.quota_edits.is_some()
     }
 }
 
