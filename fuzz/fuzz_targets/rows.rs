@@ -209,7 +209,7 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::EVENT_TYPES.clone(),
         keys::OPERATIONAL_REVISION.clone(),
         keys::FORMAT.clone(),
-        keys::SUCCESSION.clone(),
+        keys::LEADER_HISTORY.clone(),
         keys::default_bucket("api", None),
         keys::default_bucket("api", Some("pro")),
         keys::assignment("api", 1, "k"),
@@ -244,7 +244,7 @@ fn queries() -> Vec<Query> {
         list(Some(RecordState::Indeterminate)),
         Query::Record { account: account.clone(), key: key.clone() },
         Query::Replay { account: account.clone(), key: key.clone(), fingerprint: "f".to_owned(), bytes_max: None },
-        Query::HasMovedOn { account, key, token: 1 },
+        Query::HasAttemptEnded { account, key, token: 1 },
     ];
     let check = |key: &str| CheckItem::new("api", key, 1);
     let items = vec![check("k"), check("held")];
@@ -279,7 +279,7 @@ fn queries_of_webhooks() -> [WebhookQuery; 17] {
         WebhookQuery::Deliveries { app, message, page },
         WebhookQuery::EventType { name: name("invoice.paid") },
         WebhookQuery::EventTypes { cursor: None, backwards: true, descending: false, include_archived: true, limit: 9 },
-        WebhookQuery::Operational,
+        WebhookQuery::OperationalEndpoints,
         WebhookQuery::OperationalRevision,
     ]
 }

@@ -154,7 +154,7 @@ pub async fn note_backup(
     })?;
     // A time in the future would silence the alert about an overdue backup.
     let backup = CompletedBackup { id, began_ms: began_ms.min(now_ms()), bytes };
-    let note = SystemCommand::Backup(BackupCommand::Note { backup, scheduled_by: None });
+    let note = SystemCommand::Backup(BackupCommand::Record { backup, scheduled_by: None });
     app.service.submit(ShardId::SYSTEM, Command::System(note), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -127,7 +127,11 @@ async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result
         // with 503.
         return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
     }
-    app.service.query(ShardId::SYSTEM, Query::Restored, deadline).await?.try_into().map_err(|_| ServiceError::Unknown)
+    app.service
+        .query(ShardId::SYSTEM, Query::RestoreRecord, deadline)
+        .await?
+        .try_into()
+        .map_err(|_| ServiceError::Unknown)
 }
 
 /// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard

@@ -68,7 +68,7 @@ pub(crate) struct ReplicaState {
     data_shards: u16,
     rows: Arc<ShardRows>,
     /// Locked while an entry is applied or a snapshot replaces the state. Readers don't take this lock.
-    applying: Mutex<RowsAndMachine>,
+    applying: Mutex<EntryApplier>,
     applied: Mutex<AppliedPosition>,
     /// Set when an operation has failed halfway. From then on, the rows in memory must not reach the disk.
     poisoned: AtomicBool,
@@ -108,7 +108,8 @@ pub enum StateChange {
 /// gets its replies. It must return quickly.
 pub type OnStateChange = Box<dyn Fn(StateChange) + Send + Sync>;
 
-struct RowsAndMachine {
+/// The state that applying an entry changes. One lock guards it, so entries are applied one at a time.
+struct EntryApplier {
     rows: ShardState,
     machine: ShardStateMachine,
 }
@@ -156,7 +157,7 @@ impl ReplicaState {
             on_change: OnceLock::new(),
             is_converted: AtomicBool::new(is_converted(&rows)),
             rows: Arc::clone(rows.rows()),
-            applying: Mutex::new(RowsAndMachine {
+            applying: Mutex::new(EntryApplier {
                 rows,
                 machine: ShardStateMachine::new(shard).with_data_shards(config.data_shards),
             }),
@@ -310,7 +311,7 @@ impl ReplicaState {
             _ => None,
         };
         let mut applying = self.applying();
-        let RowsAndMachine { rows, machine } = &mut *applying;
+        let EntryApplier { rows, machine } = &mut *applying;
         #[cfg(feature = "faults")]
         if faults::active(Fault::RefillOnLeaderChange)
             && self.applied().log_id.is_some_and(|last| last.leader_id != entry.log_id.leader_id)
@@ -439,7 +440,7 @@ impl ReplicaState {
         install.finish()
     }
 
-    fn applying(&self) -> MutexGuard<'_, RowsAndMachine> {
+    fn applying(&self) -> MutexGuard<'_, EntryApplier> {
         self.applying.lock().expect("a panic while applying ends the process")
     }
 

@@ -46,10 +46,12 @@ struct BackupLease {
 pub enum BackupCommand {
     /// Acquires or extends the lease on the next scheduled backup, if a backup is due and no other node holds the
     /// lease.
-    TakeTurn { node: NodeId, every_s: u32, lease_s: u32 },
+    #[serde(rename = "TakeTurn")]
+    AcquireLease { node: NodeId, every_s: u32, lease_s: u32 },
     /// Records a successful backup. A scheduled backup also releases its node's lease, and the next one is due one
     /// interval after this one began.
-    Note { backup: CompletedBackup, scheduled_by: Option<NodeId> },
+    #[serde(rename = "Note")]
+    Record { backup: CompletedBackup, scheduled_by: Option<NodeId> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +67,7 @@ impl BackupCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<BackupReply, RowsError> {
         let mut backups = read_backup_state(rows)?;
         match self {
-            &BackupCommand::TakeTurn { node, every_s, lease_s } => {
+            &BackupCommand::AcquireLease { node, every_s, lease_s } => {
                 let due = backups.scheduled_at.map(|at| at.plus_us(u64::from(every_s) * US_PER_S));
                 let running = backups.turn.filter(|turn| turn.until > now);
                 let free = running.filter(|turn| turn.node != node).map(|turn| turn.until);
@@ -75,7 +77,7 @@ impl BackupCommand {
                 let since = running.map_or(now, |turn| turn.since);
                 backups.turn = Some(BackupLease { node, since, until: now.plus_us(u64::from(lease_s) * US_PER_S) });
             }
-            BackupCommand::Note { backup, scheduled_by } => {
+            BackupCommand::Record { backup, scheduled_by } => {
                 backups.last = Some(backup.clone());
                 if let Some(turn) = backups.turn.take_if(|turn| Some(turn.node) == *scheduled_by) {
                     backups.scheduled_at = Some(turn.since);

@@ -61,9 +61,9 @@ pub struct EntryBatch {
 pub enum Command {
     Check(CheckCommand),
     #[serde(rename = "Hold")]
-    LapsingHold(LegacyHold),
+    LegacyHold(LegacyHold),
     #[serde(rename = "Settle")]
-    EndLapsingHold(EndLegacyHold),
+    EndLegacyHold(EndLegacyHold),
     Refund(RefundCommand),
     Reset(ResetCommand),
     CopyPolicies(CopyPolicies),
@@ -80,21 +80,26 @@ pub enum Command {
     DeleteRecord(DeleteRecordCommand),
     Webhook(Box<WebhookCommand>),
     RecordOutcomes(RecordOutcomes),
-    CopyOperational(CopyOperationalEndpoints),
+    #[serde(rename = "CopyOperational")]
+    CopyOperationalEndpoints(CopyOperationalEndpoints),
     SettleRecord(SettleRecordCommand),
     Spend(SpendCommand),
     #[serde(rename = "Credit")]
     GiveBack(GiveBackCommand),
     /// Runs one batch of the next background task in the queue: a redelivery job or a bulk deletion.
-    RunPieces,
+    #[serde(rename = "RunPieces")]
+    RunBackgroundBatch,
     RaiseFormat(RaiseFormat),
     Reencrypt(Reencrypt),
-    Ahead(AnswerAheadCommand),
-    Resume(ResumeAfterRestore),
+    #[serde(rename = "Ahead")]
+    AnswerAhead(AnswerAheadCommand),
+    #[serde(rename = "Resume")]
+    ResumeAfterRestore(ResumeAfterRestore),
     Lease(LeaseCommand),
     Assign(AssignCommand),
     SetDate(SetDate),
-    NoteRefusal(RecordRefusalCommand),
+    #[serde(rename = "NoteRefusal")]
+    RecordRefusal(RecordRefusalCommand),
     #[serde(rename = "HoldUntilDecided")]
     Hold(HoldCommand),
     Decide(DecideCommand),
@@ -114,7 +119,7 @@ pub enum Reply {
     Check(CheckReply),
     Hold(HoldReply),
     #[serde(rename = "Settle")]
-    EndLapsingHold(EndLegacyHoldReply),
+    EndLegacyHold(EndLegacyHoldReply),
     Refund(RefundReply),
     Reset(ResetReply),
     /// This shard now has every policy up to this revision of the system shard.
@@ -140,24 +145,29 @@ pub enum Reply {
         recorded: u32,
     },
     /// The revision of the shard's copy of the operational endpoints after the command.
-    CopyOperational {
+    #[serde(rename = "CopyOperational")]
+    CopyOperationalEndpoints {
         revision: u64,
     },
     SettleRecord(SettleRecordReply),
     /// The tokens that the leader had admitted from memory were charged to their buckets.
     Spend,
-    RunPieces,
+    #[serde(rename = "RunPieces")]
+    RunBackgroundBatch,
     /// The shard's storage format after the command.
     RaiseFormat(Format),
     /// The number of secrets that were replaced, or `None` if the shard's format doesn't support this command yet.
     Reencrypt(Option<u32>),
-    Ahead,
+    #[serde(rename = "Ahead")]
+    AnswerAhead,
     /// The record of the shard's restore, or `None` if the shard was never restored from a backup.
-    Resume(Option<Box<RestoreRecord>>),
+    #[serde(rename = "Resume")]
+    ResumeAfterRestore(Option<Box<RestoreRecord>>),
     Lease(Vec<LeaseOutcome>),
     /// Why the plan assignments were rejected, or `None` if they were stored.
     Assign(Option<LimitRefusal>),
-    Noted,
+    #[serde(rename = "Noted")]
+    Recorded,
     /// Whether the hold belonged to the attempt that the command named.
     EndHold(bool),
     /// Whether the named attempt of the cross-shard check was admitted.
@@ -174,9 +184,9 @@ operations! {
     Decide(DecideCommand) -> HoldReply { Reply::Hold(reply) => reply }
     EndHold(EndHold) -> bool { Reply::EndHold(had_attempt) => had_attempt }
     Fence(FenceCommand) -> bool { Reply::Fence(is_admitted) => is_admitted }
-    ForgetOutcome(ForgetOutcome) -> () { Reply::Noted => () }
-    LapsingHold(LegacyHold) -> HoldReply { Reply::Hold(reply) => reply }
-    EndLapsingHold(EndLegacyHold) -> EndLegacyHoldReply { Reply::EndLapsingHold(reply) => reply }
+    ForgetOutcome(ForgetOutcome) -> () { Reply::Recorded => () }
+    LegacyHold(LegacyHold) -> HoldReply { Reply::Hold(reply) => reply }
+    EndLegacyHold(EndLegacyHold) -> EndLegacyHoldReply { Reply::EndLegacyHold(reply) => reply }
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
     GiveBack(GiveBackCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
@@ -192,16 +202,16 @@ operations! {
     SettleRecord(SettleRecordCommand) -> SettleRecordReply { Reply::SettleRecord(reply) => reply }
     Webhook(WebhookCommand) -> WebhookReply { Reply::Webhook(reply) => *reply }
     RecordOutcomes(RecordOutcomes) -> u32 { Reply::RecordOutcomes { recorded } => recorded }
-    CopyOperational(CopyOperationalEndpoints) -> u64 { Reply::CopyOperational { revision } => revision }
+    CopyOperationalEndpoints(CopyOperationalEndpoints) -> u64 { Reply::CopyOperationalEndpoints { revision } => revision }
     RaiseFormat(RaiseFormat) -> Format { Reply::RaiseFormat(format) => format }
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
     Lease(LeaseCommand) -> Vec<LeaseOutcome> { Reply::Lease(outcomes) => outcomes }
     Assign(AssignCommand) -> Option<LimitRefusal> { Reply::Assign(refusal) => refusal }
     AddCredits(AddCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     RevokeCredits(RevokeCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
-    SetDate(SetDate) -> () { Reply::Noted => () }
-    NoteRefusal(RecordRefusalCommand) -> () { Reply::Noted => () }
-    Resume(ResumeAfterRestore) -> Option<RestoreRecord> { Reply::Resume(restored) => restored.map(|restored| *restored) }
+    SetDate(SetDate) -> () { Reply::Recorded => () }
+    RecordRefusal(RecordRefusalCommand) -> () { Reply::Recorded => () }
+    ResumeAfterRestore(ResumeAfterRestore) -> Option<RestoreRecord> { Reply::ResumeAfterRestore(restored) => restored.map(|restored| *restored) }
 }
 
 /// An upper bound on the encoded size of a command or item without its strings: tags, lengths and integers.
@@ -265,15 +275,15 @@ impl Command {
     pub(crate) fn is_allowed_on_shard(&self, shard: ShardId) -> bool {
         match self {
             Command::Expire { .. }
-            | Command::RunPieces
+            | Command::RunBackgroundBatch
             | Command::RaiseFormat(_)
             | Command::Reencrypt(_)
-            | Command::Resume(_) => true,
+            | Command::ResumeAfterRestore(_) => true,
             Command::System(_) => shard.is_system(),
             Command::Webhook(command) => command.action.is_for_system_shard() == shard.is_system(),
             Command::Check(_)
-            | Command::LapsingHold(_)
-            | Command::EndLapsingHold(_)
+            | Command::LegacyHold(_)
+            | Command::EndLegacyHold(_)
             | Command::Refund(_)
             | Command::GiveBack(_)
             | Command::Reset(_)
@@ -287,20 +297,20 @@ impl Command {
             | Command::DeleteRecord(_)
             | Command::SettleRecord(_)
             | Command::RecordOutcomes(_)
-            | Command::CopyOperational(_)
+            | Command::CopyOperationalEndpoints(_)
             | Command::Spend(_)
             | Command::Lease(_)
             | Command::Assign(_)
             | Command::AddCredits(_)
             | Command::RevokeCredits(_)
             | Command::SetDate(_)
-            | Command::NoteRefusal(_)
+            | Command::RecordRefusal(_)
             | Command::Hold(_)
             | Command::Decide(_)
             | Command::EndHold(_)
             | Command::Fence(_)
             | Command::ForgetOutcome(_)
-            | Command::Ahead(_) => !shard.is_system(),
+            | Command::AnswerAhead(_) => !shard.is_system(),
         }
     }
 
@@ -310,12 +320,12 @@ impl Command {
     pub fn may_add_data(&self) -> bool {
         match self {
             Command::Check(_)
-            | Command::LapsingHold(_)
+            | Command::LegacyHold(_)
             | Command::Reset(_)
             | Command::Ban(_)
             | Command::Assign(_)
             | Command::AddCredits(_)
-            | Command::NoteRefusal(_)
+            | Command::RecordRefusal(_)
             | Command::Begin(_)
             | Command::Hold(_) | Command::Decide(_) | Command::Reencrypt(_) => true,
             Command::System(command) => {
@@ -328,7 +338,7 @@ impl Command {
                 )
             }
             Command::Webhook(command) => !command.action.is_removal(),
-            Command::EndLapsingHold(_)
+            Command::EndLegacyHold(_)
             | Command::Refund(_)
             | Command::GiveBack(_)
             | Command::Complete(_)
@@ -338,12 +348,12 @@ impl Command {
             | Command::DeleteRecord(_)
             | Command::SettleRecord(_)
             | Command::Expire { .. }
-            | Command::RunPieces
+            | Command::RunBackgroundBatch
             | Command::RecordOutcomes(_)
             | Command::CopyPolicies(_)
-            | Command::CopyOperational(_)
+            | Command::CopyOperationalEndpoints(_)
             | Command::RaiseFormat(_)
-            | Command::Resume(_)
+            | Command::ResumeAfterRestore(_)
             | Command::RevokeCredits(_)
             | Command::Lease(_)
             | Command::SetDate(_)
@@ -352,17 +362,17 @@ impl Command {
             | Command::ForgetOutcome(_)
             // These record checks that were already admitted, so they must be logged even if the disk is nearly full.
             | Command::Spend(_)
-            | Command::Ahead(_) => false,
+            | Command::AnswerAhead(_) => false,
         }
     }
 
     pub fn caller(&self) -> Caller<'_> {
         match self {
             Command::Check(check) => Caller::from_items(&check.items),
-            Command::LapsingHold(hold) => Caller::from_items(&hold.items),
+            Command::LegacyHold(hold) => Caller::from_items(&hold.items),
             Command::Hold(hold) => Caller::from_items(&hold.items),
             Command::Decide(decide) => Caller::from_items(&decide.check.items),
-            Command::NoteRefusal(note) => Caller::from_items(&note.items),
+            Command::RecordRefusal(note) => Caller::from_items(&note.items),
             Command::Lease(lease) => {
                 lease.items.first().map_or(Caller::Cluster, |item| Caller::from_bucket_key(&item.key))
             }
@@ -389,22 +399,22 @@ impl Command {
                 WebhookAction::Receive(receive) => Caller::Account(receive.inbox.as_str()),
                 other => other.app().map_or(Caller::Cluster, Caller::from_app),
             },
-            Command::EndLapsingHold(_)
+            Command::EndLegacyHold(_)
             | Command::CopyPolicies(_)
             | Command::Expire { .. }
-            | Command::RunPieces
+            | Command::RunBackgroundBatch
             | Command::System(_)
             | Command::RecordOutcomes(_)
-            | Command::CopyOperational(_)
+            | Command::CopyOperationalEndpoints(_)
             | Command::RaiseFormat(_)
             | Command::Reencrypt(_)
             | Command::Spend(_)
-            | Command::Resume(_)
+            | Command::ResumeAfterRestore(_)
             | Command::SetDate(_)
             | Command::EndHold(_)
             | Command::Fence(_)
             | Command::ForgetOutcome(_)
-            | Command::Ahead(_) => Caller::Cluster,
+            | Command::AnswerAhead(_) => Caller::Cluster,
         }
     }
 
@@ -446,7 +456,7 @@ impl Command {
                 DEFAULT_ROWS_ESTIMATE + OPERATIONAL_EVENT_ROWS
             }
             Command::Expire { limit, .. } => *limit as usize,
-            Command::RunPieces => BATCH_WORK_MAX,
+            Command::RunBackgroundBatch => BATCH_WORK_MAX,
             Command::Spend(spend) => spend.items.len(),
             Command::Assign(assign) => 2 * assign.changes.len(),
             Command::Reencrypt(reencrypt) => reencrypt.endpoints.len(),
@@ -464,12 +474,12 @@ impl Command {
         FIXED_BYTES
             + match self {
                 Command::Check(check) => items(&check.items) + id(&check.request_id),
-                Command::LapsingHold(hold) => items(&hold.items) + id(&hold.request_id),
+                Command::LegacyHold(hold) => items(&hold.items) + id(&hold.request_id),
                 Command::Hold(hold) => items(&hold.items) + id(&hold.request_id),
                 Command::Decide(DecideCommand { check, holders, .. }) => {
                     items(&check.items) + id(&check.request_id) + 3 * holders.len()
                 }
-                Command::NoteRefusal(note) => items(&note.items),
+                Command::RecordRefusal(note) => items(&note.items),
                 Command::Lease(lease) => {
                     let items = lease.items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len());
                     items.sum::<usize>() + lease.request_id.len()
@@ -479,18 +489,18 @@ impl Command {
                 Command::Ban(ban) => ban.policy.len() + ban.key.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::GiveBack(gift) => gift.policy.len() + gift.key.len(),
-                Command::EndLapsingHold(_)
+                Command::EndLegacyHold(_)
                 | Command::Expire { .. }
-                | Command::RunPieces
+                | Command::RunBackgroundBatch
                 | Command::RaiseFormat(_)
                 | Command::EndHold(_)
                 | Command::Fence(_)
                 | Command::ForgetOutcome(_)
-                | Command::Resume(_) => 0,
+                | Command::ResumeAfterRestore(_) => 0,
                 Command::Begin(begin) => {
                     let id = match &begin.attempt {
                         AttemptId::Given(id) => id.len(),
-                        AttemptId::Drawn(_) => 0,
+                        AttemptId::Random(_) => 0,
                     };
                     begin.account.as_str().len() + begin.key.as_str().len() + begin.fingerprint.len() + id
                 }
@@ -532,13 +542,13 @@ impl Command {
                 // These commands are rare and large, so encode them to get their exact size.
                 Command::CopyPolicies(_)
                 | Command::System(_)
-                | Command::CopyOperational(_)
+                | Command::CopyOperationalEndpoints(_)
                 | Command::Reencrypt(_)
                 | Command::Assign(_)
                 | Command::AddCredits(_)
                 | Command::RevokeCredits(_)
                 | Command::SetDate(_)
-                | Command::Ahead(_) => codec::encode(self).len(),
+                | Command::AnswerAhead(_) => codec::encode(self).len(),
             }
     }
 }

@@ -121,13 +121,15 @@ impl ShardStateMachine {
         }
         let reply = match command {
             Command::Check(command) => Reply::Check(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::LapsingHold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::EndLapsingHold(command) => Reply::EndLapsingHold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::LegacyHold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::EndLegacyHold(command) => Reply::EndLegacyHold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Hold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Decide(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::EndHold(command) => Reply::EndHold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Fence(command) => Reply::Fence(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::ForgetOutcome(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
+            Command::ForgetOutcome(command) => {
+                command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?
+            }
             Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::GiveBack(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),
@@ -136,9 +138,9 @@ impl ShardStateMachine {
                 command.apply(&mut self.limits_tx(rows, now))?;
                 Reply::Spend
             }
-            Command::Ahead(command) => {
+            Command::AnswerAhead(command) => {
                 command.apply(&mut self.limits_tx(rows, now))?;
-                Reply::Ahead
+                Reply::AnswerAhead
             }
             Command::CopyPolicies(command) => {
                 Reply::CopyPolicies { synced_revision: command.apply(&mut self.limits_tx(rows, now))? }
@@ -149,9 +151,9 @@ impl ShardStateMachine {
                 around_expire();
                 Reply::Expire { removed }
             }
-            Command::RunPieces => {
+            Command::RunBackgroundBatch => {
                 self.webhook_tx(rows, now).run_due_batches()?;
-                Reply::RunPieces
+                Reply::RunBackgroundBatch
             }
             Command::System(command) => Reply::System(command.apply(rows, now)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
@@ -171,18 +173,22 @@ impl ShardStateMachine {
             Command::RecordOutcomes(command) => {
                 Reply::RecordOutcomes { recorded: command.apply(&mut self.webhook_tx(rows, now))? }
             }
-            Command::CopyOperational(command) => {
-                Reply::CopyOperational { revision: command.apply(&mut self.webhook_tx(rows, now))? }
+            Command::CopyOperationalEndpoints(command) => {
+                Reply::CopyOperationalEndpoints { revision: command.apply(&mut self.webhook_tx(rows, now))? }
             }
-            Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.changed_keys)?.map(Box::new)),
+            Command::ResumeAfterRestore(command) => {
+                Reply::ResumeAfterRestore(command.apply(rows, &mut self.changed_keys)?.map(Box::new))
+            }
             Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).upgrade_format(command)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),
             Command::AddCredits(command) => Reply::AddCredits(command.apply(&mut self.limits_tx(rows, now))?),
             Command::RevokeCredits(command) => Reply::AddCredits(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
-            Command::NoteRefusal(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
+            Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?,
+            Command::RecordRefusal(command) => {
+                command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?
+            }
         };
         for notice in std::mem::take(&mut self.limits.notices) {
             notice.publish(&mut self.webhook_tx(rows, now))?;
@@ -210,7 +216,12 @@ impl ShardStateMachine {
                 Ok((ExpiryAction::Leave, 0))
             }
             Some(
-                Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
+                Kind::Message
+                | Kind::Request
+                | Kind::BulkDeletion
+                | Kind::Job
+                | Kind::PortalToken
+                | Kind::DeletedEndpoint,
             ) => {
                 let mut tx = WebhookTx::new(rows, now, *shard, changed_keys, endpoint_cache);
                 Ok((tx.process_due_row(row)?, tx.work_done()))

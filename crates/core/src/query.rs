@@ -66,7 +66,8 @@ pub enum Query {
         bytes_max: Option<u32>,
     },
     /// Asks a data shard whether the attempt with `token` no longer holds the idempotency key.
-    HasMovedOn {
+    #[serde(rename = "HasMovedOn")]
+    HasAttemptEnded {
         account: Account,
         key: Key,
         token: u64,
@@ -83,7 +84,8 @@ pub enum Query {
     /// Computes on a data shard the result that a rate-limit check would get now, without taking tokens.
     Peek(PeekQuery),
     /// Reads the header row of the gate configuration from the system shard.
-    GatesHead,
+    #[serde(rename = "GatesHead")]
+    GateConfigHeader,
     /// Lists the system shard's gates in name order, starting after `after`.
     Gates {
         after: Option<GateName>,
@@ -93,7 +95,8 @@ pub enum Query {
         limit: u32,
     },
     /// Lists the secrets of the endpoints after `after`, on any shard. Requires format 3.
-    Confidential {
+    #[serde(rename = "Confidential")]
+    Secrets {
         after: Option<EndpointKey>,
     },
     /// Reads the stored layout and the node registry from the system shard. Requires format 3.
@@ -103,7 +106,8 @@ pub enum Query {
     /// Reads the backup state from the system shard. Requires format 3.
     Backups,
     /// Reads the record of the latest restore from any shard. Requires format 3.
-    Restored,
+    #[serde(rename = "Restored")]
+    RestoreRecord,
     /// Lists plan assignments on a data shard. Requires format 3.
     Assignments(AssignmentsQuery),
     /// Lists quota periods on a data shard. Requires format 4.
@@ -112,7 +116,8 @@ pub enum Query {
     Purchases(PurchasesQuery),
     /// Reads whether a data shard has assignments, credits or quota usage for a policy, and which of its plans are in
     /// use. Requires format 5.
-    Holdings {
+    #[serde(rename = "Holdings")]
+    PolicyDataSummary {
         policy: PolicyName,
     },
     /// Lists the system shard's deleted policies of this name that can still be restored. Requires format 5.
@@ -124,7 +129,8 @@ pub enum Query {
         section: String,
     },
     /// Lists the generations of a policy name on a data shard. Requires format 6.
-    Namesakes(limits::OtherGenerationsQuery),
+    #[serde(rename = "Namesakes")]
+    OtherGenerations(limits::OtherGenerationsQuery),
     /// Lists banned keys on a data shard. Requires format 8.
     Bans(limits::BansQuery),
 }
@@ -133,7 +139,7 @@ impl Query {
     /// Returns whether this kind of shard, system or data, can answer the query.
     fn is_allowed_on_shard(&self, shard: ShardId) -> bool {
         match self {
-            Query::Clock | Query::Confidential { .. } | Query::Restored => true,
+            Query::Clock | Query::Secrets { .. } | Query::RestoreRecord => true,
             Query::Webhook(query) => query.is_allowed_on_shard(shard),
             Query::Policy { .. }
             | Query::Policies { .. }
@@ -142,21 +148,21 @@ impl Query {
             | Query::Layout
             | Query::Audit(_)
             | Query::Backups
-            | Query::GatesHead
+            | Query::GateConfigHeader
             | Query::DeletedPolicies { .. }
             | Query::Owners { .. }
             | Query::Gates { .. } => shard.is_system(),
             Query::SyncedRevision
             | Query::Record { .. }
             | Query::Replay { .. }
-            | Query::HasMovedOn { .. }
+            | Query::HasAttemptEnded { .. }
             | Query::Records { .. }
             | Query::Unsettled { .. }
             | Query::Assignments(_)
             | Query::Periods(_)
             | Query::Purchases(_)
-            | Query::Holdings { .. }
-            | Query::Namesakes(_)
+            | Query::PolicyDataSummary { .. }
+            | Query::OtherGenerations(_)
             | Query::Bans(_)
             | Query::Peek(_) => !shard.is_system(),
         }
@@ -167,17 +173,17 @@ impl Query {
         match self {
             Query::Policies { .. }
             | Query::PolicyChanges { .. }
-            | Query::Confidential { .. }
+            | Query::Secrets { .. }
             | Query::Audit(_)
             | Query::Assignments(_)
             | Query::Periods(_)
             | Query::Records { .. }
             | Query::Gates { .. }
             | Query::Purchases(_)
-            | Query::Holdings { .. }
+            | Query::PolicyDataSummary { .. }
             | Query::DeletedPolicies { .. }
             | Query::Owners { .. }
-            | Query::Namesakes(_)
+            | Query::OtherGenerations(_)
             | Query::Bans(_)
             | Query::Unsettled { .. } => true,
             Query::Webhook(query) => query.is_list(),
@@ -186,12 +192,12 @@ impl Query {
             | Query::Nodes
             | Query::Layout
             | Query::Backups
-            | Query::Restored
+            | Query::RestoreRecord
             | Query::Clock
-            | Query::GatesHead
+            | Query::GateConfigHeader
             | Query::Record { .. }
             | Query::Replay { .. }
-            | Query::HasMovedOn { .. }
+            | Query::HasAttemptEnded { .. }
             | Query::Peek(_) => false,
         }
     }
@@ -225,27 +231,33 @@ pub enum Answer {
     Misrouted,
     Record(Option<RecordView>),
     Replay(Option<Replay>),
-    HasMovedOn(bool),
+    #[serde(rename = "HasMovedOn")]
+    HasAttemptEnded(bool),
     Records(RecordPage),
     Webhook(WebhookAnswer),
     Peek(CheckReply),
     /// The header row of the gate configuration, or `None` if no gate was ever created.
-    GatesHead(Option<GateConfigHeader>),
+    #[serde(rename = "GatesHead")]
+    GateConfigHeader(Option<GateConfigHeader>),
     Gates(GatePage),
     Unsettled(Vec<UnsettledRecord>),
-    Confidential(SecretsPage),
+    #[serde(rename = "Confidential")]
+    Secrets(SecretsPage),
     Layout(Option<Box<Layout>>, Vec<NodeRecord>),
     Audit(AuditPage),
     Backups(Box<BackupState>),
-    Restored(Option<Box<RestoreRecord>>),
+    #[serde(rename = "Restored")]
+    RestoreRecord(Option<Box<RestoreRecord>>),
     Assignments(Vec<(String, Assignment)>),
     /// A page of quota periods, or `None` if the shard doesn't have the requested revision of the policy.
     Periods(Option<PeriodsPage>),
     Purchases(Result<PurchasesPage, limits::CreditsRefusal>),
-    Holdings(PolicyDataSummary),
+    #[serde(rename = "Holdings")]
+    PolicyDataSummary(PolicyDataSummary),
     DeletedPolicies(Vec<DeletedPolicy>),
     Owners(BTreeMap<String, String>),
-    Namesakes(limits::OtherGenerations),
+    #[serde(rename = "Namesakes")]
+    OtherGenerations(limits::OtherGenerations),
     Bans(limits::BansPage),
     ReplayTooLarge,
 }
@@ -261,26 +273,26 @@ answers! {
     Vec<NodeRecord> { Answer::Nodes(records) => records }
     Option<RecordView> { Answer::Record(record) => record }
     Option<Replay> { Answer::Replay(replay) => replay }
-    bool { Answer::HasMovedOn(moved_on) => moved_on }
+    bool { Answer::HasAttemptEnded(moved_on) => moved_on }
     RecordPage { Answer::Records(page) => page }
     WebhookAnswer { Answer::Webhook(answer) => answer }
     CheckReply { Answer::Peek(reply) => reply }
-    Option<GateConfigHeader> { Answer::GatesHead(head) => head }
+    Option<GateConfigHeader> { Answer::GateConfigHeader(head) => head }
     GatePage { Answer::Gates(page) => page }
     Vec<UnsettledRecord> { Answer::Unsettled(records) => records }
-    SecretsPage { Answer::Confidential(page) => page }
+    SecretsPage { Answer::Secrets(page) => page }
     (Option<Box<Layout>>, Vec<NodeRecord>) { Answer::Layout(layout, records) => (layout, records) }
     Vec<(String, Assignment)> { Answer::Assignments(found) => found }
     Option<PeriodsPage> { Answer::Periods(page) => page }
     Result<PurchasesPage, limits::CreditsRefusal> { Answer::Purchases(page) => page }
-    PolicyDataSummary { Answer::Holdings(holdings) => holdings }
+    PolicyDataSummary { Answer::PolicyDataSummary(holdings) => holdings }
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
-    limits::OtherGenerations { Answer::Namesakes(found) => found }
+    limits::OtherGenerations { Answer::OtherGenerations(found) => found }
     limits::BansPage { Answer::Bans(page) => page }
     AuditPage { Answer::Audit(page) => page }
     BackupState { Answer::Backups(backups) => *backups }
-    Option<RestoreRecord> { Answer::Restored(restored) => restored.map(|restored| *restored) }
+    Option<RestoreRecord> { Answer::RestoreRecord(restored) => restored.map(|restored| *restored) }
 }
 
 /// Answers a query from a shard's rows.
@@ -305,24 +317,26 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Assignments(query) => Answer::Assignments(query.answer(rows)?),
         Query::Audit(query) => Answer::Audit(query.answer(rows)?),
         Query::Backups => Answer::Backups(Box::new(backup::read_backup_state(rows)?)),
-        Query::Restored => Answer::Restored(RestoreRecord::load(rows)?.map(Box::new)),
-        Query::GatesHead => Answer::GatesHead(system::gates_head(rows)?),
+        Query::RestoreRecord => Answer::RestoreRecord(RestoreRecord::load(rows)?.map(Box::new)),
+        Query::GateConfigHeader => Answer::GateConfigHeader(system::gates_head(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
         Query::Replay { account, key, fingerprint, bytes_max } => {
             idempotency::find_replay(rows, account, key, fingerprint, *bytes_max)?
         }
-        Query::HasMovedOn { account, key, token } => {
-            Answer::HasMovedOn(idempotency::has_attempt_ended(rows, account, key, *token)?)
+        Query::HasAttemptEnded { account, key, token } => {
+            Answer::HasAttemptEnded(idempotency::has_attempt_ended(rows, account, key, *token)?)
         }
         Query::Records { account, state, after, limit } => {
             Answer::Records(idempotency::list(rows, account, *state, after.as_ref(), *limit)?)
         }
         Query::Unsettled { limit } => Answer::Unsettled(idempotency::list_unsettled(rows, *limit)?),
-        Query::Holdings { policy } => Answer::Holdings(PolicyDataSummary::scan(rows, policy.as_str())?),
+        Query::PolicyDataSummary { policy } => {
+            Answer::PolicyDataSummary(PolicyDataSummary::scan(rows, policy.as_str())?)
+        }
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::read_owners(rows, section)?),
-        Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
+        Query::OtherGenerations(query) => Answer::OtherGenerations(query.answer(rows)?),
         // Use the stored clock, so that only a committed entry can close a quota period. With a later time, a charge
         // could still be on its way into the log, or a restart could set the clock back.
         Query::Periods(periods) => Answer::Periods(periods.answer(rows, ShardTime::ZERO)?),
@@ -331,7 +345,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
         Query::Purchases(purchases) => Answer::Purchases(purchases.answer(rows, ShardTime::ZERO)?),
         Query::Bans(bans) => Answer::Bans(bans.answer(rows, ShardTime::ZERO)?),
-        Query::Confidential { after } => Answer::Confidential(webhooks::list_secrets(rows, *after)?),
+        Query::Secrets { after } => Answer::Secrets(webhooks::list_secrets(rows, *after)?),
         Query::Webhook(query) => Answer::Webhook(webhooks::answer(rows, query)?),
     })
 }

@@ -21,7 +21,7 @@ impl Command {
     pub fn required_format(&self) -> Format {
         match self {
             Command::Check(check) => CheckItem::required_format_for_all(&check.items),
-            Command::LapsingHold(hold) => CheckItem::required_format_for_all(&hold.items),
+            Command::LegacyHold(hold) => CheckItem::required_format_for_all(&hold.items),
             Command::System(command) => command.required_format(),
             Command::Webhook(command) if command.action.message().is_some_and(NewMessage::is_compressed) => {
                 Capability::CompressedPayloads.format().max(command.action.required_format())
@@ -60,9 +60,9 @@ impl Command {
             }
             Command::Reencrypt(values) if values.gate.is_some() => Capability::Inboxes.format(),
             Command::Reencrypt(_) => Capability::Reencryption.format(),
-            Command::Ahead(_) => Capability::AnsweringAhead.format(),
-            Command::Resume(_) => Capability::Backups.format(),
-            Command::Lease(_) | Command::Assign(_) | Command::SetDate(_) | Command::NoteRefusal(_) => {
+            Command::AnswerAhead(_) => Capability::AnsweringAhead.format(),
+            Command::ResumeAfterRestore(_) => Capability::Backups.format(),
+            Command::Lease(_) | Command::Assign(_) | Command::SetDate(_) | Command::RecordRefusal(_) => {
                 Capability::Plans.format()
             }
             Command::Hold(_)
@@ -76,8 +76,8 @@ impl Command {
             // The sender has already checked that all members support the new format.
             Command::RaiseFormat(_) => BASELINE,
             // These only copy data that the system shard has already accepted.
-            Command::CopyPolicies(_) | Command::CopyOperational(_) => BASELINE,
-            Command::EndLapsingHold(_)
+            Command::CopyPolicies(_) | Command::CopyOperationalEndpoints(_) => BASELINE,
+            Command::EndLegacyHold(_)
             | Command::Refund(_)
             | Command::Reset(_)
             | Command::Expire { .. }
@@ -90,7 +90,7 @@ impl Command {
             | Command::SettleRecord(_)
             | Command::Spend(_)
             | Command::GiveBack(_)
-            | Command::RunPieces => BASELINE,
+            | Command::RunBackgroundBatch => BASELINE,
         }
     }
 }
@@ -121,8 +121,8 @@ impl SystemCommand {
             Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),
             Self::PutPolicy { spec, .. } if !spec.is_plain_rate() => Capability::Plans.format(),
             Self::PutGate { spec, .. } => spec.required_format().map_or(BASELINE, |(_, format)| format),
-            Self::Deletion(PolicyDeletionCommand::Purge { .. }) => Capability::PolicyGenerations.format(),
-            Self::Deletion(_) => Capability::DeletedPolicies.format(),
+            Self::PolicyDeletion(PolicyDeletionCommand::Purge { .. }) => Capability::PolicyGenerations.format(),
+            Self::PolicyDeletion(_) => Capability::DeletedPolicies.format(),
             Self::SetOwner(_) => Capability::Owners.format(),
             Self::PutLayout(_) => Capability::MovingReplicas.format(),
             Self::Audit(_) => Capability::AuditLog.format(),
@@ -147,18 +147,18 @@ impl Query {
         match self {
             Query::Peek(peek) => CheckItem::required_format_for_all(&peek.items),
             Query::Webhook(query) => query.required_format(),
-            Query::Confidential { .. } => Capability::Reencryption.format(),
+            Query::Secrets { .. } => Capability::Reencryption.format(),
             Query::Replay { bytes_max: Some(_), .. } => Capability::BoundedReplays.format(),
             Query::Layout => Capability::MovingReplicas.format(),
             Query::Audit(_) => Capability::AuditLog.format(),
-            Query::Backups | Query::Restored => Capability::Backups.format(),
+            Query::Backups | Query::RestoreRecord => Capability::Backups.format(),
             Query::Assignments(_) => Capability::Plans.format(),
             Query::Bans(_) => Capability::ListedBans.format(),
-            Query::Namesakes(_) => Capability::PolicyGenerations.format(),
+            Query::OtherGenerations(_) => Capability::PolicyGenerations.format(),
             Query::Periods(query) if query.created_revision.is_some() => Capability::PolicyGenerations.format(),
             Query::Periods(_) => Capability::Billing.format(),
             Query::Purchases(_) => Capability::Purchases.format(),
-            Query::DeletedPolicies { .. } | Query::Holdings { .. } => Capability::DeletedPolicies.format(),
+            Query::DeletedPolicies { .. } | Query::PolicyDataSummary { .. } => Capability::DeletedPolicies.format(),
             Query::Owners { .. } => Capability::Owners.format(),
             Query::Policy { .. }
             | Query::Policies { .. }
@@ -168,9 +168,9 @@ impl Query {
             | Query::Clock
             | Query::Record { .. }
             | Query::Replay { .. }
-            | Query::HasMovedOn { .. }
+            | Query::HasAttemptEnded { .. }
             | Query::Records { .. }
-            | Query::GatesHead
+            | Query::GateConfigHeader
             | Query::Gates { .. }
             | Query::Unsettled { .. } => BASELINE,
         }
@@ -204,7 +204,7 @@ impl WebhookQuery {
             | Self::EventType { .. }
             | Self::EventTypes { .. }
             | Self::UnknownEventTypes { .. }
-            | Self::Operational
+            | Self::OperationalEndpoints
             | Self::OperationalRevision => BASELINE,
         }
     }

@@ -32,7 +32,7 @@ impl RestoreRecord {
 
     /// Reads the record. Returns `None` for a shard that was never restored.
     pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Option<RestoreRecord>, RowsError> {
-        read(rows, &keys::RESTORED)
+        read(rows, &keys::RESTORE_RECORD)
     }
 
     /// Returns the number above which fencing tokens and sequence numbers continue: the time of the restore in
@@ -43,6 +43,6 @@ impl RestoreRecord {
     }
 
     pub fn store(&self, rows: &mut dyn Rows) {
-        rows.put(Table::State, keys::RESTORED.clone(), codec::encode(self));
+        rows.put(Table::State, keys::RESTORE_RECORD.clone(), codec::encode(self));
     }
 }

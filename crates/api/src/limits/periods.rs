@@ -167,8 +167,11 @@ async fn query_other_generations(
         return Ok(OtherGenerations::default());
     }
     let ask = async |shard| {
-        let query =
-            query::Query::Namesakes(OtherGenerationsQuery { policy: policy.name.clone(), except: policy.id, span });
+        let query = query::Query::OtherGenerations(OtherGenerationsQuery {
+            policy: policy.name.clone(),
+            except: policy.id,
+            span,
+        });
         OtherGenerations::try_from(app.service.query(ShardId(shard), query, deadline).await?)
             .map_err(|_| ServiceError::Unknown)
     };

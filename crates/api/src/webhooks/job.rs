@@ -445,7 +445,7 @@ pub async fn cancel_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel: true });
+    let action = WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job, cancel: true });
     Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }
 
@@ -466,6 +466,6 @@ pub async fn resume_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel: false });
+    let action = WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job, cancel: false });
     Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }

@@ -98,12 +98,12 @@ fn refusal_problem(refusal: WebhookRefusal) -> Problem {
             Problem::new(Code::Conflict, "this eventId was published with other content, which stays as it is")
         }
         WebhookRefusal::TwoCredentials => credentials::conflict_problem("url"),
-        WebhookRefusal::OfInbox => Problem::new(
+        WebhookRefusal::BelongsToInbox => Problem::new(
             Code::Forbidden,
             "this application is the inbox of a gate: its events come only from their provider, and go only to the gate's upstream",
         ),
         WebhookRefusal::Options(refusal) => options::options_problem(refusal),
-        WebhookRefusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
+        WebhookRefusal::FormatTooOld => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
         WebhookRefusal::RequestMismatch => {
             let message = "was used for another request; repeat that one, or choose a new key";
             let errors = vec![FieldError { field: request::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];

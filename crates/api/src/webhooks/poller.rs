@@ -241,7 +241,7 @@ async fn set_consumer_offset(
 ) -> Result<u64, Problem> {
     submit_action(
         app,
-        WebhookAction::MoveConsumer(SetConsumerPosition { app: owner, endpoint, consumer, to }),
+        WebhookAction::SetConsumerPosition(SetConsumerPosition { app: owner, endpoint, consumer, to }),
         None,
         deadline,
     )
@@ -363,7 +363,7 @@ pub async fn seek(
 ) -> Result<Json<SeekOut>, Problem> {
     let to = parse_seek(&call.body)?;
     let request = call.request_key(owner.idempotency_scope());
-    let seek = WebhookAction::MoveConsumer(SetConsumerPosition { app: owner.0, endpoint, consumer, to });
+    let seek = WebhookAction::SetConsumerPosition(SetConsumerPosition { app: owner.0, endpoint, consumer, to });
     let number: u64 = submit_action(&app, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))
 }

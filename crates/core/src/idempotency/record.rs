@@ -55,7 +55,8 @@ pub enum OnLeaseExpiry {
 pub enum AttemptId {
     Given(String),
     /// A random id from the node that received a call without an `attempt_id`. It makes the node's own retries safe.
-    Drawn(u128),
+    #[serde(rename = "Drawn")]
+    Random(u128),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -114,7 +114,7 @@ impl<'a> RecordTx<'a> {
         else {
             return Ok(false);
         };
-        let attempt = Attempt { id: AttemptId::Drawn(0), ..attempt.clone() };
+        let attempt = Attempt { id: AttemptId::Random(0), ..attempt.clone() };
         let record = Record { token, state: StoredState::Indeterminate(attempt), ..record.clone() };
         self.put(found, &record);
         Ok(true)
@@ -133,7 +133,7 @@ impl<'a> RecordTx<'a> {
             (Some(record), _) if record.effective_state(self.now) == EffectiveRecordState::Gone => return Ok(()),
             (Some(record), None) if record.has_separate_response() => {
                 let attempt = Attempt {
-                    id: AttemptId::Drawn(0),
+                    id: AttemptId::Random(0),
                     on_lease_expiry: OnLeaseExpiry::Hold,
                     lease_ends_at: self.now,
                     lease_ends_wall_ms: record.created_wall_ms,

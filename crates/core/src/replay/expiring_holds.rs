@@ -51,7 +51,7 @@ impl LegacyHold {
         let untaken = (0..).zip(assessment.item_evaluations()).filter(|(_, (standing, _))| standing.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(item_index, _)| item_index).collect(), Vec::new(), tx.now);
         let decision = assessment
-            .take_costs(tx, ChargeOrigin::LapsingHold, |taking| tentative.extend(self.reserve_cost(taking, now)))?;
+            .take_costs(tx, ChargeOrigin::LegacyHold, |taking| tentative.extend(self.reserve_cost(taking, now)))?;
         let held = self.build_open_hold(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LegacyHoldRow { held: Some(held), ..row };
         let due = value.next_expiry_check();

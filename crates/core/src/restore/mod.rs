@@ -37,7 +37,7 @@ impl ResumeAfterRestore {
         let Some(mut restored) = RestoreRecord::load(rows)? else { return Ok(None) };
         match self {
             ResumeAfterRestore::Deliveries if std::mem::take(&mut restored.holds_deliveries) => {
-                changed_keys.push(keys::RESTORED.clone())
+                changed_keys.push(keys::RESTORE_RECORD.clone())
             }
             ResumeAfterRestore::Deliveries => {}
             ResumeAfterRestore::UnknownKeys => restored.doubts_keys = false,

@@ -28,7 +28,8 @@ pub fn can_keep_rest_after_losing_range(table: Table, from: &[u8], to: &[u8]) ->
 /// in the expiry table.
 pub fn is_kept_with_idempotency_keys(table: Table, key: &Bytes) -> bool {
     table == Table::State
-        && (is_idempotency_row(key) || matches!(Kind::from_key(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
+        && (is_idempotency_row(key)
+            || matches!(Kind::from_key(key), Some(Kind::Clock | Kind::Format | Kind::RestoreRecord)))
 }
 
 /// Returns whether a row of `source`, an older or newer copy of the shard, may replace a row that is missing from

@@ -100,7 +100,8 @@ pub enum SystemCommand {
     /// Schedules or records a backup. Requires format 3.
     Backup(BackupCommand),
     /// Deletes, restores or purges a policy. Requires format 5.
-    Deletion(PolicyDeletionCommand),
+    #[serde(rename = "Deletion")]
+    PolicyDeletion(PolicyDeletionCommand),
     /// Records who owns an item of the configuration. Requires format 5.
     SetOwner(SetOwner),
     /// Writes a policy only if `condition` holds. Requires format 7.
@@ -167,7 +168,7 @@ impl SystemCommand {
             }
             SystemCommand::DeleteDomain { name } => SystemReply::Gate(domains::delete(rows, name)?),
             SystemCommand::PutLayout(next) => SystemReply::LayoutPut(layout::put_if_next_revision(rows, next)?),
-            SystemCommand::Deletion(command) => SystemReply::Policy(command.apply(rows, now)?),
+            SystemCommand::PolicyDeletion(command) => SystemReply::Policy(command.apply(rows, now)?),
             SystemCommand::SetOwner(command) => command.apply(rows)?,
             SystemCommand::Audit(command) => SystemReply::Audit(command.apply(rows)?),
             SystemCommand::Backup(command) => SystemReply::Backup(command.apply(rows, now)?),

@@ -83,9 +83,11 @@ pub enum WebhookAction {
     ExpungeAttempt(ExpungeAttempt),
     Resend(Resend),
     Skip(SkipDelivery),
-    MoveConsumer(SetConsumerPosition),
+    #[serde(rename = "MoveConsumer")]
+    SetConsumerPosition(SetConsumerPosition),
     StartJob(StartJob),
-    ChangeJob(CancelOrResumeJob),
+    #[serde(rename = "ChangeJob")]
+    CancelOrResumeJob(CancelOrResumeJob),
     CreatePortalToken(CreatePortalToken),
     DeletePortalToken {
         token: PortalTokenId,
@@ -177,9 +179,11 @@ pub enum WebhookRefusal {
     /// them.
     TwoCredentials,
     /// The request needs a storage format to which the shard has not been upgraded yet.
-    NotRisen,
+    #[serde(rename = "NotRisen")]
+    FormatTooOld,
     /// The application belongs to an inbox, so only the inbox's gate may configure it.
-    OfInbox,
+    #[serde(rename = "OfInbox")]
+    BelongsToInbox,
     Options(OptionsRefusal),
 }
 
@@ -187,7 +191,7 @@ impl WebhookCommand {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
         let needed = self.action.required_format();
         if needed > Format::TWO && needed > tx.format()? {
-            return Ok(WebhookReply::Refused(WebhookRefusal::NotRisen));
+            return Ok(WebhookReply::Refused(WebhookRefusal::FormatTooOld));
         }
         let Some(request) = &self.request else { return self.apply_action(tx) };
         let row = keys::stored_reply(&self.scope(tx, request)?, request.key.as_str());
@@ -216,7 +220,7 @@ impl WebhookCommand {
             | WebhookAction::RotateSecret(RotateSecret { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
+            | WebhookAction::SetConsumerPosition(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
@@ -242,9 +246,9 @@ impl WebhookCommand {
             WebhookAction::ExpungeAttempt(expunge) => expunge.apply(tx),
             WebhookAction::Resend(resend) => resend.apply(tx, stamp),
             WebhookAction::Skip(skip) => skip.apply(tx),
-            WebhookAction::MoveConsumer(change) => change.apply(tx),
+            WebhookAction::SetConsumerPosition(change) => change.apply(tx),
             WebhookAction::StartJob(start) => start.apply(tx, stamp),
-            WebhookAction::ChangeJob(change) => change.apply(tx),
+            WebhookAction::CancelOrResumeJob(change) => change.apply(tx),
             WebhookAction::CreatePortalToken(create) => create.apply(tx, stamp),
             WebhookAction::DeletePortalToken { token } => portal::delete(tx, *token),
             WebhookAction::EventType(change) => change.apply(tx, stamp),
@@ -262,7 +266,7 @@ impl WebhookAction {
             WebhookAction::CreateApp(_)
             | WebhookAction::Receive(_)
             | WebhookAction::EventType(_)
-            | WebhookAction::ChangeJob(_)
+            | WebhookAction::CancelOrResumeJob(_)
             | WebhookAction::DeletePortalToken { .. } => {
                 return None;
             }
@@ -280,7 +284,7 @@ impl WebhookAction {
             | WebhookAction::ExpungeAttempt(ExpungeAttempt { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
+            | WebhookAction::SetConsumerPosition(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::CreatePortalToken(CreatePortalToken { app, .. }) => app,
         })
@@ -329,9 +333,9 @@ impl WebhookAction {
             | WebhookAction::ExpungeAttempt(_)
             | WebhookAction::Resend(_)
             | WebhookAction::Skip(_)
-            | WebhookAction::MoveConsumer(_)
+            | WebhookAction::SetConsumerPosition(_)
             | WebhookAction::StartJob(_)
-            | WebhookAction::ChangeJob(_)
+            | WebhookAction::CancelOrResumeJob(_)
             | WebhookAction::CreatePortalToken(_)
             | WebhookAction::EventType(_) => None,
         };

@@ -38,7 +38,7 @@ pub fn fuzz_row(kind: Kind, row: &[u8]) -> bool {
         Kind::Attempt => round_trip::<AttemptRow>(row).is_some(),
         Kind::Request => round_trip::<StoredReplyRow>(row).is_some(),
         Kind::EventType => round_trip::<EventTypeRow>(row).is_some(),
-        Kind::Clearing => round_trip::<DeletionCursor>(row).is_some(),
+        Kind::BulkDeletion => round_trip::<DeletionCursor>(row).is_some(),
         Kind::Job => round_trip::<JobRow>(row).is_some(),
         Kind::PortalToken => round_trip::<PortalTokenRow>(row).is_some(),
         Kind::DeletedEndpoint => round_trip::<EndpointView>(row).is_some(),

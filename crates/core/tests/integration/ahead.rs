@@ -275,7 +275,7 @@ fn flushed_fill_replaces_the_stored_fill_at_the_time_of_its_entry() {
 fn holds_in_a_flushed_fill_count_only_within_the_same_log_entry() {
     let mut shard = Shard::opened(standard_bucket());
     let check = |cost| Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: None });
-    let replies = shard.apply_all(vec![Command::Ahead(set_fill("api", "k", 5, 3)), check(6), check(3), check(2)]);
+    let replies = shard.apply_all(vec![Command::AnswerAhead(set_fill("api", "k", 5, 3)), check(6), check(3), check(2)]);
     assert!(
         matches!(
             replies[1..],

@@ -14,12 +14,12 @@ use crate::{golden::assert_golden, kit::Shard};
 const S: u64 = 1_000_000;
 
 fn take_turn(node: u16) -> BackupCommand {
-    BackupCommand::TakeTurn { node: NodeId(node), every_s: 100, lease_s: 10 }
+    BackupCommand::AcquireLease { node: NodeId(node), every_s: 100, lease_s: 10 }
 }
 
 fn record_backup(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
     let backup = CompletedBackup { id: id.to_owned(), began_ms: 1_800_000_000_000, bytes: 5_000 };
-    BackupCommand::Note { backup, scheduled_by: scheduled_by.map(NodeId) }
+    BackupCommand::Record { backup, scheduled_by: scheduled_by.map(NodeId) }
 }
 
 /// Applies `command` at the given second, and returns how many seconds its sender must wait.

@@ -107,7 +107,7 @@ fn page(shard: &Shard, after: Option<&str>) -> GatePage {
 fn gate_changes_get_revisions_and_a_host_belongs_to_one_gate() {
     let mut shard = Shard::system();
     assert_eq!(page(&shard, None), GatePage { gates: vec![], more: false });
-    assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(None));
+    assert_eq!(shard.run_query(Query::GateConfigHeader), Answer::GateConfigHeader(None));
     assert_eq!(revision(apply(&mut shard, put("a", "one"))), (1, true));
     assert_eq!(revision(apply(&mut shard, put("a", "one"))), (1, false));
     assert_eq!(revision(apply(&mut shard, put("a", "two"))), (2, false));
@@ -155,7 +155,7 @@ fn hash_secret_of_the_first_gate_is_never_replaced() {
     }
     apply(&mut shard, put_with("a", "one", 3));
     let head = GateConfigHeader { revision: 5, secret: HashSecret::new([1; 32]) };
-    assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(Some(head)));
+    assert_eq!(shard.run_query(Query::GateConfigHeader), Answer::GateConfigHeader(Some(head)));
 }
 
 #[test]

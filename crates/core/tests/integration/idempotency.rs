@@ -89,7 +89,7 @@ fn an_unseen_key_is_started_with_a_token_and_a_lease() {
 #[test]
 fn attempt_id_distinguishes_a_retried_begin_from_a_competing_attempt() {
     let mut shard = Shard::data();
-    let drawn = |shard: &Shard, nonce| BeginCommand { attempt: AttemptId::Drawn(nonce), ..shard.begin_command("") };
+    let drawn = |shard: &Shard, nonce| BeginCommand { attempt: AttemptId::Random(nonce), ..shard.begin_command("") };
     let token = shard.start(drawn(&shard, 7));
     let lease_end_wall_ms = shard.wall_ms() + 30_000;
     shard.now += SECOND_US;
@@ -647,8 +647,8 @@ fn lagging_replica_does_not_report_an_unknown_attempt_as_ended() {
     assert!(!shard.has_moved_on(token));
     assert!(!behind.has_moved_on(token));
     assert_eq!(
-        shard.run_query(Query::HasMovedOn { account: account("acme"), key: key("k"), token }),
-        Answer::HasMovedOn(false)
+        shard.run_query(Query::HasAttemptEnded { account: account("acme"), key: key("k"), token }),
+        Answer::HasAttemptEnded(false)
     );
 
     let mut lapsed = shard.reopened();
@@ -770,7 +770,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
     commands.extend(settling.collect::<Vec<_>>());
     for bytes in [1, KEY_BYTES_MAX] {
         let (account, key) = (account(&name(bytes)), key(&name(bytes)));
-        for attempt in [given(""), given(&name(ATTEMPT_ID_BYTES_MAX)), AttemptId::Drawn(u128::MAX)] {
+        for attempt in [given(""), given(&name(ATTEMPT_ID_BYTES_MAX)), AttemptId::Random(u128::MAX)] {
             commands.push(Command::Begin(BeginCommand {
                 account: account.clone(),
                 key: key.clone(),

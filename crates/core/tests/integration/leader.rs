@@ -44,7 +44,7 @@ impl Leader {
     fn entry(&mut self, mut commands: Vec<Command>) -> Option<Reply> {
         let Shard { machine, rows, term, now, .. } = &mut self.shard;
         let stamp = self.memory.prepare_entry(&mut commands, *term, ShardTime(*now), rows);
-        if let Some(Command::Ahead(AnswerAheadCommand::SetFills(fills))) = commands.first() {
+        if let Some(Command::AnswerAhead(AnswerAheadCommand::SetFills(fills))) = commands.first() {
             self.fills.push(fills.len());
         }
         let mut replies = machine.apply(rows, &EntryBatch { stamp, commands, term: *term }).unwrap();
@@ -253,13 +253,13 @@ fn check_that_fits_its_other_shards_may_hold_while_new_holds_are_blocked() {
     let mut leader = Leader::with(standard_bucket());
     leader.check_in_log(75);
     assert!(leader.holds(1, 2));
-    assert_eq!(leader.hold(2, 4, OtherShardsStatus::Unknown), MemoryHoldReply::AskTheLog);
+    assert_eq!(leader.hold(2, 4, OtherShardsStatus::Unknown), MemoryHoldReply::NeedsLog);
     assert!(
-        matches!(leader.hold(2, 4, OtherShardsStatus::HadRoom), MemoryHoldReply::AwaitsHolds(decision) if !decision.allowed)
+        matches!(leader.hold(2, 4, OtherShardsStatus::HadCapacity), MemoryHoldReply::AwaitsHolds(decision) if !decision.allowed)
     );
-    assert!(matches!(leader.hold(2, 6, OtherShardsStatus::HadRoom), MemoryHoldReply::Denied(_)));
+    assert!(matches!(leader.hold(2, 6, OtherShardsStatus::HadCapacity), MemoryHoldReply::Denied(_)));
     assert!(!leader.holds(2, 1));
-    assert!(matches!(leader.hold(2, 1, OtherShardsStatus::HadRoom), MemoryHoldReply::Held { .. }));
+    assert!(matches!(leader.hold(2, 1, OtherShardsStatus::HadCapacity), MemoryHoldReply::Held { .. }));
 }
 
 #[test]

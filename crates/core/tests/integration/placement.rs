@@ -70,7 +70,7 @@ fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() 
         assert_eq!(memory.decide_from_memory(&peek.items, CheckMode::Enforce, leading, &shard.rows), None);
         assert_eq!(
             memory.reserve_hold(HoldId(2), &peek.items, OtherShardsStatus::Unknown, leading, &shard.rows),
-            MemoryHoldReply::AskTheLog
+            MemoryHoldReply::NeedsLog
         );
 
         assert!(memory.decide_from_memory(&peek.items[..1], CheckMode::Enforce, leading, &shard.rows).is_some());

@@ -146,7 +146,7 @@ fn an_attempt_from_before_a_restore_cannot_free_its_key_by_its_id() {
 #[test]
 fn after_a_restore_unknown_keys_are_indeterminate_until_settled_or_trusted() {
     let mut shard = Shard::data();
-    assert_eq!(shard.apply(ResumeAfterRestore::UnknownKeys.into()), Reply::Resume(None));
+    assert_eq!(shard.apply(ResumeAfterRestore::UnknownKeys.into()), Reply::ResumeAfterRestore(None));
     restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) });
     shard.apply(ResumeAfterRestore::Deliveries.into());
     assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Indeterminate);
@@ -187,7 +187,7 @@ fn restore_holds_deliveries_and_marks_the_skipped_sequence_numbers() {
     assert_eq!(shard.target_of(endpoint), None);
     shard.machine.take_changed_keys();
     shard.apply(ResumeAfterRestore::Deliveries.into());
-    assert_eq!(shard.machine.take_changed_keys(), std::slice::from_ref(&keys::RESTORED));
+    assert_eq!(shard.machine.take_changed_keys(), std::slice::from_ref(&keys::RESTORE_RECORD));
     assert!(shard.target_of(endpoint).is_some());
     assert_eq!(shard.due_now(endpoint).len(), 4);
 }
@@ -244,13 +244,15 @@ fn a_deleted_policy_can_be_restored_whichever_shard_has_missed_its_deletion() {
         put_policy(&mut old_system, "api", spec);
         data.add_credits("a", 7, None);
         let mut system = old_system.reopened();
-        system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: 0 }).into());
+        system.apply(
+            SystemCommand::PolicyDeletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: 0 }).into(),
+        );
         copy(if data_knows { &system } else { &old_system }, &mut data);
         let mut system = if system_knows { system } else { old_system };
         restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
         data.idle(72 * plans::HOUR_US);
         system.apply(
-            SystemCommand::Deletion(PolicyDeletionCommand::Undo { name, created_revision: 1, wall_ms: 0 }).into(),
+            SystemCommand::PolicyDeletion(PolicyDeletionCommand::Undo { name, created_revision: 1, wall_ms: 0 }).into(),
         );
         copy(&system, &mut data);
         assert_eq!(data.add_credits("a", 7, None), CreditsReply::Added { credits: 7, is_new: false });
@@ -312,15 +314,15 @@ fn restore_encoding_matches_the_golden_file() {
     shard.settle_record(response("paid"));
     let row = |key| shard.rows.state[&key].clone();
     let lines = [
-        ("key", keys::RESTORED.clone()),
-        ("row", row(keys::RESTORED.clone())),
+        ("key", keys::RESTORE_RECORD.clone()),
+        ("row", row(keys::RESTORE_RECORD.clone())),
         ("endpoint_state", row(keys::endpoint_state(endpoint))),
         ("never_begun", row(keys::record("acme", "k"))),
-        ("resume_deliveries", bytes_of(&Command::Resume(ResumeAfterRestore::Deliveries))),
-        ("resume_unknown_keys", bytes_of(&Command::Resume(ResumeAfterRestore::UnknownKeys))),
-        ("reply", bytes_of(&Reply::Resume(Some(restored.clone())))),
-        ("query", bytes_of(&Query::Restored)),
-        ("answer", bytes_of(&Answer::Restored(Some(restored)))),
+        ("resume_deliveries", bytes_of(&Command::ResumeAfterRestore(ResumeAfterRestore::Deliveries))),
+        ("resume_unknown_keys", bytes_of(&Command::ResumeAfterRestore(ResumeAfterRestore::UnknownKeys))),
+        ("reply", bytes_of(&Reply::ResumeAfterRestore(Some(restored.clone())))),
+        ("query", bytes_of(&Query::RestoreRecord)),
+        ("answer", bytes_of(&Answer::RestoreRecord(Some(restored)))),
     ];
     assert_golden("format-3/restore.hex", &lines.map(|(name, bytes)| (name.to_owned(), bytes)));
 }

@@ -272,8 +272,8 @@ impl World {
         // Only a caller that continues to the log peeks first. A flooding caller is denied by another shard, so its
         // peek never finds capacity there.
         let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
-        let others = if has_looked { OtherShardsStatus::HadRoom } else { OtherShardsStatus::Unknown };
-        match leading.map_or(MemoryHoldReply::AskTheLog, |leading| {
+        let others = if has_looked { OtherShardsStatus::HadCapacity } else { OtherShardsStatus::Unknown };
+        match leading.map_or(MemoryHoldReply::NeedsLog, |leading| {
             leader.memory.reserve_hold(id, &items, others, leading, &cache)
         }) {
             MemoryHoldReply::Held { taken, .. } => {
@@ -289,7 +289,7 @@ impl World {
             MemoryHoldReply::Denied(decision) if !leader.sends(gives_back) => {
                 self.story.record_decision(&items, &decision, moment, Event::Promised);
             }
-            MemoryHoldReply::AskTheLog if self.plan.holds_in_log => {
+            MemoryHoldReply::NeedsLog if self.plan.holds_in_log => {
                 let (attempt, request_id) = (1, None);
                 let hold = if Format::load(&self.log.replica.rows).unwrap().supports(Capability::DecidedHolds) {
                     HoldCommand { id, attempt, decider: ShardId(2), items, request_id }.into()
@@ -337,7 +337,7 @@ impl World {
         let mut held =
             self.callers.settlements.iter().map(|message| &message.costs).chain(self.log.holds.values()).flatten();
         let is_certain = leader.has_begun
-            && !leader.sends(|command| !matches!(command, Command::Ahead(_) | Command::Expire { .. }))
+            && !leader.sends(|command| !matches!(command, Command::AnswerAhead(_) | Command::Expire { .. }))
             && !held.any(|(other, _)| *other == bucket);
         if let Some(found) = found.filter(|found| is_certain && !found.exempt) {
             self.story.record(bucket, moment, Event::Peeked(found.remaining));

@@ -62,7 +62,7 @@ impl Format2Memory {
     pub fn begin_entry(&mut self, commands: &mut Vec<Command>) {
         for command in &*commands {
             self.changes_policies |= matches!(command, Command::CopyPolicies(_));
-            if let Command::Check(CheckCommand { items, .. }) | Command::LapsingHold(LegacyHold { items, .. }) = command
+            if let Command::Check(CheckCommand { items, .. }) | Command::LegacyHold(LegacyHold { items, .. }) = command
             {
                 items.iter().for_each(|item| self.buckets[bucket_of(&item.policy, &item.key)].undecided += item.cost);
             }

@@ -96,7 +96,7 @@ impl Log {
                 self.record_check(check, decision, made, story)
             }
             (
-                Command::LapsingHold(LegacyHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
+                Command::LegacyHold(LegacyHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
                 Reply::Hold(HoldReply::Decided(decision)),
             ) => {
                 if !decision.allowed || is_admitted_elsewhere(*id) {
@@ -138,7 +138,7 @@ impl Log {
                 copy.changes.iter().filter(is_new).for_each(|change| self.record_policy_change(change, made, story));
             }
             (_, &Reply::Expire { removed }) => story.tally.add(CoverageCase::Expiry, removed.into()),
-            (Command::Ahead(AnswerAheadCommand::Close), _) => story.count(CoverageCase::Close),
+            (Command::AnswerAhead(AnswerAheadCommand::Close), _) => story.count(CoverageCase::Close),
             _ => {}
         }
     }

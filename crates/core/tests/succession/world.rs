@@ -84,7 +84,7 @@ impl World {
             self.move_entries();
         }
         self.close();
-        let debits = &self.log.replica.fields::<LeaderChangeHistory>(&keys::SUCCESSION)["debits"];
+        let debits = &self.log.replica.fields::<LeaderChangeHistory>(&keys::LEADER_HISTORY)["debits"];
         tally.add(CoverageCase::Debit, debits["due"].as_array().map_or(0, Vec::len) as u64);
         tally.add(CoverageCase::ForgottenDebit, (debits["forgotten"].as_u64() > Some(0)).into());
         tally.add_all(&self.story.tally);

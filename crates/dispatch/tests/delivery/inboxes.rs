@@ -96,7 +96,7 @@ impl InboxFixture {
     async fn advance(&self, seconds: u64) {
         for _ in 0..seconds * 20 {
             sleep(Duration::from_millis(50)).await;
-            self.shard.apply(Command::RunPieces);
+            self.shard.apply(Command::RunBackgroundBatch);
         }
     }
 

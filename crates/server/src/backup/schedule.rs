@@ -86,7 +86,7 @@ impl BackupScheduler {
 
     async fn acquire_lease(&self) -> Result<BackupReply, Error> {
         let (every_s, lease_s) = (self.schedule.settings.every_s, self.lease_duration().as_secs() as u32);
-        self.submit(BackupCommand::TakeTurn { node: self.schedule.me, every_s, lease_s }).await
+        self.submit(BackupCommand::AcquireLease { node: self.schedule.me, every_s, lease_s }).await
     }
 
     async fn wait_for_lease(&self) {
@@ -179,6 +179,6 @@ impl BackupSource for BackupScheduler {
 
     async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error> {
         let backup = CompletedBackup { id: manifest.id.clone(), began_ms: manifest.began_ms, bytes: manifest.bytes() };
-        self.submit(BackupCommand::Note { backup, scheduled_by: Some(self.schedule.me) }).await.map(drop)
+        self.submit(BackupCommand::Record { backup, scheduled_by: Some(self.schedule.me) }).await.map(drop)
     }
 }

@@ -52,8 +52,8 @@ impl Shard {
         others: OtherShardsStatus,
     ) -> MemoryHoldReply {
         let held = self.with_cache_if_leader(|memory, leading| memory.reserve_hold(id, items, others, leading, self));
-        let held = held.unwrap_or(MemoryHoldReply::AskTheLog);
-        self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::AskTheLog).into());
+        let held = held.unwrap_or(MemoryHoldReply::NeedsLog);
+        self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::NeedsLog).into());
         held
     }
 

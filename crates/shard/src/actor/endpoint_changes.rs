@@ -46,7 +46,7 @@ impl EndpointChangeTracker {
             StateChange::All => *changed = ChangedEndpoints::All,
             // This row changes when an operator releases the deliveries that a restore has held back, which affects
             // every endpoint.
-            StateChange::Rows(rows) if rows.contains(&keys::RESTORED) => *changed = ChangedEndpoints::All,
+            StateChange::Rows(rows) if rows.contains(&keys::RESTORE_RECORD) => *changed = ChangedEndpoints::All,
             StateChange::Rows(rows) => changed.add(rows.iter().filter_map(|row| endpoint_of(row))),
         }
         if !changed.is_empty() {

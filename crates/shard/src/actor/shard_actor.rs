@@ -111,7 +111,7 @@ pub(crate) enum ShardMessage {
     Scan,
     /// The proposed `Expire` commands were applied or have failed.
     Expired,
-    /// The proposed batch of background work (`RunPieces`) was applied or has failed.
+    /// The proposed batch of background work (`RunBackgroundBatch`) was applied or has failed.
     JobBatchDone,
     /// The cache of buckets needs a log entry now, to write its levels or to start or stop answers from memory.
     EntryDue,
@@ -584,7 +584,7 @@ impl ShardActorState {
         {
             self.job_throttle.begin_batch(Instant::now());
             self.spawn_background_commands(
-                vec![Command::RunPieces],
+                vec![Command::RunBackgroundBatch],
                 NotifyOnDrop::new(myself, ShardMessage::JobBatchDone),
             );
         }
@@ -685,7 +685,7 @@ async fn propose(in_flight: InFlightEntryGuard, jobs: Vec<PendingCommand>) {
     let refuse_with = match outcome {
         Ok(applied) => {
             stats.commit_times.observe(began.elapsed());
-            let applied: Vec<Reply> = applied.into_iter().filter(|reply| *reply != Reply::Ahead).collect();
+            let applied: Vec<Reply> = applied.into_iter().filter(|reply| *reply != Reply::AnswerAhead).collect();
             if !tickets.is_empty() && applied.len() != tickets.len() {
                 error!(shard = %shard.id, expected = tickets.len(), got = applied.len(), "apply answered another number of commands");
                 return tickets.into_iter().for_each(|ticket| ticket.report(CommandOutcome::Unknown));

@@ -214,7 +214,8 @@ impl LimitCalls for Node {
                 created_revision: revision,
                 wall_ms: self.local.config.clock.wall_ms(),
             };
-            policies::write_and_distribute(&self.serving_node()?.router, SystemCommand::Deletion(undo), deadline).await
+            policies::write_and_distribute(&self.serving_node()?.router, SystemCommand::PolicyDeletion(undo), deadline)
+                .await
         })
     }
 

@@ -73,8 +73,11 @@ impl RequestHandler for PeerRequestHandler {
                 Some(wire::encode(&try_check_in_memory(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
             Method::HoldAhead | Method::HoldAfterPrecheck => {
-                let others =
-                    if method == Method::HoldAhead { OtherShardsStatus::Unknown } else { OtherShardsStatus::HadRoom };
+                let others = if method == Method::HoldAhead {
+                    OtherShardsStatus::Unknown
+                } else {
+                    OtherShardsStatus::HadCapacity
+                };
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
                 Some(wire::encode(&router.local_replica(shard)?.try_hold_in_memory(id, &items, others)))
             }

@@ -170,8 +170,8 @@ mod tests {
         assert!(!queued.try_claim());
         claimed.report(CommandOutcome::Applied(Reply::Spend));
         assert!(later.try_claim());
-        tokio::spawn(async { later.report(CommandOutcome::Applied(Reply::Noted)) });
-        assert_eq!(next(&mut pending).await, "Some([(2, Applied(Noted))])", "each has one outcome");
+        tokio::spawn(async { later.report(CommandOutcome::Applied(Reply::Recorded)) });
+        assert_eq!(next(&mut pending).await, "Some([(2, Applied(Recorded))])", "each has one outcome");
         assert_eq!(next(&mut pending).await, "None");
     }
 

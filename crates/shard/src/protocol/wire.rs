@@ -432,7 +432,7 @@ mod tests {
             (Method::HoldAhead, "request", encode(&(HoldId(5), check().items))),
             (Method::HoldAhead, "held", encode(&held)),
             (Method::HoldAhead, "denied", encode(&MemoryHoldReply::Denied(denied))),
-            (Method::HoldAhead, "ask the log", encode(&MemoryHoldReply::AskTheLog)),
+            (Method::HoldAhead, "ask the log", encode(&MemoryHoldReply::NeedsLog)),
             (Method::SettleAhead, "request", encode(&(HoldId(5), true))),
             (Method::SettleAhead, "answer", encode(&true)),
         ];

@@ -50,7 +50,7 @@ async fn revision_of(router: &Router, shard: ShardId, deadline: Instant) -> Opti
 }
 
 async fn read_endpoints(router: &Router, deadline: Instant) -> Option<CopyOperationalEndpoints> {
-    query_shard(router, ShardId::SYSTEM, WebhookQuery::Operational, deadline).await
+    query_shard(router, ShardId::SYSTEM, WebhookQuery::OperationalEndpoints, deadline).await
 }
 
 async fn query_shard<A: TryFrom<WebhookAnswer>>(

@@ -81,7 +81,7 @@ pub(crate) async fn write_and_distribute(
 pub(crate) async fn policy_data_summary(router: &Router, policy: &PolicyName, deadline: Instant) -> PolicyDataSummary {
     let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
     let query_shard =
-        |shard| router.query::<PolicyDataSummary>(shard, Query::Holdings { policy: policy.clone() }, deadline);
+        |shard| router.query::<PolicyDataSummary>(shard, Query::PolicyDataSummary { policy: policy.clone() }, deadline);
     join_all(shards.map(query_shard))
         .await
         .into_iter()
@@ -100,12 +100,15 @@ pub(crate) async fn delete(
     let can_restore = router.cluster_format().supports(Capability::DeletedPolicies);
     let command = match removal {
         PolicyRemoval::Restorable if can_restore && policy_data_summary(router, &name, soon).await.has_data => {
-            SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
+            SystemCommand::PolicyDeletion(PolicyDeletionCommand::Begin {
+                name,
+                wall_ms: router.context.clock.wall_ms(),
+            })
         }
         PolicyRemoval::Restorable | PolicyRemoval::Purge => SystemCommand::DeletePolicy { name },
-        PolicyRemoval::PurgeDeleted => SystemCommand::Deletion(PolicyDeletionCommand::Finish { name }),
+        PolicyRemoval::PurgeDeleted => SystemCommand::PolicyDeletion(PolicyDeletionCommand::Finish { name }),
         PolicyRemoval::PurgeOne(created_revision) => {
-            SystemCommand::Deletion(PolicyDeletionCommand::Purge { name, created_revision })
+            SystemCommand::PolicyDeletion(PolicyDeletionCommand::Purge { name, created_revision })
         }
     };
     match submit_policy_command(router, command, deadline).await? {

@@ -37,7 +37,7 @@ pub(crate) async fn reencrypt_page(
     if shard.0 > router.context.manifest.data_shards {
         return Ok(ReencryptProgress { replaced: 0, next: None });
     }
-    let page: SecretsPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;
+    let page: SecretsPage = router.query(shard, Query::Secrets { after }, deadline).await.into_result()?;
     let next = match page.endpoints.last() {
         Some((last, _)) => ReencryptCursor { shard, after: Some(*last) },
         None => ReencryptCursor { shard: ShardId(shard.0 + 1), after: None },

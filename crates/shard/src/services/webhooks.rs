@@ -133,7 +133,7 @@ impl WebhookService {
         deadline: Instant,
     ) -> Result<WebhookReply, ServiceError> {
         let not_found_reply = match write.action {
-            WebhookAction::ChangeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
+            WebhookAction::CancelOrResumeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
             WebhookAction::DeletePortalToken { .. } => WebhookReply::Done,
             _ => WebhookReply::Refused(WebhookRefusal::NoApp),
         };
@@ -202,7 +202,7 @@ impl WebhookService {
             }),
             WebhookAction::Receive(receive) => Some(manifest.account_shard(receive.inbox.as_str())),
             WebhookAction::EventType(_) => Some(ShardId::SYSTEM),
-            WebhookAction::ChangeJob(change) => manifest.id_shard(&change.job.0),
+            WebhookAction::CancelOrResumeJob(change) => manifest.id_shard(&change.job.0),
             WebhookAction::DeletePortalToken { token } => manifest.id_shard(&token.0),
             other => self.app_shard(other.app()?),
         }

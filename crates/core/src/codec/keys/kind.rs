@@ -14,7 +14,7 @@ pub enum Kind {
     /// A `request_id` that was admitted on a bucket, kept to recognise retries.
     AdmittedId = 5,
     /// A hold of format 2 or 3, which counts as spent when it expires.
-    LapsingHold = 6,
+    LegacyHold = 6,
     /// System shard: totals over all policies, and the newest policy revision.
     PolicyTotals = 7,
     /// System shard: a policy by name, or its tombstone.
@@ -57,7 +57,7 @@ pub enum Kind {
     /// The stored response to a webhooks API call that had an `idempotency-key`.
     Request = 29,
     /// An application or endpoint that was deleted, and whose rows are being removed.
-    Clearing = 30,
+    BulkDeletion = 30,
     /// System shard: an event type.
     EventType = 31,
     /// System shard: how many event types there are.
@@ -65,7 +65,7 @@ pub enum Kind {
     /// The revision of the operational endpoints.
     OperationalRevision = 33,
     /// Data shards: the leader whose entries are being applied, and how the previous leader's term ended.
-    Succession = 34,
+    LeaderHistory = 34,
     /// System shard: a gate by name.
     Gate = 35,
     /// System shard: the newest revision of the gates, and the state that all gates share.
@@ -108,7 +108,7 @@ pub enum Kind {
     /// System shard, from format 3 on: the backup under way, and the last good one.
     Backups = 54,
     /// From format 3 on: the record of the restore that created this shard.
-    Restored = 55,
+    RestoreRecord = 55,
     /// From format 3 on, like the kinds below: the plan and the period anchor that are assigned to a key.
     Assignment = 56,
     /// A key's count under a calendar quota.
@@ -141,7 +141,7 @@ pub enum Kind {
     /// The time at which the next quota periods are due to be closed or removed.
     Closer = 70,
     /// The progress of the scan over a quota's rows that follows an edit of its policy.
-    Review = 71,
+    QuotaRefreshScan = 71,
     /// A purchase of credits for a key, by the purchase's id.
     CreditsId = 72,
     /// From format 5 on, like the kinds below: a record of the periods whose counts a quota may have lost.
@@ -193,7 +193,7 @@ impl Kind {
             Kind::PolicyChain,
             Kind::Bucket,
             Kind::AdmittedId,
-            Kind::LapsingHold,
+            Kind::LegacyHold,
             Kind::PolicyTotals,
             Kind::Policy,
             Kind::Revision,
@@ -217,11 +217,11 @@ impl Kind {
             Kind::Attempt,
             Kind::AttemptOfEndpoint,
             Kind::Request,
-            Kind::Clearing,
+            Kind::BulkDeletion,
             Kind::EventType,
             Kind::EventTypes,
             Kind::OperationalRevision,
-            Kind::Succession,
+            Kind::LeaderHistory,
             Kind::Gate,
             Kind::Gates,
             Kind::Domain,
@@ -242,7 +242,7 @@ impl Kind {
             Kind::Layout,
             Kind::Audit,
             Kind::Backups,
-            Kind::Restored,
+            Kind::RestoreRecord,
             Kind::Assignment,
             Kind::Quota,
             Kind::Slots,
@@ -258,7 +258,7 @@ impl Kind {
             Kind::PeriodOfKey,
             Kind::DuePeriod,
             Kind::Closer,
-            Kind::Review,
+            Kind::QuotaRefreshScan,
             Kind::CreditsId,
             Kind::LostPeriods,
             Kind::DeletedPolicy,

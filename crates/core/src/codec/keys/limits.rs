@@ -104,7 +104,7 @@ fn request_id_key(kind: Kind, policy: &str, key: &str, request_id: &str) -> Byte
 }
 
 pub fn legacy_hold(id: HoldId) -> Bytes {
-    u128_key(Kind::LapsingHold, id.0)
+    u128_key(Kind::LegacyHold, id.0)
 }
 
 pub fn hold(id: HoldId) -> Bytes {

@@ -95,7 +95,7 @@ pub fn parse_due_period(index_key: &Bytes) -> Option<(u64, Bytes)> {
 }
 
 pub fn quota_refresh_scan(policy: &str) -> Bytes {
-    name_key(Kind::Review, policy)
+    name_key(Kind::QuotaRefreshScan, policy)
 }
 
 /// Returns the key of the row that tracks a deleted policy's refresh scan, from format 6 on. It can't collide with

@@ -158,11 +158,11 @@ pub fn stored_reply(scope: &str, key: &str) -> Bytes {
 }
 
 pub fn app_deletion_task(app: AppId) -> Bytes {
-    ids_key(Kind::Clearing, &[app.0], b"")
+    ids_key(Kind::BulkDeletion, &[app.0], b"")
 }
 
 pub fn endpoint_deletion_task(endpoint: EndpointKey) -> Bytes {
-    ids_key(Kind::Clearing, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::BulkDeletion, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn job(job: JobId) -> Bytes {

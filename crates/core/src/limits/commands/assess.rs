@@ -57,7 +57,7 @@ pub(crate) struct EvaluatedCounter {
 pub(crate) enum ChargeOrigin {
     Check,
     Hold,
-    LapsingHold,
+    LegacyHold,
 }
 
 /// A cost that is about to be taken from a counter.

@@ -102,14 +102,14 @@ impl LeaderBuckets {
         let is_drained = self.holds.is_empty() && self.flush_queue.is_empty();
         if closes && (is_drained || faults::active(Fault::CloseUndrained)) {
             self.will_be_open = Some(false);
-            commands.push(Command::Ahead(AnswerAheadCommand::Close));
+            commands.push(Command::AnswerAhead(AnswerAheadCommand::Close));
         } else if self.earliest_open_time().is_some_and(|at| at <= self.now) {
             self.will_be_open = Some(true);
-            commands.push(Command::Ahead(AnswerAheadCommand::Open));
+            commands.push(Command::AnswerAhead(AnswerAheadCommand::Open));
         }
         if !fills.is_empty() {
             let position = if faults::active(Fault::LogSpendsLast) { commands.len() } else { 0 };
-            commands.insert(position, Command::Ahead(AnswerAheadCommand::SetFills(fills)));
+            commands.insert(position, Command::AnswerAhead(AnswerAheadCommand::SetFills(fills)));
         }
         self.now
     }
@@ -137,7 +137,7 @@ impl LeaderBuckets {
                     .flat_map(|hold| &hold.items)
                     .for_each(|item| self.mark_bucket_in_flight(&item.policy, &item.key, 0));
             }
-            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.mark_item_in_flight(item, 0)),
+            Command::RecordRefusal(note) => note.items.iter().for_each(|item| self.mark_item_in_flight(item, 0)),
             Command::Lease(lease) => {
                 for item in &lease.items {
                     let cost = if let LeaseAction::Settle { cost: Some(cost) } = item.action { cost } else { 0 };

@@ -32,9 +32,10 @@ pub enum MemoryHoldReply {
     },
     Denied(Decision),
     /// The leader can't reserve the cost in memory, so the check must go through the log.
-    AskTheLog,
+    #[serde(rename = "AskTheLog")]
+    NeedsLog,
     /// The cost would fit if other checks released their reservations, so the caller should wait and retry. Only
-    /// callers that pass [`OtherShardsStatus::HadRoom`] get this reply.
+    /// callers that pass [`OtherShardsStatus::HadCapacity`] get this reply.
     AwaitsHolds(Decision),
 }
 
@@ -44,7 +45,7 @@ pub enum OtherShardsStatus {
     Unknown,
     /// A read has just shown enough tokens on all shards. The check will probably be admitted, so it may reserve tokens
     /// even in a bucket that has paused new reservations for a waiting check.
-    HadRoom,
+    HadCapacity,
 }
 
 impl LeaderBuckets {
@@ -62,17 +63,17 @@ impl LeaderBuckets {
             Some(CheckVerdict::Denied) => {
                 return MemoryHoldReply::Denied(Decision { allowed: false, results: self.assessed_results() });
             }
-            Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadRoom => {
+            Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadCapacity => {
                 return MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: self.assessed_results() });
             }
-            Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::AskTheLog,
+            Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::NeedsLog,
         }
         let is_paused = self.assessed.iter().flatten().any(|item| !self.buckets[item.index].accepts_holds());
         if (is_paused && others == OtherShardsStatus::Unknown)
             || self.holds.len() >= CACHED_HOLDS_MAX
             || self.holds.contains_key(&id)
         {
-            return MemoryHoldReply::AskTheLog;
+            return MemoryHoldReply::NeedsLog;
         }
         let (untaken, mut costs) = (self.assessed_results(), Vec::with_capacity(items.len()));
         self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| {

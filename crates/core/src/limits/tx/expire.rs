@@ -17,7 +17,7 @@ impl LimitsTx<'_> {
         let until = match Kind::from_key(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.expires_at()),
-            Some(Kind::LapsingHold) => read::<LegacyHoldRow>(self.rows, row)?.map(|hold| hold.next_expiry_check()),
+            Some(Kind::LegacyHold) => read::<LegacyHoldRow>(self.rows, row)?.map(|hold| hold.next_expiry_check()),
             Some(Kind::Hold | Kind::Outcome) => return self.process_due_hold_or_outcome(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,

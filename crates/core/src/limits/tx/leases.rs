@@ -71,7 +71,8 @@ pub(crate) enum LeaseKind {
     /// A lease of format 3, whose estimate was charged at once.
     #[default]
     Listed,
-    SetAside,
+    #[serde(rename = "SetAside")]
+    Reserved,
     /// A lease of a check over several shards that may still be aborted. It is kept until that check is decided.
     Held,
 }
@@ -86,7 +87,7 @@ impl Lease {
         let Claim { epoch, taken_at, ends_at, cost, is_listed, .. } = claim;
         let (policy, created_revision, result) =
             (of.policy.to_owned(), of.chain.created_revision, check_result.clone());
-        let kind = if is_held { LeaseKind::Held } else { LeaseKind::SetAside };
+        let kind = if is_held { LeaseKind::Held } else { LeaseKind::Reserved };
         let (kind, is_guarded) = if is_listed { (LeaseKind::Listed, false) } else { (kind, item.options.is_guarded) };
         let (settled, expiry) = (None, None);
         Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled, result, kind, is_guarded, expiry }
@@ -215,10 +216,10 @@ impl LimitsTx<'_> {
         let cancelled = match lease.kind {
             _ if !is_admitted && lease.settled.is_none() => Some(leases.value.0.remove(at)),
             LeaseKind::Held => {
-                lease.kind = LeaseKind::SetAside;
+                lease.kind = LeaseKind::Reserved;
                 None
             }
-            LeaseKind::Listed | LeaseKind::SetAside => return Ok(None),
+            LeaseKind::Listed | LeaseKind::Reserved => return Ok(None),
         };
         self.put_leases(leases);
         Ok(cancelled)

@@ -158,7 +158,7 @@ impl LimitsState {
 }
 
 pub(crate) fn read_leader_history(rows: &(impl ReadRows + ?Sized)) -> Result<LeaderChangeHistory, RowsError> {
-    Ok(read(rows, &keys::SUCCESSION)?.unwrap_or_default())
+    Ok(read(rows, &keys::LEADER_HISTORY)?.unwrap_or_default())
 }
 
 impl LimitsView<'_> {
@@ -179,7 +179,7 @@ impl<'a> LimitsTx<'a> {
 
     pub(crate) fn update_leader_history(&mut self, change: impl FnOnce(&mut LeaderChangeHistory)) {
         change(Arc::make_mut(&mut self.succession));
-        self.put(keys::SUCCESSION.clone(), &*Arc::clone(&self.succession));
+        self.put(keys::LEADER_HISTORY.clone(), &*Arc::clone(&self.succession));
         self.state.succession = Some(Arc::clone(&self.succession));
     }
 

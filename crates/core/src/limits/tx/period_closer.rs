@@ -248,7 +248,8 @@ impl LimitsTx<'_> {
 
     /// Refreshes the next batch of rows in a quota's refresh scan. Returns false if no scan is pending.
     fn refresh_next_quota_batch(&mut self) -> Result<bool, RowsError> {
-        let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
+        let Some((review, after)) = self.rows.scan(Table::State, &Kind::QuotaRefreshScan.prefix(), None, 1)?.pop()
+        else {
             return Ok(false);
         };
         let (policy, deleted) = keys::parse_quota_refresh_scan(&review)

@@ -180,7 +180,8 @@ pub enum WebhookQuery {
         names: Vec<Name>,
     },
     /// Reads all operational endpoints from the system shard, to copy them to data shards.
-    Operational,
+    #[serde(rename = "Operational")]
+    OperationalEndpoints,
     /// Reads the revision of the operational endpoints on any shard.
     OperationalRevision,
     /// Lists the inboxes of a gate that are on this shard.
@@ -233,7 +234,8 @@ pub enum WebhookAnswer {
     EventType(EventTypeView),
     EventTypes(ListPage<EventTypeView, Name>),
     UnknownEventTypes(Vec<Name>),
-    Operational(CopyOperationalEndpoints),
+    #[serde(rename = "Operational")]
+    OperationalEndpoints(CopyOperationalEndpoints),
     OperationalRevision(u64),
     NotFound(MissingObject),
     Inboxes(Vec<InboxView>),
@@ -262,7 +264,7 @@ answers! {
     EventTypeView { WebhookAnswer::EventType(event_type) => event_type }
     ListPage<EventTypeView, Name> { WebhookAnswer::EventTypes(page) => page }
     Vec<Name> { WebhookAnswer::UnknownEventTypes(names) => names }
-    CopyOperationalEndpoints { WebhookAnswer::Operational(copy) => copy }
+    CopyOperationalEndpoints { WebhookAnswer::OperationalEndpoints(copy) => copy }
     Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
     Option<SealedSecret> { WebhookAnswer::ClientSecret(secret) => secret }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }

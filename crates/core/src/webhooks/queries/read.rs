@@ -81,7 +81,7 @@ impl WebhookQuery {
             | WebhookQuery::EventType { .. }
             | WebhookQuery::EventTypes { .. }
             | WebhookQuery::UnknownEventTypes { .. }
-            | WebhookQuery::Operational
+            | WebhookQuery::OperationalEndpoints
             | WebhookQuery::OperationalRevision => return None,
         })
     }
@@ -101,7 +101,7 @@ impl WebhookQuery {
             | WebhookQuery::Poll { .. }
             | WebhookQuery::Jobs { .. }
             | WebhookQuery::EventTypes { .. }
-            | WebhookQuery::Operational => true,
+            | WebhookQuery::OperationalEndpoints => true,
             WebhookQuery::App { .. }
             | WebhookQuery::Endpoint { .. }
             | WebhookQuery::Secret { .. }
@@ -124,7 +124,7 @@ impl WebhookQuery {
             WebhookQuery::EventType { .. }
             | WebhookQuery::EventTypes { .. }
             | WebhookQuery::UnknownEventTypes { .. }
-            | WebhookQuery::Operational => shard.is_system(),
+            | WebhookQuery::OperationalEndpoints => shard.is_system(),
             WebhookQuery::Apps { .. }
             | WebhookQuery::Inboxes { .. }
             | WebhookQuery::Job { .. }
@@ -229,7 +229,9 @@ fn run_query(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<Webh
             WebhookAnswer::UnknownEventTypes(event_type::find_unknown_names(rows, names)?)
         }
         WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::list_for_gate(rows, gate)?),
-        WebhookQuery::Operational => WebhookAnswer::Operational(operational::read_all_as_copy_command(rows)?),
+        WebhookQuery::OperationalEndpoints => {
+            WebhookAnswer::OperationalEndpoints(operational::read_all_as_copy_command(rows)?)
+        }
         WebhookQuery::OperationalRevision => WebhookAnswer::OperationalRevision(operational::revision(rows)?),
     })
 }

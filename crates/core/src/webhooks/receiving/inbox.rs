@@ -146,7 +146,7 @@ pub(crate) fn check_action_allowed(tx: &WebhookTx<'_>, action: &WebhookAction) -
         Some(AppRef::Id(id))
             if !is_allowed && find_app_by_id(tx.rows, *id)?.is_some_and(|app| app.row.inbox.is_some()) =>
         {
-            Err(WebhookRefusal::OfInbox.into())
+            Err(WebhookRefusal::BelongsToInbox.into())
         }
         _ => Ok(()),
     }

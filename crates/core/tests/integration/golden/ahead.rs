@@ -36,17 +36,17 @@ fn format_3_adds_debits_and_answer_ahead_commands() {
     let held = MemoryHoldReply::Held { taken: vec![result()], untaken: vec![ItemResult { remaining: 20, ..result() }] };
     let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result() }] };
     let added = [
-        ("open", bytes_of(&Command::Ahead(AnswerAheadCommand::Open))),
-        ("close", bytes_of(&Command::Ahead(AnswerAheadCommand::Close))),
-        ("set-fills", bytes_of(&Command::Ahead(AnswerAheadCommand::SetFills(fills.into())))),
-        ("reply", bytes_of(&Reply::Ahead)),
-        ("succession-row", row(keys::SUCCESSION.clone())),
+        ("open", bytes_of(&Command::AnswerAhead(AnswerAheadCommand::Open))),
+        ("close", bytes_of(&Command::AnswerAhead(AnswerAheadCommand::Close))),
+        ("set-fills", bytes_of(&Command::AnswerAhead(AnswerAheadCommand::SetFills(fills.into())))),
+        ("reply", bytes_of(&Reply::AnswerAhead)),
+        ("succession-row", row(keys::LEADER_HISTORY.clone())),
         ("changed-chain-row", row(keys::policy_chain("api"))),
         ("default-bucket-key", keys::default_bucket("api", None)),
         ("default-bucket-row", row(keys::default_bucket("api", None))),
         ("held", bytes_of(&held)),
         ("denied", bytes_of(&MemoryHoldReply::Denied(denied))),
-        ("ask-the-log", bytes_of(&MemoryHoldReply::AskTheLog)),
+        ("ask-the-log", bytes_of(&MemoryHoldReply::NeedsLog)),
     ];
     assert_golden("format-3/ahead.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }

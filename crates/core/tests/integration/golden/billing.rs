@@ -78,9 +78,9 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
         leasing("r", LeaseAction::Reprice { lease_us: SECOND, expiry_cost: 3 }),
         RevokeCredits { policy: policy(), key: key(), id: "pay".into() }.into(),
         put.clone().into(),
-        SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into(),
+        SystemCommand::PolicyDeletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into(),
         put.into(),
-        SystemCommand::Deletion(PolicyDeletionCommand::Undo {
+        SystemCommand::PolicyDeletion(PolicyDeletionCommand::Undo {
             name: name.clone(),
             created_revision: 3,
             wall_ms: DATE_MS,
@@ -98,7 +98,7 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
     let changes = Query::PolicyChanges { since: 1, bytes_max: 9_999 };
     for (asked, query) in [
         (&shard, Query::Purchases(PurchasesQuery { policy: policy(), key: key(), after: None, limit: 1 })),
-        (&shard, Query::Holdings { policy: name.clone() }),
+        (&shard, Query::PolicyDataSummary { policy: name.clone() }),
         (&system, Query::DeletedPolicies { name }),
         (&system, Query::Owners { section: "policies".into() }),
         (&system, changes.clone()),
@@ -131,11 +131,11 @@ fn format_6_encodes_quota_journals_deleted_policies_and_exempt_ip_ranges() {
     shard.reset();
     let put = || SystemCommand::PutPolicy { name: name.clone(), spec: spec.clone() }.into();
     let delete =
-        || SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into();
+        || SystemCommand::PolicyDeletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into();
     let owner = SetOwner { section: "policies".into(), name: "api".into(), owner: Some("a".into()) };
     system.apply_all(vec![SystemCommand::SetOwner(owner).into(), put(), delete(), put(), delete()]);
     let purge: Command =
-        SystemCommand::Deletion(PolicyDeletionCommand::Purge { name: name.clone(), created_revision: 1 }).into();
+        SystemCommand::PolicyDeletion(PolicyDeletionCommand::Purge { name: name.clone(), created_revision: 1 }).into();
     let revoked = shard.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: "a".into() }.into());
     lines.extend([("Command".to_owned(), bytes_of(&purge)), ("Reply".to_owned(), bytes_of(&revoked))]);
     shard.policy("api", quota_keeping_periods(0, "1/day+9", &[]));
@@ -155,9 +155,10 @@ fn format_6_encodes_quota_journals_deleted_policies_and_exempt_ip_ranges() {
         created_revision: Some(1),
     };
     let span = CalendarSpan { year: 2026, month: 1, day: None };
-    for query in
-        [Query::Periods(periods), Query::Namesakes(OtherGenerationsQuery { policy: name.clone(), except: 3, span })]
-    {
+    for query in [
+        Query::Periods(periods),
+        Query::OtherGenerations(OtherGenerationsQuery { policy: name.clone(), except: 3, span }),
+    ] {
         assert_eq!([query.required_format(), purge.required_format()], [Format::SIX; 2]);
         lines
             .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.run_query(query)))]);

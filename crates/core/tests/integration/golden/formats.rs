@@ -33,7 +33,7 @@ fn rows(file: &str) -> MemoryRows {
 }
 
 fn confidential(rows: &MemoryRows) -> SecretsPage {
-    query::answer(ShardId(1), rows, &Query::Confidential { after: None }).unwrap().try_into().unwrap()
+    query::answer(ShardId(1), rows, &Query::Secrets { after: None }).unwrap().try_into().unwrap()
 }
 
 #[test]
@@ -140,8 +140,8 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
         ("raised", bytes_of(&Reply::RaiseFormat(Format::THREE))),
         ("reencrypt", bytes_of(&reencrypt)),
         ("reencrypted", bytes_of(&Reply::Reencrypt(Some(1)))),
-        ("confidential", bytes_of(&Query::Confidential { after: Some(endpoint) })),
-        ("confidential-page", bytes_of(&Answer::Confidential(confidential(&shard.rows)))),
+        ("confidential", bytes_of(&Query::Secrets { after: Some(endpoint) })),
+        ("confidential-page", bytes_of(&Answer::Secrets(confidential(&shard.rows)))),
     ];
     assert_golden("format-3/added.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }
@@ -197,7 +197,7 @@ fn format_3_adds_fields_to_deliveries_jobs_and_refusals() {
         ("resent-delivery-row", resent),
         ("chosen", bytes_of(&JobSelection::Chosen { succeeded: Some(false), status_code_class: Some(5) })),
         ("two-credentials", bytes_of(&WebhookRefusal::TwoCredentials)),
-        ("not-risen", bytes_of(&WebhookRefusal::NotRisen)),
+        ("not-risen", bytes_of(&WebhookRefusal::FormatTooOld)),
     ];
     assert_golden("format-3/webhooks.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }

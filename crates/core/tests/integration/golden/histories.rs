@@ -245,7 +245,7 @@ impl History {
                     AnswerAheadCommand::Close,
                     AnswerAheadCommand::SetFills(fills),
                 ];
-                Command::Ahead(commands[self.dice.index(4)].clone())
+                Command::AnswerAhead(commands[self.dice.index(4)].clone())
             }
         }
     }

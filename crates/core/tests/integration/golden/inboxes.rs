@@ -23,7 +23,7 @@ fn format_4_adds_inboxes_and_routes_that_receive() {
         ("Reply".to_owned(), bytes_of(&shard.apply(receive))),
         ("WebhookQuery".to_owned(), bytes_of(&query)),
         ("WebhookAnswer".to_owned(), bytes_of(&shard.query_webhooks(query))),
-        ("Refusal".to_owned(), bytes_of(&WebhookRefusal::OfInbox)),
+        ("Refusal".to_owned(), bytes_of(&WebhookRefusal::BelongsToInbox)),
         ("Reencrypt".to_owned(), bytes_of(&reencrypt)),
     ];
     for signed_by in [SignedBy::Provider("meta".to_owned()), SignedBy::Scheme("{}".to_owned())] {
@@ -70,7 +70,7 @@ fn format_5_adds_subscribers_and_waking() {
         shard.report_one(endpoint, event, 0, verdict);
     }
     shard.now += 1;
-    shard.apply(Command::RunPieces);
+    shard.apply(Command::RunBackgroundBatch);
     shard.job(endpoint, JobSelection::Waiting(WakeTrigger::Person));
     lines.extend(
         [WakeTrigger::Success, WakeTrigger::Probe].map(|by| ("Which".to_owned(), bytes_of(&JobSelection::Waiting(by)))),

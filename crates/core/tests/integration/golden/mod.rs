@@ -127,8 +127,8 @@ fn commands() -> Vec<Command> {
     ];
     let mut commands = vec![check(request_id.clone()), check(None)];
     commands.extend([
-        Command::LapsingHold(LegacyHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
-        Command::EndLapsingHold(EndLegacyHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
+        Command::LegacyHold(LegacyHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
+        Command::EndLegacyHold(EndLegacyHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
         Command::Refund(RefundCommand {
             policy: "api".into(),
             key: "k".into(),
@@ -177,7 +177,7 @@ fn replies() -> Vec<Reply> {
         Reply::Hold(HoldReply::Decided(decision.clone())),
         Reply::Hold(HoldReply::Refused(refusals[0].clone())),
         Reply::Hold(HoldReply::Aborted),
-        Reply::EndLapsingHold(EndLegacyHoldReply { settled: true }),
+        Reply::EndLegacyHold(EndLegacyHoldReply { settled: true }),
         Reply::Refund(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         Reply::Refund(RefundReply::PolicyNotFound { policy: policy_name.clone() }),
         Reply::Refund(RefundReply::Forgotten),
@@ -229,7 +229,7 @@ fn idempotency_commands() -> Vec<Command> {
         wall_ms: 1_700_000_000_000,
         request: None,
     };
-    let (on_lease_expiry, attempt) = (OnLeaseExpiry::Hold, AttemptId::Drawn(1 << 100));
+    let (on_lease_expiry, attempt) = (OnLeaseExpiry::Hold, AttemptId::Random(1 << 100));
     let held = BeginCommand { on_lease_expiry, attempt, ..begin.clone() };
     let complete = |response: Response| {
         let (account, key, token, wall_ms) = (account.clone(), key.clone(), 4_711, 1_700_000_000_001);
@@ -312,8 +312,8 @@ fn log_entries_and_replies_match_the_golden_file() {
     let (command, replies) = settling();
     lines.push(numbered("Command", first_command, bytes_of(&command)));
     lines.extend(replies.iter().zip(first_reply..).map(|(reply, n)| numbered("Reply", n, bytes_of(reply))));
-    lines.push(numbered("Command", first_command + 1, bytes_of(&Command::RunPieces)));
-    lines.push(numbered("Reply", first_reply + replies.len(), bytes_of(&Reply::RunPieces)));
+    lines.push(numbered("Command", first_command + 1, bytes_of(&Command::RunBackgroundBatch)));
+    lines.push(numbered("Reply", first_reply + replies.len(), bytes_of(&Reply::RunBackgroundBatch)));
     assert_golden("log.hex", &lines);
 }
 
@@ -351,7 +351,7 @@ fn queries_and_answers_match_the_golden_file() {
             fingerprint: "sha-256:9f86d081".into(),
             bytes_max: None,
         },
-        Query::HasMovedOn { account: account.clone(), key: key.clone(), token: 4_711 },
+        Query::HasAttemptEnded { account: account.clone(), key: key.clone(), token: 4_711 },
         Query::Records { account: account.clone(), state: None, after: None, limit: 50 },
         Query::Records { account: account.clone(), state: Some(RecordState::Indeterminate), after, limit: 250 },
     ];
@@ -379,7 +379,7 @@ fn queries_and_answers_match_the_golden_file() {
         Answer::Record(Some(view(RecordState::Completed, Some(text_response())))),
         Answer::Replay(None),
         Answer::Replay(Some(replay)),
-        Answer::HasMovedOn(true),
+        Answer::HasAttemptEnded(true),
         Answer::Records(RecordPage { records, next: Some(key.clone()) }),
         Answer::Records(RecordPage { records: vec![], next: None }),
     ];
@@ -486,7 +486,7 @@ fn bucket_stored_before_advances_existed_decodes_without_an_advance() {
 fn shard_with_idempotency_keys() -> Shard {
     let mut shard = Shard::data();
     let of = |begin: BeginCommand, name: &str| BeginCommand { key: key(name), ..begin };
-    let drawn = |begin: BeginCommand| BeginCommand { attempt: AttemptId::Drawn(1 << 100), ..begin };
+    let drawn = |begin: BeginCommand| BeginCommand { attempt: AttemptId::Random(1 << 100), ..begin };
     shard.start(of(shard.holding("lapses"), "indeterminate"));
     shard.start(of(drawn(shard.begin_command("")), "lapsed"));
     shard.now += LEASE_US;
@@ -577,8 +577,8 @@ fn gate_commands_and_rows_match_the_golden_file() {
         ("not-found", reply(GateReply::NotFound)),
         ("host-taken", reply(GateReply::HostTaken { host: "a".into(), gate: name })),
         ("too-many", reply(GateReply::TooMany { max: 100 })),
-        ("head-query", bytes_of(&Query::GatesHead)),
-        ("head", bytes_of(&shard.run_query(Query::GatesHead))),
+        ("head-query", bytes_of(&Query::GateConfigHeader)),
+        ("head", bytes_of(&shard.run_query(Query::GateConfigHeader))),
         ("query", bytes_of(&query)),
         ("answer", bytes_of(&shard.run_query(Query::Gates { after: None }))),
         ("end", bytes_of(&shard.run_query(query))),

@@ -73,7 +73,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
             .into(),
         ),
         ("note-refusal", RecordRefusalCommand { items: vec![item(1, Some("pro"), None)] }.into()),
-        ("set-fills", Command::Ahead(AnswerAheadCommand::SetFills(vec![fill]))),
+        ("set-fills", Command::AnswerAhead(AnswerAheadCommand::SetFills(vec![fill]))),
     ];
     let mut lines: Vec<(String, Bytes)> = Vec::new();
     for (name, command) in commands {
@@ -90,7 +90,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     }
     lines.push(("units".to_owned(), bytes_of(&[PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month])));
     let new = [Kind::Assignment, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Date, Kind::Zone];
-    for kind in [Kind::PolicyChain, Kind::Bucket, Kind::DefaultBucket, Kind::LapsingHold].into_iter().chain(new) {
+    for kind in [Kind::PolicyChain, Kind::Bucket, Kind::DefaultBucket, Kind::LegacyHold].into_iter().chain(new) {
         assert!(shard.rows_of(kind) > 0, "{kind:?}");
         let rows = shard.rows.state.iter().filter(|(key, _)| Kind::from_key(key) == Some(kind));
         lines.extend(rows.map(|(key, value)| (format!("state {}", hex(key)), value.clone())));

@@ -217,7 +217,7 @@ fn actions() -> Vec<WebhookAction> {
         }),
         WebhookAction::Resend(Resend { app: app.clone(), message: message.clone(), endpoint: endpoint.clone() }),
         WebhookAction::Skip(SkipDelivery { app: app.clone(), message, endpoint: endpoint.clone() }),
-        WebhookAction::ChangeJob(CancelOrResumeJob { job: job_id(), cancel: true }),
+        WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job: job_id(), cancel: true }),
         WebhookAction::CreatePortalToken(CreatePortalToken {
             app: acme(),
             hash: [9; 32],
@@ -229,7 +229,7 @@ fn actions() -> Vec<WebhookAction> {
     actions.extend([ConsumerPosition::Committed(7), ConsumerPosition::Number(0), ConsumerPosition::Time(WALL_MS)].map(
         |to| {
             let (app, endpoint, consumer) = (app.clone(), endpoint.clone(), name("billing"));
-            WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer, to })
+            WebhookAction::SetConsumerPosition(SetConsumerPosition { app, endpoint, consumer, to })
         },
     ));
     actions.extend([JobSelection::Failed, JobSelection::Succeeded, JobSelection::Sent, JobSelection::Missing].map(
@@ -296,7 +296,7 @@ pub fn commands() -> Vec<Command> {
     commands.push(of(actions().remove(12), Some(request)));
     commands.push(Command::RecordOutcomes(outcomes()));
     let copy = CopyOperationalEndpoints { revision: 7, endpoints: vec![operational_endpoint()] };
-    commands.push(Command::CopyOperational(copy));
+    commands.push(Command::CopyOperationalEndpoints(copy));
     commands.push(Command::Complete(CompleteCommand {
         account: account("acme"),
         key: key("k"),
@@ -371,7 +371,7 @@ pub fn replies() -> Vec<Reply> {
     let completed = CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages };
     replies.extend([
         Reply::RecordOutcomes { recorded: 3 },
-        Reply::CopyOperational { revision: 7 },
+        Reply::CopyOperationalEndpoints { revision: 7 },
         Reply::Complete(completed),
         Reply::Complete(CompleteReply::MessageRefused { index: 1, refusal: WebhookRefusal::EventIdTaken }),
     ]);
@@ -445,7 +445,7 @@ pub fn queries() -> Vec<Query> {
         of_type(false),
         of_type(true),
         WebhookQuery::UnknownEventTypes { names: vec![name("invoice.paid")] },
-        WebhookQuery::Operational,
+        WebhookQuery::OperationalEndpoints,
         WebhookQuery::OperationalRevision,
     ];
     queries.into_iter().map(Query::Webhook).collect()
@@ -529,7 +529,10 @@ pub fn answers() -> Vec<Answer> {
             cursor: Some(name("invoice.paid")),
         }),
         WebhookAnswer::UnknownEventTypes(vec![name("invoice.paid")]),
-        WebhookAnswer::Operational(CopyOperationalEndpoints { revision: 7, endpoints: vec![operational_endpoint()] }),
+        WebhookAnswer::OperationalEndpoints(CopyOperationalEndpoints {
+            revision: 7,
+            endpoints: vec![operational_endpoint()],
+        }),
         WebhookAnswer::OperationalRevision(7),
     ];
     answers.extend(missing.map(WebhookAnswer::NotFound));
@@ -608,7 +611,7 @@ pub fn data_shard() -> Shard {
     // This message is queued behind the first one.
     shard.publish(NewMessage { event_id: None, ..new_message() });
     let (endpoint, consumer, to) = (EndpointRef::Id(polled.endpoint), name("billing"), ConsumerPosition::Committed(1));
-    shard.act(WebhookAction::MoveConsumer(SetConsumerPosition { app: acme(), endpoint, consumer, to }));
+    shard.act(WebhookAction::SetConsumerPosition(SetConsumerPosition { app: acme(), endpoint, consumer, to }));
     let second = shard.publish(message_with_id("evt-2", "[]"));
     let third = shard.publish(message_with_id("evt-3", "null"));
     shard.report_one(all, first, 0, DeliveryVerdict::Retry { after_us: 5_000_000 });

@@ -180,7 +180,7 @@ fn idempotency_command() -> impl Strategy<Value = Command> {
     let token = || prop_oneof![4 => 0_u64..4, 1 => number()];
     let attempt = prop_oneof![
         select(vec!["", "1"]).prop_map(|id| AttemptId::Given(id.to_owned())),
-        (0_u128..2).prop_map(AttemptId::Drawn),
+        (0_u128..2).prop_map(AttemptId::Random),
     ];
     let begin = (owner(), select(vec!["", "f"]), number(), number(), any::<bool>(), attempt, number());
     prop_oneof![
@@ -218,21 +218,21 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         6 => (items(), request_id()).prop_map(|(items, request_id)| Command::Check(CheckCommand { items, request_id })),
         3 => hold.prop_map(|(id, attempt, items, request_id, lease_us)| {
-            Command::LapsingHold(LegacyHold { id: HoldId(id), attempt, items, request_id, lease_us })
+            Command::LegacyHold(LegacyHold { id: HoldId(id), attempt, items, request_id, lease_us })
         }),
         2 => (0_u128..3, 0_u128..3, any::<bool>())
-            .prop_map(|(id, attempt, spent)| Command::EndLapsingHold(EndLegacyHold { id: HoldId(id), attempt, spent })),
+            .prop_map(|(id, attempt, spent)| Command::EndLegacyHold(EndLegacyHold { id: HoldId(id), attempt, spent })),
         2 => refund.prop_map(|(policy, key, cost, id)| {
             Command::Refund(RefundCommand { policy, key, cost, request_id: id.into(), by_tenant: false })
         }),
         1 => (policy_text(), key_text()).prop_map(|(policy, key)| Command::Reset(ResetCommand { policy, key, only_rates: false })),
         1 => (policy_text(), key_text(), number())
             .prop_map(|(policy, key, cost)| Command::GiveBack(GiveBackCommand { policy, key, cost })),
-        1 => Just(Command::RunPieces),
-        1 => select(vec![ResumeAfterRestore::Deliveries, ResumeAfterRestore::UnknownKeys]).prop_map(Command::Resume),
+        1 => Just(Command::RunBackgroundBatch),
+        1 => select(vec![ResumeAfterRestore::Deliveries, ResumeAfterRestore::UnknownKeys]).prop_map(Command::ResumeAfterRestore),
         2 => items().prop_map(|items| Command::Spend(SpendCommand { items })),
         3 => Just(Command::RaiseFormat(RaiseFormat { to: Format::THREE })),
-        6 => ahead_command().prop_map(Command::Ahead),
+        6 => ahead_command().prop_map(Command::AnswerAhead),
         4 => (number(), number(), vec(change(), 0..4))
             .prop_map(|(from, to, changes)| Command::CopyPolicies(CopyPolicies { from, to, changes })),
         2 => (number(), any::<u32>()).prop_map(|(up_to, limit)| Command::Expire { up_to: ShardTime(up_to), limit }),
@@ -341,7 +341,7 @@ proptest! {
         let damage = DamagedShardPair::new(shard, row, byte, flip);
         let commands = vec![
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
-            Command::EndLapsingHold(EndLegacyHold { id: HoldId(1), attempt: 1, spent: false }),
+            Command::EndLegacyHold(EndLegacyHold { id: HoldId(1), attempt: 1, spent: false }),
             Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into(), by_tenant: false }),
             Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),
@@ -358,7 +358,7 @@ proptest! {
             let fingerprint = "f".to_owned();
             let replay = Query::Replay { account: account.clone(), key: key.clone(), fingerprint, bytes_max: None };
             damage.assert_query(&replay);
-            damage.assert_query(&Query::HasMovedOn { account: account.clone(), key, token });
+            damage.assert_query(&Query::HasAttemptEnded { account: account.clone(), key, token });
             for state in [None, Some(RecordState::Indeterminate)] {
                 let list = Query::Records { account: account.clone(), state, after: None, limit: 9 };
                 damage.assert_query(&list);
@@ -396,7 +396,7 @@ proptest! {
                 Query::Clock,
                 Query::Record { account: account.clone(), key: key.clone() },
                 Query::Replay { account: account.clone(), key: key.clone(), fingerprint: name.clone(), bytes_max: Some(9) },
-                Query::HasMovedOn { account: account.clone(), key: key.clone(), token: number },
+                Query::HasAttemptEnded { account: account.clone(), key: key.clone(), token: number },
             ].iter().chain(&lists) {
                 let bytes = codec::encode(&answer(id, &shard.rows, query).unwrap());
                 codec::decode::<Answer>(&bytes).expect("what was encoded");

@@ -149,7 +149,7 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
         1 => number().prop_map(move |cost| GiveBackCommand { policy: policy(), key: key(), cost }.into()),
         1 => Just(ResetCommand { policy: policy(), key: key(), only_rates: false }.into()),
         1 => Just(Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 }),
-        1 => ahead_command().prop_map(Command::Ahead),
+        1 => ahead_command().prop_map(Command::AnswerAhead),
     ]
 }
 

@@ -177,7 +177,7 @@ fn action() -> impl Strategy<Value = WebhookAction> {
         }),
         1 => (at(), any_name(), number(), 0..3_u8).prop_map(|((app, endpoint), consumer, number, to)| {
             let to = [ConsumerPosition::Committed(number), ConsumerPosition::Number(number), ConsumerPosition::Time(number)][usize::from(to)];
-            WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer, to })
+            WebhookAction::SetConsumerPosition(SetConsumerPosition { app, endpoint, consumer, to })
         }),
         1 => event_type_change().prop_map(WebhookAction::EventType),
     ]
@@ -250,7 +250,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (number(), vec(copied, 0..3))
-            .prop_map(|(revision, endpoints)| Command::CopyOperational(CopyOperationalEndpoints { revision, endpoints })),
+            .prop_map(|(revision, endpoints)| Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision, endpoints })),
     ]
 }
 
@@ -326,7 +326,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
                 limit
             }
         ),
-        Just(WebhookQuery::Operational),
+        Just(WebhookQuery::OperationalEndpoints),
         Just(WebhookQuery::OperationalRevision),
     ]
 }
@@ -364,7 +364,7 @@ proptest! {
             damage.assert_query(&Query::Webhook(query));
         }
         let expire = Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 };
-        for command in commands.into_iter().chain([expire, Command::RunPieces]) {
+        for command in commands.into_iter().chain([expire, Command::RunBackgroundBatch]) {
             damage.assert_command(command);
         }
     }
@@ -563,7 +563,7 @@ fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entr
         outcomes(20),
         Command::RecordOutcomes(many_small),
         Command::Complete(longest_completion()),
-        Command::CopyOperational(CopyOperationalEndpoints { revision: u64::MAX, endpoints }),
+        Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision: u64::MAX, endpoints }),
         Command::Webhook(Box::new(WebhookCommand {
             action: create,
             request: Some(request),

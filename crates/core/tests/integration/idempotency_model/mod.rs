@@ -92,7 +92,7 @@ fn call() -> impl Strategy<Value = KeyCall> {
     };
     let attempt = prop_oneof![
         select(vec!["1", "2"]).prop_map(given),
-        select(vec![1_u128, 2, u128::MAX]).prop_map(AttemptId::Drawn),
+        select(vec![1_u128, 2, u128::MAX]).prop_map(AttemptId::Random),
     ];
     let fingerprint = prop_oneof![6 => Just(0_usize), 1 => Just(1)];
     let ttl = select(vec![1_000_000_u64, 60_000_000, 86_400_000_000]);

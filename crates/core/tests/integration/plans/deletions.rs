@@ -50,12 +50,14 @@ impl SystemAndDataShards {
     }
 
     pub fn delete(&mut self) {
-        self.system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name(), wall_ms: 0 }).into());
+        self.system
+            .apply(SystemCommand::PolicyDeletion(PolicyDeletionCommand::Begin { name: name(), wall_ms: 0 }).into());
     }
 
     pub fn restore(&mut self, created_revision: u64) {
         self.system.apply(
-            SystemCommand::Deletion(PolicyDeletionCommand::Undo { name: name(), created_revision, wall_ms: 0 }).into(),
+            SystemCommand::PolicyDeletion(PolicyDeletionCommand::Undo { name: name(), created_revision, wall_ms: 0 })
+                .into(),
         );
         self.copy();
     }
@@ -135,7 +137,7 @@ fn many_deletions_keep_the_first_policy_restorable_and_leave_no_rows_in_the_end(
         let kept = both.deleted();
         assert_eq!((kept.len(), kept[0].created_revision), (RESTORABLE_MAX, 1));
         if purges {
-            both.system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Finish { name: name() }).into());
+            both.system.apply(SystemCommand::PolicyDeletion(PolicyDeletionCommand::Finish { name: name() }).into());
         }
         both.pass_days(if purges { 2 } else { 32 });
         both.restore(1);

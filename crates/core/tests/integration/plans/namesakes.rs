@@ -85,7 +85,10 @@ impl ModelRun {
             Step::Purge => self.order(SystemCommand::DeletePolicy { name: name() }),
             Step::PurgeDeleted(which) => {
                 let created_revision = deleted(&self.both, which);
-                self.order(SystemCommand::Deletion(PolicyDeletionCommand::Purge { name: name(), created_revision }));
+                self.order(SystemCommand::PolicyDeletion(PolicyDeletionCommand::Purge {
+                    name: name(),
+                    created_revision,
+                }));
             }
             Step::Restore(which) => self.both.restore(deleted(&self.both, which)),
             &Step::Call { estimate } => {
@@ -132,7 +135,7 @@ impl ModelRun {
                 let has_all = listed == charges.map(|it| it.units).sum::<u64>();
                 assert!(succeeds == has_all || !succeeds && (!is_quiet || day == self.today()), "{span:?}: {succeeds}");
             };
-            let query = Query::Namesakes(OtherGenerationsQuery { policy: name(), except: live, span });
+            let query = Query::OtherGenerations(OtherGenerationsQuery { policy: name(), except: live, span });
             let others = OtherGenerations::try_from(self.both.data.run_query(query)).unwrap();
             let (listed, is_final) = self.list(live, span);
             let accepting = is_final && others.restorable.is_empty();

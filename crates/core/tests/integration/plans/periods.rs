@@ -138,7 +138,7 @@ fn policy_edit_also_applies_to_the_periods_of_idle_keys() {
     shard.idle(0);
     assert_eq!(shard.periods(&JANUARY).len(), keys);
     shard.policy("api", quota_keeping_periods(4, "200/month", &[]));
-    assert_eq!(shard.rows_of(Kind::Review), 0);
+    assert_eq!(shard.rows_of(Kind::QuotaRefreshScan), 0);
     shard.policy("api", quota_keeping_periods(3, "100/day", &[]));
     shard.set_date(DATE_MS + DAY_MS);
     assert!(!shard.periods_page(on_day(1, 25), None, 1).is_complete);

@@ -140,7 +140,7 @@ fn put_creates_a_missing_object_by_uid_but_never_by_id() {
     assert_eq!(Name::parse_uid(&app_id.to_string()), Err(NameError::IsId));
     // An id of another kind of object is treated as a uid. Like other unusual account names, it needs format 3.
     let accounts = [other_id.to_string(), "auth0|123".to_owned()];
-    accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), WebhookRefusal::NotRisen));
+    accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), WebhookRefusal::FormatTooOld));
     shard.upgrade_to_format_3();
     for account in accounts {
         let WebhookReply::App { app, created: true } = shard.act(put(&account)) else { panic!("{account}") };

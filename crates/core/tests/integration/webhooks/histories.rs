@@ -73,7 +73,7 @@ proptest! {
                 Step::Expunge => _ = shard.act(WebhookAction::ExpungeMessage(ExpungeMessage { app, message: of })),
                 Step::Commit(number) => {
                     let (endpoint, to) = (EndpointRef::Id(endpoints[3].endpoint), ConsumerPosition::Committed(number));
-                    shard.act(WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer: name("c"), to }));
+                    shard.act(WebhookAction::SetConsumerPosition(SetConsumerPosition { app, endpoint, consumer: name("c"), to }));
                 }
                 Step::Disable(is_disabled) => shard.set_disabled(key, is_disabled),
                 Step::Rise => _ = shard.apply(RaiseFormat { to: Format::SEVEN }.into()),

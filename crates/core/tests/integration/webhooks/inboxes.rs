@@ -66,7 +66,7 @@ fn repeated_event_id_is_a_duplicate_but_a_resent_command_is_not() {
 fn each_subscriber_gets_its_own_copy_even_of_an_event_stored_at_format_4() {
     let (mut shard, long) = (shard_with_inboxes(), "x".repeat(256));
     receive(&mut shard, "old", "", 0);
-    assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), WebhookRefusal::NotRisen);
+    assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), WebhookRefusal::FormatTooOld);
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let arrivals = [
         ("old", 1, "/Hooks/?a", "old", true),
@@ -90,7 +90,7 @@ fn subscribers_are_distinguished_by_secret_and_their_marks_expire_with_the_event
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     // Secret number 2 has verified this event.
     let (old, _) = arrive(&mut shard, receiving_for("old", 1, "/hooks"), 0);
-    assert_eq!(shard.refused(receiving_signed("old", &[2], None)), WebhookRefusal::NotRisen);
+    assert_eq!(shard.refused(receiving_signed("old", &[2], None)), WebhookRefusal::FormatTooOld);
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let mut stored = vec![old];
     let arrivals: [(_, &[u32], _); 8] = [
@@ -176,7 +176,7 @@ fn event_that_keeps_failing_is_woken_by_probes_less_and_less_often() {
             shard.report_one(endpoint, probed, 0, late);
             shard.report_one(endpoint, probed, 1, DeliveryVerdict::Succeeded);
             shard.now += 1;
-            shard.apply(Command::RunPieces);
+            shard.apply(Command::RunBackgroundBatch);
             if shard.due_now(endpoint) == [fatal] {
                 wakes += 1;
                 shard.report_one(endpoint, fatal, wakes, DeliveryVerdict::Retry { after_us: 0 });
@@ -256,7 +256,7 @@ fn a_job_resends_the_failed_events_of_an_inbox() {
 fn receiving_events_is_rejected_before_format_4() {
     let mut shard = Shard::data();
     shard.upgrade_to_format_3();
-    assert_eq!(shard.refused(receiving("evt", "")), WebhookRefusal::NotRisen);
+    assert_eq!(shard.refused(receiving("evt", "")), WebhookRefusal::FormatTooOld);
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn inbox_rejects_publishing_endpoint_changes_and_portal_tokens() {
             feature_flags: Vec::new(),
         }),
     ] {
-        assert_eq!(shard.refused(action), WebhookRefusal::OfInbox);
+        assert_eq!(shard.refused(action), WebhookRefusal::BelongsToInbox);
     }
     let listed: ListPage<AppView> = shard.query_webhooks(WebhookQuery::Apps { page: full_page() }).try_into().unwrap();
     assert_eq!(listed.items.iter().map(AppView::account).collect::<Vec<_>>(), ["acme"]);

@@ -90,7 +90,7 @@ fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
                 get_if_exists: true,
             })))),
             Command::RecordOutcomes(shard.recording(vec![])),
-            Command::CopyOperational(CopyOperationalEndpoints { revision: 1, endpoints: vec![] }),
+            Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision: 1, endpoints: vec![] }),
         ];
         let of_system = vec![
             Command::Webhook(Box::new(shard.webhook(event_type.clone()))),

@@ -32,7 +32,7 @@ fn read(shard: &Shard, endpoint: EndpointKey, consumer: &str) -> Vec<(u64, Messa
 
 fn moving(endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> WebhookAction {
     let endpoint = EndpointRef::Id(endpoint.endpoint);
-    WebhookAction::MoveConsumer(SetConsumerPosition { app: acme(), endpoint, consumer: name(consumer), to })
+    WebhookAction::SetConsumerPosition(SetConsumerPosition { app: acme(), endpoint, consumer: name(consumer), to })
 }
 
 fn move_consumer(shard: &mut Shard, endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> u64 {

@@ -286,7 +286,7 @@ fn jobs_and_removals_are_not_delayed_by_an_expiry_backlog() {
     let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
     run_entries(&mut shard, 1);
-    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (64, 0));
+    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::BulkDeletion)), (64, 0));
     assert_eq!(shard.rows_of(Kind::Message), 1_000);
 }
 
@@ -296,7 +296,7 @@ fn jobs_are_scheduled_fairly_however_often_one_is_resumed() {
     let jobs = endpoints.map(|endpoint| shard.job(endpoint, JobSelection::Missing));
     for cancel in [true, false].repeat(5) {
         shard.now += 1;
-        shard.act(WebhookAction::ChangeJob(CancelOrResumeJob { job: jobs[0], cancel }));
+        shard.act(WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job: jobs[0], cancel }));
     }
     run_entries(&mut shard, 6);
     assert_eq!(jobs.map(|job| shard.job_view(job).sent), [3 * 64; 2]);
@@ -361,7 +361,7 @@ fn jobs_and_removals_scheduled_in_the_expiry_table_by_older_versions_continue() 
         shard.rows.expiry.insert(keys::expiry_entry(ShardTime(shard.now), &row), Bytes::new());
     }
     expire_all(&mut shard);
-    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (512, 0));
+    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::BulkDeletion)), (512, 0));
 }
 
 /// A job reads its endpoint's deliveries together with those of other endpoints, including deleted ones, whose number
@@ -423,7 +423,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     let job = shard.job(endpoint, JobSelection::Failed);
     shard.now += 1;
     shard.run_batches();
-    let change = |cancel| WebhookAction::ChangeJob(CancelOrResumeJob { job, cancel });
+    let change = |cancel| WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job, cancel });
     assert!(matches!(shard.act(change(true)), WebhookReply::Job(job) if job.state == JobState::Cancelled));
     let sent = deliver(&mut shard, endpoint).len();
     expire_all(&mut shard);

@@ -56,7 +56,7 @@ fn shard_with_many_rows() -> (Shard, EndpointKey, EndpointKey) {
 
 /// Counts the rows of all kinds that an application has.
 fn rows_of_apps(shard: &Shard) -> usize {
-    KINDS_OF_APP.iter().chain(&[Kind::Clearing]).map(|&kind| shard.rows_of(kind)).sum()
+    KINDS_OF_APP.iter().chain(&[Kind::BulkDeletion]).map(|&kind| shard.rows_of(kind)).sum()
 }
 
 #[test]
@@ -154,9 +154,9 @@ impl Rows for ScanCheckingRows<'_> {
 /// Runs all pending removals, and returns the number of entries that they took.
 fn run_removals_checking_scans(shard: &mut Shard) -> usize {
     let (mut removed, mut entries) = (BTreeSet::new(), 0);
-    while shard.rows_of(Kind::Clearing) > 0 {
+    while shard.rows_of(Kind::BulkDeletion) > 0 {
         shard.now += 1;
-        let commands = vec![Command::RunPieces];
+        let commands = vec![Command::RunBackgroundBatch];
         let batch = EntryBatch { stamp: ShardTime(shard.now), commands, term: 0 };
         let mut rows = ScanCheckingRows { rows: &mut shard.rows, removed: &mut removed, read_bytes: Cell::new(0) };
         shard.machine.apply(&mut rows, &batch).expect("memory rows are sound");
@@ -198,7 +198,7 @@ fn removal_without_a_stored_cursor_also_leaves_no_rows() {
         number += 1;
         !matches!(Kind::from_key(key), Some(Kind::Message | Kind::Attempt)) || number % 2 == 0
     });
-    let clearing = shard.rows.state.iter_mut().filter(|(key, _)| Kind::from_key(key) == Some(Kind::Clearing));
+    let clearing = shard.rows.state.iter_mut().filter(|(key, _)| Kind::from_key(key) == Some(Kind::BulkDeletion));
     clearing.for_each(|(_, mark)| *mark = codec::encode(&()));
     expire_all(&mut shard);
     assert_eq!(rows_of_apps(&shard), 0);
@@ -219,7 +219,7 @@ fn deleting_an_endpoint_drops_its_pending_deliveries_and_leaves_other_endpoints_
     assert!(shard.pending(one).is_empty());
     assert_eq!(shard.pending(two), kept);
     assert_eq!(pending_endpoints(&shard.rows, None, 9).unwrap().len(), 1);
-    assert_eq!(shard.rows_of(Kind::Clearing), 0);
+    assert_eq!(shard.rows_of(Kind::BulkDeletion), 0);
     assert_eq!(shard.rows_of(Kind::Attempt), attempts, "what was tried is listed with its message");
     let missing = shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint {
         app: acme(),

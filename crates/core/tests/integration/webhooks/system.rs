@@ -43,7 +43,7 @@ fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
     assert_eq!(shard.target_of(told), None);
     expire_all(&mut shard);
     assert!(shard.pending(told).is_empty());
-    let kinds = [Kind::Clearing, Kind::EndpointState].map(|kind| shard.rows_of(kind));
+    let kinds = [Kind::BulkDeletion, Kind::EndpointState].map(|kind| shard.rows_of(kind));
     assert_eq!(kinds, [0, 1], "only that of acme's endpoint is left");
     shard.now += RETENTION_US;
     expire_all(&mut shard);
@@ -53,8 +53,8 @@ fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
 #[test]
 fn each_change_of_an_operational_endpoint_increments_the_revision() {
     let mut shard = Shard::system();
-    let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::Operational) {
-        WebhookAnswer::Operational(copy) => copy,
+    let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::OperationalEndpoints) {
+        WebhookAnswer::OperationalEndpoints(copy) => copy,
         other => panic!("{other:?}"),
     };
     let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), catch_all_endpoint()).endpoint;

@@ -225,7 +225,7 @@ impl ModelRun {
             Step::Expire { passing, before_us, limit } => {
                 let stamp = self.stamp(passing);
                 let up_to = ShardTime(self.reference.now.max(stamp).saturating_sub(*before_us));
-                self.last = vec![Command::Expire { up_to, limit: *limit }, Command::RunPieces];
+                self.last = vec![Command::Expire { up_to, limit: *limit }, Command::RunBackgroundBatch];
                 self.entry(stamp);
             }
             // `idempotency_model` tests that a key is completed only once.
@@ -288,7 +288,10 @@ impl ModelRun {
                 self.operational.retain(|id| wanted.contains(id) || !self.copied.contains(id));
                 self.copied.extend(&wanted);
                 let endpoints = wanted.into_iter().map(operational).collect();
-                return vec![Command::CopyOperational(CopyOperationalEndpoints { revision: known + ahead, endpoints })];
+                return vec![Command::CopyOperationalEndpoints(CopyOperationalEndpoints {
+                    revision: known + ahead,
+                    endpoints,
+                })];
             }
             WebhookCall::CreateApp { slot, get_if_exists } => WebhookAction::CreateApp(CreateApp {
                 uid: APPS.get(*slot).map(|uid| name(uid)),
@@ -512,7 +515,7 @@ impl ModelRun {
             Kind::Attempt,
             Kind::AttemptOfEndpoint,
             Kind::Request,
-            Kind::Clearing,
+            Kind::BulkDeletion,
             Kind::Record,
         ] {
             assert_eq!(left(kind), 0, "{kind:?}");

@@ -72,7 +72,7 @@ impl Reference {
                 assert_eq!(*recorded, counted);
                 return notices;
             }
-            (Command::CopyOperational(copy), Reply::CopyOperational { revision }) => {
+            (Command::CopyOperationalEndpoints(copy), Reply::CopyOperationalEndpoints { revision }) => {
                 if copy.revision > self.operational_revision {
                     self.operational_revision = copy.revision;
                     self.operational = copy.endpoints.iter().map(|endpoint| endpoint.id).collect();
@@ -83,7 +83,8 @@ impl Reference {
                 self.tokens += 1;
                 assert_eq!(*token, self.tokens);
             }
-            (Command::Expire { .. }, Reply::Expire { .. }) | (Command::RunPieces, Reply::RunPieces) => {}
+            (Command::Expire { .. }, Reply::Expire { .. })
+            | (Command::RunBackgroundBatch, Reply::RunBackgroundBatch) => {}
             other => panic!("{other:?}"),
         }
         0

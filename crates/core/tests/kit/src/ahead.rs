@@ -38,7 +38,7 @@ impl Shard {
     }
 
     pub fn ahead(&mut self, command: AnswerAheadCommand) {
-        assert_eq!(self.apply(Command::Ahead(command)), Reply::Ahead);
+        assert_eq!(self.apply(Command::AnswerAhead(command)), Reply::AnswerAhead);
     }
 
     /// Applies the first entry of another leader.

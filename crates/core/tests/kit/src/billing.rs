@@ -93,6 +93,7 @@ impl Shard {
     }
 
     pub fn rows_of_periods(&self) -> [usize; 5] {
-        [Kind::Period, Kind::PeriodOfKey, Kind::DuePeriod, Kind::Closer, Kind::Review].map(|kind| self.rows_of(kind))
+        [Kind::Period, Kind::PeriodOfKey, Kind::DuePeriod, Kind::Closer, Kind::QuotaRefreshScan]
+            .map(|kind| self.rows_of(kind))
     }
 }

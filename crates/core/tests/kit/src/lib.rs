@@ -173,7 +173,7 @@ impl Shard {
             Kind::Record,
             Kind::Message,
             Kind::Request,
-            Kind::Clearing,
+            Kind::BulkDeletion,
             Kind::Job,
             Kind::PortalToken,
             Kind::DeletedEndpoint,
@@ -228,7 +228,7 @@ impl Shard {
             );
         }
         assert_eq!((apps.len(), rows.len()), (self.rows_of(Kind::NextTask), self.rows_of(Kind::Task)));
-        assert!(rows.iter().all(|row| matches!(Kind::from_key(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
+        assert!(rows.iter().all(|row| matches!(Kind::from_key(row), Some(Kind::Job | Kind::BulkDeletion))), "{rows:?}");
         rows.sort_unstable();
         assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");
         rows
@@ -318,15 +318,15 @@ impl Shard {
     ) -> HoldReply {
         let request_id = request_id.map(str::to_owned);
         let command = LegacyHold { id: HoldId(id), attempt, items: items_of(items), request_id, lease_us };
-        match self.apply(Command::LapsingHold(command)) {
+        match self.apply(Command::LegacyHold(command)) {
             Reply::Hold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndLegacyHoldReply {
-        match self.apply(Command::EndLapsingHold(EndLegacyHold { id: HoldId(id), attempt, spent })) {
-            Reply::EndLapsingHold(reply) => reply,
+        match self.apply(Command::EndLegacyHold(EndLegacyHold { id: HoldId(id), attempt, spent })) {
+            Reply::EndLegacyHold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }
@@ -334,7 +334,7 @@ impl Shard {
     /// Runs the due background batches, and returns whether there was one.
     pub fn run_batches(&mut self) -> bool {
         let is_due = next_batch_due(&self.rows).unwrap().is_some_and(|at| at.0 <= self.now);
-        assert_eq!(self.apply(Command::RunPieces), Reply::RunPieces);
+        assert_eq!(self.apply(Command::RunBackgroundBatch), Reply::RunBackgroundBatch);
         is_due
     }
 

@@ -116,11 +116,11 @@ impl Shard {
     }
 
     pub fn set_date(&mut self, wall_ms: u64) {
-        assert_eq!(self.apply(setting_date(wall_ms, zone("UTC", 0))), Reply::Noted);
+        assert_eq!(self.apply(setting_date(wall_ms, zone("UTC", 0))), Reply::Recorded);
     }
 
     pub fn order_date(&mut self, wall_ms: u64) {
-        assert_eq!(self.apply(ordering_date(wall_ms, zone("UTC", 0))), Reply::Noted);
+        assert_eq!(self.apply(ordering_date(wall_ms, zone("UTC", 0))), Reply::Recorded);
     }
 
     pub fn check_items(&mut self, items: Vec<CheckItem>, request_id: Option<&str>) -> CheckReply {

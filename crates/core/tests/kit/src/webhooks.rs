@@ -358,8 +358,8 @@ impl Shard {
 
     /// Copies these operational endpoints, as of a revision; returns the revision that the shard has then.
     pub fn copy_operational(&mut self, revision: u64, endpoints: Vec<OperationalEndpoint>) -> u64 {
-        match self.apply(Command::CopyOperational(CopyOperationalEndpoints { revision, endpoints })) {
-            Reply::CopyOperational { revision } => revision,
+        match self.apply(Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision, endpoints })) {
+            Reply::CopyOperationalEndpoints { revision } => revision,
             other => panic!("{other:?}"),
         }
     }

@@ -175,7 +175,7 @@ impl IdempotencyService {
             on_lease_expiry: request.on_lease_expiry,
             attempt: match request.attempt_id {
                 Some(id) => AttemptId::Given(id),
-                None => AttemptId::Drawn(self.context.entropy.nonce()),
+                None => AttemptId::Random(self.context.entropy.nonce()),
             },
             wall_ms: self.context.clock.wall_ms(),
             request: request.request.filter(|_| supports(Capability::Explanations)),
@@ -369,7 +369,7 @@ impl IdempotencyService {
         token: u64,
         deadline: Instant,
     ) -> Result<bool, ServiceError> {
-        let query = Query::HasMovedOn { account: command.account.clone(), key: command.key.clone(), token };
+        let query = Query::HasAttemptEnded { account: command.account.clone(), key: command.key.clone(), token };
         self.router.query(shard, query, deadline).await.into_result()
     }
 

@@ -88,7 +88,7 @@ async fn hold_on_all_shards(
             Ok(MemoryHoldReply::Held { taken, .. }) if holds.spent => taken,
             Ok(MemoryHoldReply::Held { untaken, .. }) => untaken,
             Ok(MemoryHoldReply::Denied(decision) | MemoryHoldReply::AwaitsHolds(decision)) => decision.results,
-            Ok(MemoryHoldReply::AskTheLog) | Err(_) => return InMemoryOutcome::Undecided(undecided),
+            Ok(MemoryHoldReply::NeedsLog) | Err(_) => return InMemoryOutcome::Undecided(undecided),
         };
         placed.extend(part.positions.iter().zip(results));
     }
@@ -115,7 +115,7 @@ async fn hold_on_leader(
     if node == context.me.node {
         return Ok(router
             .local_replica(part.shard)
-            .map_or(MemoryHoldReply::AskTheLog, |shard| shard.try_hold_in_memory(id, &part.items, others)));
+            .map_or(MemoryHoldReply::NeedsLog, |shard| shard.try_hold_in_memory(id, &part.items, others)));
     }
     context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
@@ -124,7 +124,7 @@ async fn hold_on_leader(
     let span = forward::forward_span(node);
     match context.links.call(node, TracedCall::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
-        Err(error) if forward::not_applied_reason(&error).is_some() => Ok(MemoryHoldReply::AskTheLog),
+        Err(error) if forward::not_applied_reason(&error).is_some() => Ok(MemoryHoldReply::NeedsLog),
         Err(error) => Err(error),
     }
 }

@@ -324,7 +324,7 @@ impl CheckCoordinator {
         let answer = in_memory::decide(
             &self.limits.router,
             parts,
-            OtherShardsStatus::HadRoom,
+            OtherShardsStatus::HadCapacity,
             self.call_deadlines().for_first_step(),
         )
         .await;
