@@ -22,7 +22,7 @@ pub struct BackupState {
     pub last: Option<CompletedBackup>,
     /// When the last successful scheduled backup began.
     scheduled_at: Option<ShardTime>,
-    turn: Option<BackupLease>,
+    lease: Option<BackupLease>,
 }
 
 /// A backup that was stored completely.
@@ -69,18 +69,18 @@ impl BackupCommand {
         match self {
             &BackupCommand::AcquireLease { node, every_s, lease_s } => {
                 let due = backups.scheduled_at.map(|at| at.plus_us(u64::from(every_s) * US_PER_S));
-                let running = backups.turn.filter(|turn| turn.until > now);
-                let free = running.filter(|turn| turn.node != node).map(|turn| turn.until);
+                let running = backups.lease.filter(|lease| lease.until > now);
+                let free = running.filter(|lease| lease.node != node).map(|lease| lease.until);
                 if let Some(at) = due.max(free).filter(|at| *at > now) {
                     return Ok(BackupReply::Wait { us: at.since_us(now) });
                 }
-                let since = running.map_or(now, |turn| turn.since);
-                backups.turn = Some(BackupLease { node, since, until: now.plus_us(u64::from(lease_s) * US_PER_S) });
+                let since = running.map_or(now, |lease| lease.since);
+                backups.lease = Some(BackupLease { node, since, until: now.plus_us(u64::from(lease_s) * US_PER_S) });
             }
             BackupCommand::Record { backup, scheduled_by } => {
                 backups.last = Some(backup.clone());
-                if let Some(turn) = backups.turn.take_if(|turn| Some(turn.node) == *scheduled_by) {
-                    backups.scheduled_at = Some(turn.since);
+                if let Some(lease) = backups.lease.take_if(|lease| Some(lease.node) == *scheduled_by) {
+                    backups.scheduled_at = Some(lease.since);
                 }
             }
         }

@@ -372,7 +372,7 @@ impl Command {
             Command::LegacyHold(hold) => Caller::from_items(&hold.items),
             Command::Hold(hold) => Caller::from_items(&hold.items),
             Command::Decide(decide) => Caller::from_items(&decide.check.items),
-            Command::RecordRefusal(note) => Caller::from_items(&note.items),
+            Command::RecordRefusal(refusal) => Caller::from_items(&refusal.items),
             Command::Lease(lease) => {
                 lease.items.first().map_or(Caller::Cluster, |item| Caller::from_bucket_key(&item.key))
             }
@@ -380,7 +380,7 @@ impl Command {
                 assign.changes.first().map_or(Caller::Cluster, |it| Caller::from_bucket_key(&it.key))
             }
             Command::Refund(refund) => Caller::from_bucket_key(&refund.key),
-            Command::GiveBack(gift) => Caller::from_bucket_key(&gift.key),
+            Command::GiveBack(give_back) => Caller::from_bucket_key(&give_back.key),
             Command::AddCredits(add) => Caller::from_bucket_key(&add.key),
             Command::RevokeCredits(revoke) => Caller::from_bucket_key(&revoke.key),
             Command::Ban(ban) => Caller::from_bucket_key(&ban.key),
@@ -479,7 +479,7 @@ impl Command {
                 Command::Decide(DecideCommand { check, holders, .. }) => {
                     items(&check.items) + id(&check.request_id) + 3 * holders.len()
                 }
-                Command::RecordRefusal(note) => items(&note.items),
+                Command::RecordRefusal(refusal) => items(&refusal.items),
                 Command::Lease(lease) => {
                     let items = lease.items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len());
                     items.sum::<usize>() + lease.request_id.len()
@@ -488,7 +488,7 @@ impl Command {
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Ban(ban) => ban.policy.len() + ban.key.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
-                Command::GiveBack(gift) => gift.policy.len() + gift.key.len(),
+                Command::GiveBack(give_back) => give_back.policy.len() + give_back.key.len(),
                 Command::EndLegacyHold(_)
                 | Command::Expire { .. }
                 | Command::RunBackgroundBatch

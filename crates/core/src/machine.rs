@@ -62,7 +62,7 @@ impl ShardStateMachine {
     /// Tells the machine how many data shards there are, so that it can refuse rate-limit buckets that hash to another
     /// shard.
     pub fn with_data_shards(mut self, data_shards: u16) -> ShardStateMachine {
-        self.limits.seat = ShardIdAndCount { shard: self.shard, data_shards };
+        self.limits.shard_and_count = ShardIdAndCount { shard: self.shard, data_shards };
         self
     }
 

@@ -285,7 +285,7 @@ answers! {
     Vec<(String, Assignment)> { Answer::Assignments(found) => found }
     Option<PeriodsPage> { Answer::Periods(page) => page }
     Result<PurchasesPage, limits::CreditsRefusal> { Answer::Purchases(page) => page }
-    PolicyDataSummary { Answer::PolicyDataSummary(holdings) => holdings }
+    PolicyDataSummary { Answer::PolicyDataSummary(summary) => summary }
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
     limits::OtherGenerations { Answer::OtherGenerations(found) => found }
@@ -318,7 +318,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Audit(query) => Answer::Audit(query.answer(rows)?),
         Query::Backups => Answer::Backups(Box::new(backup::read_backup_state(rows)?)),
         Query::RestoreRecord => Answer::RestoreRecord(RestoreRecord::load(rows)?.map(Box::new)),
-        Query::GateConfigHeader => Answer::GateConfigHeader(system::gates_head(rows)?),
+        Query::GateConfigHeader => Answer::GateConfigHeader(system::gate_config_header(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
         Query::Replay { account, key, fingerprint, bytes_max } => {

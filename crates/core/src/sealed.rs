@@ -43,7 +43,7 @@ pub enum SecretPurpose {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretReplacement {
-    pub of: SecretPurpose,
+    pub purpose: SecretPurpose,
     pub old: SealedSecret,
     pub new: SealedSecret,
 }

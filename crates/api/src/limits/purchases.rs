@@ -70,9 +70,9 @@ pub struct RevocationBody {
 
 impl From<ListedPurchase> for PurchaseBody {
     fn from(ListedPurchase { id, purchase, left }: ListedPurchase) -> PurchaseBody {
-        let dates_ms = [purchase.life.added.map(|(_, date_ms)| date_ms), purchase.expires_ms];
+        let dates_ms = [purchase.history.added.map(|(_, date_ms)| date_ms), purchase.expires_ms];
         let [added_at, expires_at] = dates_ms.map(|ms| ms.map(Instant::from_wall_ms));
-        PurchaseBody { id, amount: purchase.units, left, added_at, expires_at, revoked: purchase.life.revoked }
+        PurchaseBody { id, amount: purchase.units, left, added_at, expires_at, revoked: purchase.history.revoked }
     }
 }
 

@@ -124,7 +124,7 @@ impl<'a> CheckResultBody<'a> {
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: denial_reason(result, degraded).map(DenialReason::as_str),
             shadow: result.is_shadow_result(),
-            would_refuse: if let BanOrShadowStatus::Shadow { would_refuse } = result.mark {
+            would_refuse: if let BanOrShadowStatus::Shadow { would_refuse } = result.ban_or_shadow {
                 would_refuse
             } else {
                 None

@@ -48,7 +48,7 @@ impl ShadowTask {
             let limit = app.service.cached_policy(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
         });
-        ItemResult { allowed: true, retry_after_us: Some(0), mark, ..result }
+        ItemResult { allowed: true, retry_after_us: Some(0), ban_or_shadow: mark, ..result }
     }
 }
 
@@ -184,7 +184,7 @@ impl App {
         let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {
             let result = shadow.result_until(self, &policy, by).await;
-            let result = ItemResult { mark: BanOrShadowStatus::Shadow { would_refuse: None }, ..result };
+            let result = ItemResult { ban_or_shadow: BanOrShadowStatus::Shadow { would_refuse: None }, ..result };
             outcomes.insert(index, LeaseOutcome::Done(result));
         }
         Ok(outcomes)

@@ -151,7 +151,8 @@ pub async fn query_usage(
     let assignment = if has_options { assignments::assignment_of_key(app, policy, key, deadline).await? } else { None };
     let usage = result.usage_or_derived();
     // During a ban, the key's real usage can't be seen.
-    let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, BanOrShadowStatus::Banned { .. });
+    let is_unused =
+        (usage.used == 0 && usage.reserved == 0) || matches!(result.ban_or_shadow, BanOrShadowStatus::Banned { .. });
     Ok(UsageBody {
         policy: policy.name.to_string(),
         key: key.to_owned(),
@@ -164,7 +165,7 @@ pub async fn query_usage(
         reserved: usage.reserved.min(INTEGER_MAX),
         debt: usage.debt.min(INTEGER_MAX),
         reset_after_ms: ceil_ms(result.reset_after_us),
-        banned_for_ms: if let BanOrShadowStatus::Banned { left_us } = result.mark {
+        banned_for_ms: if let BanOrShadowStatus::Banned { left_us } = result.ban_or_shadow {
             Some(ceil_ms(left_us))
         } else {
             None

@@ -75,7 +75,7 @@ fn to_attempt_out(attempt: AttemptView, with_content: bool) -> AttemptOut {
         response_duration_ms: attempt.response.duration_ms,
         status: status.number,
         status_text: status.text,
-        trigger_type: attempt.is_asked.into(),
+        trigger_type: attempt.is_resend.into(),
         timestamp: Instant::from_wall_ms(attempt.response.started_wall_ms),
         msg: None,
     }

@@ -201,7 +201,7 @@ impl AuditQuery {
         let limit = self.limit.min(PAGE_MAX) as usize;
         let mut entries = Vec::new();
         for section in
-            AuditSection::ALL.into_iter().filter(|section| self.section.is_none_or(|asked| asked == *section))
+            AuditSection::ALL.into_iter().filter(|section| self.section.is_none_or(|wanted| wanted == *section))
         {
             for (key, value) in section.scan(rows, self.from, limit)? {
                 entries.push(AuditEntry {

@@ -375,7 +375,7 @@ impl KeyPart {
         if name.is_empty() || name.contains([' ', '"']) {
             return None;
         }
-        let of: fn(String) -> KeyPart = match kind {
+        let variant: fn(String) -> KeyPart = match kind {
             "path" => KeyPart::Path,
             // Header names are case-insensitive.
             "header" => return Some(KeyPart::Header(name.to_ascii_lowercase())),
@@ -385,7 +385,7 @@ impl KeyPart {
             "claim" => KeyPart::Claim,
             _ => return None,
         };
-        Some(of(name.to_owned()))
+        Some(variant(name.to_owned()))
     }
 
     /// Returns whether a client can choose this part's value freely, and so get a new bucket for each value.

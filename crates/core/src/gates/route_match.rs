@@ -48,7 +48,7 @@ enum MethodKind {
 }
 
 impl MethodKind {
-    fn of(method: &str) -> MethodKind {
+    fn from_name(method: &str) -> MethodKind {
         match method {
             "GET" | "HEAD" | "OPTIONS" | "TRACE" => MethodKind::Safe,
             _ if ["POST", "PATCH"].iter().any(|it| method.eq_ignore_ascii_case(it)) => MethodKind::Unrepeatable,
@@ -80,7 +80,7 @@ impl GateSpec {
         let Some(route) = self.first_route(method, fits) else { return Ok(None) };
         let mut found = RouteMatch {
             guesses_values: !self.options.never_guesses,
-            ..RouteMatch::new_unguessed(self, route, path, MethodKind::of(method))
+            ..RouteMatch::new_unguessed(self, route, path, MethodKind::from_name(method))
         };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();

@@ -77,7 +77,7 @@ impl Outbox {
         &self,
         tx: &mut WebhookTx<'_>,
         account: &Account,
-        stamp: CreationContext,
+        creation: CreationContext,
     ) -> Result<Vec<PublishedMessage>, EarlyExit<(u32, WebhookRefusal)>> {
         let messages = &self.messages;
         let refused = |index: usize, refusal| EarlyExit::Refused((index as u32, refusal));
@@ -98,9 +98,9 @@ impl Outbox {
         }
         let mut published = Vec::with_capacity(messages.len());
         for (index, message) in messages.iter().enumerate() {
-            match message.publish(tx, app, stamp, self.retention_us, None) {
+            match message.publish(tx, app, creation, self.retention_us, None) {
                 Ok((view, _)) => published.push(PublishedMessage { id: view.id, event_id: view.event_id }),
-                Err(stop) => return Err(refused(index, stop.into_refusal()?)),
+                Err(exit) => return Err(refused(index, exit.into_refusal()?)),
             }
         }
         Ok(published)
@@ -182,8 +182,8 @@ impl CompleteCommand {
             self.creation_context(),
         ) {
             Ok(messages) => messages,
-            Err(stop) => {
-                return stop.into_refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
+            Err(exit) => {
+                return exit.into_refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
             }
         };
         if let Some(event) = &self.publishing.event {

@@ -78,11 +78,12 @@ impl SettleRecordCommand {
         } else if !tx.unknown_keys_are_indeterminate()? {
             return Ok(SettleRecordReply::NotFound);
         }
-        let stamp = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
-        let messages = match self.publishing.publish(&mut tx.webhook_tx(shard, endpoint_cache), &self.account, stamp) {
+        let creation = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
+        let messages = match self.publishing.publish(&mut tx.webhook_tx(shard, endpoint_cache), &self.account, creation)
+        {
             Ok(messages) => messages,
-            Err(stop) => {
-                return stop
+            Err(exit) => {
+                return exit
                     .into_refusal()
                     .map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }

@@ -57,14 +57,14 @@ struct MoveRank {
 impl Layout {
     /// Returns the next move to begin, if any. Only one shard moves at a time, but a shard without a leader doesn't
     /// block the others.
-    pub fn next_move(&self, survey: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
-        let led = || self.shard_ids().filter(|shard| survey.leaders.contains_key(shard));
+    pub fn next_move(&self, health: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
+        let led = || self.shard_ids().filter(|shard| health.leaders.contains_key(shard));
         if led().any(|shard| self.shard(shard).is_moving()) {
             return None;
         }
-        let may_balance = self.nodes.keys().all(|node| survey.is_up(*node));
+        let may_balance = self.nodes.keys().all(|node| health.is_up(*node));
         let ranked =
-            led().flat_map(|shard| self.possible_moves(shard, survey)).map(|it| (self.rank_move(it, survey), it));
+            led().flat_map(|shard| self.possible_moves(shard, health)).map(|it| (self.rank_move(it, health), it));
         let useful =
             ranked.filter(|(rank, _)| !rank.only_balances || (may_balance && (rank.zones, rank.load) < (0, 0)));
         useful.min_by(|(a, _), (b, _)| a.cmp(b)).map(|(_, chosen)| chosen)
@@ -72,13 +72,13 @@ impl Layout {
 
     /// Returns a further replica to copy in parallel with the running moves. Only a restored cluster does this, while
     /// it is still forming and so isn't ready yet.
-    pub fn next_parallel_copy(&self, survey: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
+    pub fn next_parallel_copy(&self, health: &ClusterHealthSnapshot) -> Option<ReplicaMove> {
         if !self.is_forming || self.shards.iter().filter(|shard| shard.is_moving()).count() >= PARALLEL_COPIES_MAX {
             return None;
         }
-        let idle = self.shard_ids().filter(|id| survey.leaders.contains_key(id) && !self.shard(*id).is_moving());
-        let copies = idle.flat_map(|shard| self.possible_moves(shard, survey)).filter(|it| it.from.is_none());
-        copies.min_by_key(|copy| self.rank_move(*copy, survey))
+        let idle = self.shard_ids().filter(|id| health.leaders.contains_key(id) && !self.shard(*id).is_moving());
+        let copies = idle.flat_map(|shard| self.possible_moves(shard, health)).filter(|it| it.from.is_none());
+        copies.min_by_key(|copy| self.rank_move(*copy, health))
     }
 
     /// Returns the total number of voters in all shards, and the number needed once all expected nodes have joined.
@@ -91,17 +91,17 @@ impl Layout {
     }
 
     /// Returns a data shard whose leader leads too many shards, and the voter that should take it over.
-    pub fn next_handover(&self, survey: &ClusterHealthSnapshot) -> Option<(ShardId, NodeId)> {
-        let led = || survey.leaders.iter().filter(|(shard, _)| !shard.is_system());
+    pub fn next_handover(&self, health: &ClusterHealthSnapshot) -> Option<(ShardId, NodeId)> {
+        let led = || health.leaders.iter().filter(|(shard, _)| !shard.is_system());
         let leads = |node: NodeId| led().filter(|(_, leader)| **leader == node).count();
-        if !self.nodes.keys().all(|node| survey.healthy.contains(node)) || led().count() + 1 < self.shards.len() {
+        if !self.nodes.keys().all(|node| health.healthy.contains(node)) || led().count() + 1 < self.shards.len() {
             return None;
         }
         led().find_map(|(shard, leader)| {
             let candidates = self
                 .shard(*shard)
                 .nodes_with_role(ReplicaRole::Voter)
-                .filter(|node| !survey.on_probation.contains(node));
+                .filter(|node| !health.on_probation.contains(node));
             let least = candidates.min_by_key(|node| leads(*node))?;
             (leads(least) + 1 < leads(*leader)).then_some((*shard, least))
         })
@@ -181,23 +181,23 @@ impl Layout {
 
     /// Returns the moves that keep a shard's number of voters or bring it closer to the target, and that leave a
     /// majority of its voters up.
-    fn possible_moves(&self, id: ShardId, survey: &ClusterHealthSnapshot) -> Vec<ReplicaMove> {
+    fn possible_moves(&self, id: ShardId, health: &ClusterHealthSnapshot) -> Vec<ReplicaMove> {
         let shard = self.shard(id);
         let voters: Vec<NodeId> = shard.nodes_with_role(ReplicaRole::Voter).collect();
         let wanted = self.voters_wanted(id);
-        let free = self.non_draining_nodes().filter(|node| survey.healthy.contains(node) && !voters.contains(node));
+        let free = self.non_draining_nodes().filter(|node| health.healthy.contains(node) && !voters.contains(node));
         let free = free.filter(|_| shard.has_serials_left());
         let tos: Vec<_> = if voters.len() > wanted { vec![None] } else { free.map(Some).collect() };
         let froms: Vec<_> = if voters.len() < wanted { vec![None] } else { voters.iter().copied().map(Some).collect() };
         let moves = froms.iter().flat_map(|&from| tos.iter().map(move |&to| ReplicaMove { shard: id, from, to }));
         let keeps_majority = |ReplicaMove { from, to, .. }: &ReplicaMove| {
             let after = || voters.iter().filter(|node| Some(**node) != *from).chain(to);
-            after().filter(|node| survey.is_up(**node)).count() > after().count() / 2
+            after().filter(|node| health.is_up(**node)).count() > after().count() / 2
         };
         moves.filter(keeps_majority).collect()
     }
 
-    fn rank_move(&self, ReplicaMove { shard, from, to }: ReplicaMove, survey: &ClusterHealthSnapshot) -> MoveRank {
+    fn rank_move(&self, ReplicaMove { shard, from, to }: ReplicaMove, health: &ClusterHealthSnapshot) -> MoveRank {
         let zone = |node: NodeId| &self.nodes[&node].zone;
         let others = || self.shard(shard).nodes_with_role(ReplicaRole::Voter).filter(|node| Some(*node) != from);
         let in_zone = |node: NodeId| others().filter(|other| zone(*other) == zone(node)).count() as i64;
@@ -206,15 +206,15 @@ impl Layout {
             false => self.data_replica_count(node) as i64 - i64::from(Some(node) == from),
         };
         let bytes = |node: NodeId| -> i128 {
-            let held = survey.bytes.iter().filter(|(shard, _)| self.shard(**shard).replica_on(node).is_some());
+            let held = health.bytes.iter().filter(|(shard, _)| self.shard(**shard).replica_on(node).is_some());
             held.map(|(_, bytes)| i128::from(*bytes)).sum()
         };
         let leaves_non_draining_node = from.is_some_and(|node| !self.nodes[&node].is_draining);
         MoveRank {
             only_balances: leaves_non_draining_node && to.is_some(),
             leaves_non_draining_node,
-            leaves_live_node: from.is_some_and(|node| survey.is_up(node)),
-            leaves_healthy_node: from.is_some_and(|node| survey.healthy.contains(&node)),
+            leaves_live_node: from.is_some_and(|node| health.is_up(node)),
+            leaves_healthy_node: from.is_some_and(|node| health.healthy.contains(&node)),
             zones: to.map_or(0, in_zone) - from.map_or(0, in_zone),
             load: to.map_or(0, load) - from.map_or(0, load),
             bytes: to.map_or(0, bytes) - from.map_or(0, bytes),

@@ -9,7 +9,7 @@ pub(crate) struct LimitNotice {
     pub policy: String,
     pub key: String,
     pub event: LimitEvent,
-    pub stamp: CreationContext,
+    pub creation: CreationContext,
     pub retention_us: u64,
 }
 

@@ -48,10 +48,10 @@ impl LegacyHold {
             Ok(assessment) => assessment,
             Err(reply) => return Ok(reply.into()),
         };
-        let untaken = (0..).zip(assessment.item_evaluations()).filter(|(_, (standing, _))| standing.is_err());
+        let untaken = (0..).zip(assessment.item_evaluations()).filter(|(_, (evaluation, _))| evaluation.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(item_index, _)| item_index).collect(), Vec::new(), tx.now);
         let decision = assessment
-            .take_costs(tx, ChargeOrigin::LegacyHold, |taking| tentative.extend(self.reserve_cost(taking, now)))?;
+            .take_costs(tx, ChargeOrigin::LegacyHold, |charge| tentative.extend(self.reserve_cost(charge, now)))?;
         let held = self.build_open_hold(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LegacyHoldRow { held: Some(held), ..row };
         let due = value.next_expiry_check();
@@ -61,8 +61,8 @@ impl LegacyHold {
 
     /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
     /// returned as a tentative charge that an abort undoes.
-    fn reserve_cost(&self, taking: PendingCharge<'_>, now: ShardTime) -> Option<TentativeCharge> {
-        let PendingCharge { item_index, counter, effective_limit, cost, lease, .. } = taking;
+    fn reserve_cost(&self, charge: PendingCharge<'_>, now: ShardTime) -> Option<TentativeCharge> {
+        let PendingCharge { item_index, counter, effective_limit, cost, lease, .. } = charge;
         let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
@@ -106,11 +106,11 @@ impl LegacyHold {
         held.ends_at = ends_at;
         held.add_holder(self.attempt);
         for item in &self.items {
-            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
-            let mut bucket = tx.view().bucket(of)?;
+            let Some(key_with_policy) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
+            let mut bucket = tx.view().bucket(key_with_policy)?;
             if bucket.exists {
                 bucket.value.transfer_grant(self.id, self.attempt, ends_at);
-                tx.put_bucket(of, bucket);
+                tx.put_bucket(key_with_policy, bucket);
             }
         }
         let due = found.value.next_expiry_check();
@@ -157,28 +157,28 @@ impl EndLegacyHold {
 
     fn settle_counters(&self, tx: &mut LimitsTx<'_>, held: &OpenLegacyHold) -> Result<(), RowsError> {
         for (at, item) in first_item_per_counter(&held.items) {
-            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
-            let mut counter = tx.view().counter(of)?;
+            let Some(key_with_policy) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
+            let mut counter = tx.view().counter(key_with_policy)?;
             let tentative = held.tentative.iter().find(|tentative| tentative.item_index as usize == at);
             let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
             if let Some(tentative) = tentative {
-                self.commit_or_undo_charge(tx, of, &mut counter.value, tentative, held)?;
+                self.commit_or_undo_charge(tx, key_with_policy, &mut counter.value, tentative, held)?;
             } else if let Counter::Bucket(bucket) = &mut counter.value {
                 bucket.end_grant(self.id, held.attempt, self.spent);
             }
             // Without a row there is nothing to update: the hold was spent, or the policy has been replaced.
             if counter.exists {
-                tx.put_counter(of, counter)?;
+                tx.put_counter(key_with_policy, counter)?;
             }
             let is_admitted = self.spent && held.has_charged_item(at) && !tentative.is_some_and(|it| it.is_leased);
             if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)
                 && let Some(result) = held.decision.results.get(at)
             {
                 let found = tx.view().admitted_id(item, request_id)?;
-                if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&of.chain, tx.now)) {
+                if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&key_with_policy.chain, tx.now)) {
                     tx.record_admission(
                         found,
-                        (of, item),
+                        (key_with_policy, item),
                         (epoch, item.total_cost_on_counter(&held.items)),
                         result.clone(),
                     );
@@ -192,7 +192,7 @@ impl EndLegacyHold {
     fn commit_or_undo_charge(
         &self,
         tx: &mut LimitsTx<'_>,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         counter: &mut Counter,
         tentative: &TentativeCharge,
         held: &OpenLegacyHold,
@@ -202,14 +202,16 @@ impl EndLegacyHold {
         counter.remove_claim(&tentative.claim(cost));
         match held.request_id.as_deref().filter(|_| tentative.is_leased) {
             _ if self.spent => {}
-            Some(request_id) => match tx.end_held_lease((item, of.chain.created_revision), request_id, false)? {
-                Some(lease) if lease.kind == LeaseKind::Listed => {
-                    counter.remove_claim(&lease.claim());
-                    counter.refund(tentative.epoch, tentative.taken_at, cost);
+            Some(request_id) => {
+                match tx.end_held_lease((item, key_with_policy.chain.created_revision), request_id, false)? {
+                    Some(lease) if lease.kind == LeaseKind::Listed => {
+                        counter.remove_claim(&lease.claim());
+                        counter.refund(tentative.epoch, tentative.taken_at, cost);
+                    }
+                    Some(lease) => counter.settle(&key_with_policy.effective_limit(counter.plan()), &lease.claim(), 0),
+                    None => {}
                 }
-                Some(lease) => counter.settle(&of.effective_limit(counter.plan()), &lease.claim(), 0),
-                None => {}
-            },
+            }
             None => _ = counter.refund(tentative.epoch, tentative.taken_at, cost),
         }
         Ok(())

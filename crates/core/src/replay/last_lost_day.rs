@@ -9,9 +9,9 @@ impl LimitsView<'_> {
     /// Returns the last day of the latest period that a policy may have lost. If that was never recorded, or the policy
     /// keeps no periods, it assumes the latest period that is too old to be kept.
     pub(crate) fn estimate_last_lost_day(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
-        let (kept, noted) = (chain.spec().keep_periods(), keys::last_lost_day(policy, chain.created_revision));
-        if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
-            return Ok(noted);
+        let (kept, recorded) = (chain.spec().keep_periods(), keys::last_lost_day(policy, chain.created_revision));
+        if let Some(recorded) = read(self.rows, &recorded)?.filter(|_| kept > 0) {
+            return Ok(recorded);
         }
         let (Some(calendar), Some(date)) = (chain.spec().kind.calendar(), ShardDate::load(self.rows)?) else {
             return Ok(None);

@@ -38,11 +38,11 @@ impl SpendCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for item in &self.items {
             // If the policy was deleted, the bucket is gone too.
-            let Some(of) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
-            let mut bucket = tx.view().bucket(of)?;
-            if let EffectiveRule::Limit(effective_limit) = of.counter_rule(None) {
+            let Some(key_with_policy) = &tx.key_with_policy(&item.policy, &item.key)? else { continue };
+            let mut bucket = tx.view().bucket(key_with_policy)?;
+            if let EffectiveRule::Limit(effective_limit) = key_with_policy.counter_rule(None) {
                 bucket.value.take(&effective_limit, item.cost);
-                tx.put_bucket(of, bucket);
+                tx.put_bucket(key_with_policy, bucket);
             }
         }
         Ok(())
@@ -57,12 +57,12 @@ impl Bucket {
         &mut self,
         effective_limit: &EffectiveLimit,
         escrow: Escrow,
-        succession: &LeaderChangeHistory,
+        leader_history: &LeaderChangeHistory,
     ) {
-        if should_grant_row_advance(succession, self.as_of) {
+        if should_grant_row_advance(leader_history, self.as_of) {
             let tokens = row_advance(effective_limit, escrow);
-            self.advance = (tokens > 0).then_some(RowAdvance { term: succession.term, tokens });
-        } else if succession.was_ever_open() && self.row_debit.is_none() {
+            self.advance = (tokens > 0).then_some(RowAdvance { term: leader_history.term, tokens });
+        } else if leader_history.was_ever_open() && self.row_debit.is_none() {
             self.advance = None;
         }
         if self.advance.is_some() {
@@ -75,24 +75,25 @@ impl Bucket {
     /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader,
     /// which may have used it without logging. The leader that switched the shard to the scheme of later formats uses
     /// no such allowance, and neither do its successors.
-    pub(crate) fn schedule_row_debit(&mut self, succession: &LeaderChangeHistory) {
-        let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
-        let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.predecessor_silent_at);
+    pub(crate) fn schedule_row_debit(&mut self, leader_history: &LeaderChangeHistory) {
+        let first_open_term = leader_history.debits.as_ref().map_or(leader_history.term, |debits| debits.first_term);
+        let (used, silent_at) =
+            (self.advance.filter(|it| it.term < first_open_term), leader_history.predecessor_silent_at);
         self.row_debit =
             used.map(|advance| PendingDebit { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
     }
 
     /// Refills the bucket until `until`, and deducts a previous format 2 leader's allowance if that falls due. The
     /// caller handles the deductions of later formats.
-    pub(crate) fn refill_and_pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
-        self.pay_row_debit(allowance, until);
-        self.refill(allowance, until);
+    pub(crate) fn refill_and_pay_row_debit(&mut self, rule: EffectiveRule, until: ShardTime) {
+        self.pay_row_debit(rule, until);
+        self.refill(rule, until);
     }
 
     /// Deducts a previous leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies
     /// the key altogether, the deduction waits, because the bucket neither refills nor admits then.
-    pub(crate) fn pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
-        if let EffectiveRule::Limit(effective_limit) = allowance
+    pub(crate) fn pay_row_debit(&mut self, rule: EffectiveRule, until: ShardTime) {
+        if let EffectiveRule::Limit(effective_limit) = rule
             && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)
         {
             self.pay_debit(&effective_limit, owed);
@@ -107,9 +108,9 @@ impl Bucket {
     }
 }
 
-fn should_grant_row_advance(succession: &LeaderChangeHistory, now: ShardTime) -> bool {
-    let has_paused = succession.predecessor_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
-    succession.term > 0 && has_paused && !succession.was_ever_open()
+fn should_grant_row_advance(leader_history: &LeaderChangeHistory, now: ShardTime) -> bool {
+    let has_paused = leader_history.predecessor_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
+    leader_history.term > 0 && has_paused && !leader_history.was_ever_open()
 }
 
 fn row_advance(effective_limit: &EffectiveLimit, escrow: Escrow) -> u64 {

@@ -16,32 +16,32 @@ impl Quota {
     /// if that needs the offsets of a time zone that the shard lacks.
     pub(crate) fn catch_up_undated_row(
         &mut self,
-        schedule: PeriodContext<'_>,
+        context: PeriodContext<'_>,
         date_ms: u64,
         set_back: DateSetBack,
         zone: impl Fn() -> Result<Option<ZoneOffsets>, RowsError>,
     ) -> Result<bool, RowsError> {
-        let is_upgraded = !Format::load(schedule.rows)?.has_undated_edits();
-        if is_upgraded && self.try_upgrade_row(schedule) {
+        let is_upgraded = !Format::load(context.rows)?.has_undated_edits();
+        if is_upgraded && self.try_upgrade_row(context) {
             return Ok(true);
         }
-        if !self.renew_undated_period(schedule, date_ms, &zone)? {
+        if !self.renew_undated_period(context, date_ms, &zone)? {
             return Ok(false);
         }
         if is_upgraded {
             let Some(zone) = zone()? else { return Ok(false) };
-            let revision = schedule.of.chain.revision();
+            let revision = context.key_with_policy.chain.revision();
             self.history = Some(QuotaHistory { revision, set_backs: set_back.count, ..QuotaHistory::default() });
-            self.init_accounting(schedule, schedule.calendar.unit, revision);
-            let reached_s = self.apply_policy_edits(schedule, set_back, &zone);
-            self.move_to_date(schedule, &zone, reached_s, true);
+            self.init_accounting(context, context.calendar.unit, revision);
+            let reached_s = self.apply_policy_edits(context, set_back, &zone);
+            self.move_to_date(context, &zone, reached_s, true);
         }
         Ok(true)
     }
 
     fn renew_undated_period(
         &mut self,
-        PeriodContext { of, calendar, anchor, now, .. }: PeriodContext<'_>,
+        PeriodContext { key_with_policy, calendar, anchor, now, .. }: PeriodContext<'_>,
         date_ms: u64,
         zone: impl FnOnce() -> Result<Option<ZoneOffsets>, RowsError>,
     ) -> Result<bool, RowsError> {
@@ -54,7 +54,11 @@ impl Quota {
             }
             // Newer time zone data may move the end of a period, which must not renew the count.
             if date_ms >= self.period.end_ms {
-                self.begin_period(period.number, (of.effective_limit(self.plan.as_deref()).limit(), 0), now);
+                self.begin_period(
+                    period.number,
+                    (key_with_policy.effective_limit(self.plan.as_deref()).limit(), 0),
+                    now,
+                );
             }
             (self.schedule, self.period) = (schedule, period);
         }
@@ -63,9 +67,9 @@ impl Quota {
 
     /// Gives a format 3 row a history, if its period fits the unit that the policy had when the shard was upgraded.
     /// Returns whether it did.
-    fn try_upgrade_row(&mut self, schedule: PeriodContext<'_>) -> bool {
-        let (PeriodContext { of, calendar, anchor, .. }, first_edit) =
-            (schedule, schedule.of.chain.quota_edits().first());
+    fn try_upgrade_row(&mut self, context: PeriodContext<'_>) -> bool {
+        let (PeriodContext { key_with_policy, calendar, anchor, .. }, first_edit) =
+            (context, context.key_with_policy.chain.quota_edits().first());
         let unit = first_edit.map_or(calendar.unit, |edit| edit.previous_unit);
         let (own, utc) = (self.period, ZoneOffsets::fixed(0));
         let is_near = |other: Period| {
@@ -75,7 +79,11 @@ impl Quota {
         let fits = own.number.abs_diff(near) <= 1 && is_near(unit.period_by_number(&utc, anchor, own.number));
         self.history = fits.then(QuotaHistory::default);
         if fits {
-            self.init_accounting(schedule, unit, first_edit.map_or(of.chain.revision(), |edit| edit.revision - 1));
+            self.init_accounting(
+                context,
+                unit,
+                first_edit.map_or(key_with_policy.chain.revision(), |edit| edit.revision - 1),
+            );
         }
         fits
     }
@@ -84,11 +92,12 @@ impl Quota {
     /// all leases that can still be settled, so the tally stays open for late ones.
     fn init_accounting(
         &mut self,
-        PeriodContext { of, anchor, now, .. }: PeriodContext<'_>,
+        PeriodContext { key_with_policy, anchor, now, .. }: PeriodContext<'_>,
         unit: PeriodUnit,
         revision: u64,
     ) {
-        let (charged, limit) = (self.taken, of.chain.limit_at_revision(of.key, self.plan.as_deref(), revision));
+        let (charged, limit) =
+            (self.taken, key_with_policy.chain.limit_at_revision(key_with_policy.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_expiry().unwrap_or(now).plus_us(LATE_SETTLE_US);
         self.mark_published(self.published_thresholds, limit);
         self.read.calendar = Some((unit, anchor));

@@ -97,7 +97,7 @@ pub fn rewrite_system_shard(
 /// The rewrite of one data shard. It runs in batches, so that the caller can flush the rows in between.
 #[derive(Debug)]
 pub struct DataShardRewriter {
-    position: ShardIdAndCount,
+    shard_and_count: ShardIdAndCount,
     now: ShardTime,
     restored: RestoreRecord,
     /// The cursor: the current index in [`KINDS_TO_REWRITE`], and the last row of that kind that has been rewritten.
@@ -110,7 +110,7 @@ impl DataShardRewriter {
     /// configuration.
     pub fn begin(
         rows: &mut dyn Rows,
-        position: ShardIdAndCount,
+        shard_and_count: ShardIdAndCount,
         restored: &RestoreRecord,
         config: &SystemConfig,
     ) -> Result<DataShardRewriter, RowsError> {
@@ -125,7 +125,7 @@ impl DataShardRewriter {
             );
         }
         let mut state = LimitsState::default();
-        state.seat = position;
+        state.shard_and_count = shard_and_count;
         // Term 0 doesn't count as a change of leader. So the first real leader charges a debit if the shard was open
         // for answers from memory.
         state.begin_entry(rows, 0, now)?;
@@ -136,9 +136,15 @@ impl DataShardRewriter {
             &config.restorable,
         )?;
         let (mut touched, mut endpoint_cache) = (Vec::new(), EndpointCache::default());
-        config.operational.apply(&mut WebhookTx::new(rows, now, position.shard, &mut touched, &mut endpoint_cache))?;
+        config.operational.apply(&mut WebhookTx::new(
+            rows,
+            now,
+            shard_and_count.shard,
+            &mut touched,
+            &mut endpoint_cache,
+        ))?;
         Ok(DataShardRewriter {
-            position,
+            shard_and_count,
             now,
             restored: RestoreRecord { indeterminate: 0, ..restored.clone() },
             kind: 0,
@@ -161,7 +167,7 @@ impl DataShardRewriter {
                     RecordTx::offline(rows, self.now, |tx| tx.mark_indeterminate_after_restore(key, value, floor))?;
                 self.restored.indeterminate += u64::from(is_indeterminate);
             } else {
-                WebhookTx::new(rows, self.now, self.position.shard, &mut changed_keys, &mut endpoint_cache)
+                WebhookTx::new(rows, self.now, self.shard_and_count.shard, &mut changed_keys, &mut endpoint_cache)
                     .rewrite_row_for_restore(key, value, floor)?;
             }
         }

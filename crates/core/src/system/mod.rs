@@ -18,7 +18,7 @@ pub use domains::EnvoyDomain;
 pub use gate_set::{GateSet, gate_set_if_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
 pub use gates::{Gate, GateConfigHeader, GatePage, GateReply};
-pub(crate) use gates::{gates, read_header as gates_head};
+pub(crate) use gates::{gates, read_header as gate_config_header};
 pub use healing::{GrantPermit, HealingPermit, HealingState, PERMIT_US, PermitRefusal};
 pub(crate) use layout::read_layout;
 pub(crate) use nodes::nodes;

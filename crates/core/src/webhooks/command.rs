@@ -229,32 +229,32 @@ impl WebhookCommand {
     }
 
     fn apply_action(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
-        let stamp = CreationContext { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
+        let creation = CreationContext { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
         let done = inbox::check_action_allowed(tx, &self.action).and_then(|()| match &self.action {
-            WebhookAction::CreateApp(create) => create.apply(tx, stamp),
-            WebhookAction::PutApp(put) => put.apply(tx, stamp),
-            WebhookAction::PatchApp(patch) => patch.apply(tx, stamp),
+            WebhookAction::CreateApp(create) => create.apply(tx, creation),
+            WebhookAction::PutApp(put) => put.apply(tx, creation),
+            WebhookAction::PatchApp(patch) => patch.apply(tx, creation),
             WebhookAction::DeleteApp { app } => app::delete(tx, app),
-            WebhookAction::CreateEndpoint(create) => create.apply(tx, stamp),
-            WebhookAction::PutEndpoint(put) => put.apply(tx, stamp),
-            WebhookAction::PatchEndpoint(patch) => patch.apply(tx, stamp),
-            WebhookAction::DeleteEndpoint(delete) => delete.apply(tx, stamp),
-            WebhookAction::SetHeaders(set) => set.apply(tx, stamp),
-            WebhookAction::RotateSecret(rotate) => rotate.apply(tx, stamp),
-            WebhookAction::Publish(publish) => publish.apply(tx, stamp),
+            WebhookAction::CreateEndpoint(create) => create.apply(tx, creation),
+            WebhookAction::PutEndpoint(put) => put.apply(tx, creation),
+            WebhookAction::PatchEndpoint(patch) => patch.apply(tx, creation),
+            WebhookAction::DeleteEndpoint(delete) => delete.apply(tx, creation),
+            WebhookAction::SetHeaders(set) => set.apply(tx, creation),
+            WebhookAction::RotateSecret(rotate) => rotate.apply(tx, creation),
+            WebhookAction::Publish(publish) => publish.apply(tx, creation),
             WebhookAction::ExpungeMessage(expunge) => expunge.apply(tx),
             WebhookAction::ExpungeAttempt(expunge) => expunge.apply(tx),
-            WebhookAction::Resend(resend) => resend.apply(tx, stamp),
+            WebhookAction::Resend(resend) => resend.apply(tx, creation),
             WebhookAction::Skip(skip) => skip.apply(tx),
             WebhookAction::SetConsumerPosition(change) => change.apply(tx),
-            WebhookAction::StartJob(start) => start.apply(tx, stamp),
+            WebhookAction::StartJob(start) => start.apply(tx, creation),
             WebhookAction::CancelOrResumeJob(change) => change.apply(tx),
-            WebhookAction::CreatePortalToken(create) => create.apply(tx, stamp),
+            WebhookAction::CreatePortalToken(create) => create.apply(tx, creation),
             WebhookAction::DeletePortalToken { token } => portal::delete(tx, *token),
-            WebhookAction::EventType(change) => change.apply(tx, stamp),
-            WebhookAction::Receive(receive) => receive.apply(tx, stamp),
+            WebhookAction::EventType(change) => change.apply(tx, creation),
+            WebhookAction::Receive(receive) => receive.apply(tx, creation),
         });
-        done.or_else(|stop| Ok(WebhookReply::Refused(stop.into_refusal()?)))
+        done.or_else(|exit| Ok(WebhookReply::Refused(exit.into_refusal()?)))
     }
 }
 
@@ -389,7 +389,7 @@ impl WebhookAction {
     /// Returns how many subscriber marker rows the action stores for an incoming webhook.
     pub(crate) fn marker_row_count(&self) -> usize {
         match self {
-            WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marks(),
+            WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marker_count(),
             _ => 0,
         }
     }

@@ -73,8 +73,8 @@ impl WebhookTx<'_> {
         if let Some(event_id) = &message.event_id {
             self.delete(keys::event_id(app, event_id.as_str()));
         }
-        if let Some(filing) = &message.subscriber_index {
-            filing.delete_markers(self, app);
+        if let Some(index_entries) = &message.subscriber_index {
+            index_entries.delete_markers(self, app);
         }
         Ok(ExpiryAction::Remove)
     }

@@ -56,9 +56,9 @@ pub fn fuzz_row(kind: Kind, row: &[u8]) -> bool {
         Kind::Delivery => {
             let Some(delivery) = round_trip::<DeliveryRow>(row) else { return false };
             let was_due = delivery.due.is_some() || delivery.status == DeliveryStatus::Pending;
-            let given_up = delivery.into_cancelled();
-            let is_settled = matches!(given_up.status, DeliveryStatus::Failed | DeliveryStatus::Succeeded);
-            assert!(given_up.due.is_none() && (!was_due || is_settled));
+            let cancelled = delivery.into_cancelled();
+            let is_settled = matches!(cancelled.status, DeliveryStatus::Failed | DeliveryStatus::Succeeded);
+            assert!(cancelled.due.is_none() && (!was_due || is_settled));
             true
         }
         Kind::DeliveryCounts => round_trip::<super::deliveries::counts::CountsRow>(row).is_some(),

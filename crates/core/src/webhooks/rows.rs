@@ -341,7 +341,7 @@ pub(crate) struct AttemptRow {
     pub endpoint: EndpointId,
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually.
-    pub is_asked: bool,
+    pub is_resend: bool,
     pub response: ReceiverResponse,
 }
 

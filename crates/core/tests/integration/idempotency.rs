@@ -473,8 +473,8 @@ fn expire_respects_its_row_limit_and_its_cutoff_time() {
 #[test]
 fn indeterminate_records_are_listed_across_accounts_until_settled() {
     let mut shard = Shard::data();
-    for (of, name) in [("b", "1"), ("acme", "k"), ("a", "2")] {
-        shard.start(BeginCommand { account: account(of), key: key(name), ..shard.holding("1") });
+    for (owner, name) in [("b", "1"), ("acme", "k"), ("a", "2")] {
+        shard.start(BeginCommand { account: account(owner), key: key(name), ..shard.holding("1") });
     }
     shard.start(BeginCommand { key: key("taken over"), ..shard.begin_command("1") });
     let unsettled = |shard: &Shard, limit| match shard.run_query(Query::Unsettled { limit }) {
@@ -519,10 +519,10 @@ fn similar_accounts_and_keys_do_not_collide() {
         ("A", "ü"),
         ("a", "/%2F"),
     ];
-    for (of, text) in names {
-        let begin = BeginCommand { account: account(of), key: key(text), ..shard.begin_command("1") };
+    for (owner, text) in names {
+        let begin = BeginCommand { account: account(owner), key: key(text), ..shard.begin_command("1") };
         let token = shard.start(begin.clone());
-        for (other, text) in names.iter().filter(|name| **name != (of, text)) {
+        for (other, text) in names.iter().filter(|name| **name != (owner, text)) {
             let (account, key, lease_us) = (account(other), key(text), LEASE_US);
             let extend = ExtendCommand { account, key, token, lease_us, wall_ms: 0 };
             assert_eq!(shard.apply(Command::Extend(extend)), Reply::Extend(ExtendReply::Fenced));
@@ -536,11 +536,11 @@ fn similar_accounts_and_keys_do_not_collide() {
 #[test]
 fn listing_pages_through_one_accounts_records_in_key_order() {
     let mut shard = Shard::data();
-    for of in ["a", "aa", "ab", "b"] {
+    for owner in ["a", "aa", "ab", "b"] {
         for n in 0..70 {
             // The keys are also prefixes of each other.
             let text = format!("k{}", "x".repeat(n));
-            shard.start(BeginCommand { account: account(of), key: key(&text), ..shard.holding("1") });
+            shard.start(BeginCommand { account: account(owner), key: key(&text), ..shard.holding("1") });
         }
     }
     shard.start(BeginCommand { account: account("a"), key: key(r#""\"quoted""#), ..shard.begin_command("1") });

@@ -42,7 +42,7 @@ impl Model {
         Model { names: names.collect(), layout, zones, down: BTreeSet::new() }
     }
 
-    fn survey(&self) -> ClusterHealthSnapshot {
+    fn health(&self) -> ClusterHealthSnapshot {
         let healthy: BTreeSet<NodeId> =
             self.layout.nodes.keys().copied().filter(|id| !self.down.contains(id)).collect();
         let leader = |shard| {
@@ -61,7 +61,7 @@ impl Model {
     }
 
     fn order(&mut self, order: &LayoutChange) -> Result<(), LayoutChangeError> {
-        let healthy = self.survey().healthy;
+        let healthy = self.health().healthy;
         self.layout.apply_change(order, &healthy)?;
         for id in self.layout.awaited.clone().into_keys() {
             self.layout.admit_node(entry(id.0), (id.0 % self.zones).to_string());
@@ -72,11 +72,11 @@ impl Model {
     /// Makes one move, or begins it and reverses it. Returns whether there was a move to make.
     fn step(&mut self, reverses: bool) -> bool {
         self.layout.remove_drained_nodes();
-        let survey = self.survey();
-        let Some(chosen) = self.layout.next_move(&survey) else { return false };
+        let health = self.health();
+        let Some(chosen) = self.layout.next_move(&health) else { return false };
         let (shard, before) = (chosen.shard, self.voters(chosen.shard));
         self.layout.begin_move(chosen);
-        assert_eq!(self.layout.next_move(&survey).filter(|it| it.shard == shard), None);
+        assert_eq!(self.layout.next_move(&health).filter(|it| it.shard == shard), None);
         if let Some(to) = chosen.to.filter(|_| !shard.is_system()) {
             let name = (shard, to, self.layout.shard(shard).replica_on(to).unwrap().serial);
             assert!(self.names.insert(name), "{name:?} is used twice");
@@ -86,7 +86,7 @@ impl Model {
         }
         self.layout.finish_move(shard);
         let after = self.voters(shard);
-        let healthy = |voters: &[NodeId]| voters.iter().filter(|id| survey.healthy.contains(id)).count();
+        let healthy = |voters: &[NodeId]| voters.iter().filter(|id| health.healthy.contains(id)).count();
         assert!(!reverses || after == before);
         assert!(healthy(&after) > after.len() / 2, "{chosen:?} leaves no majority");
         assert!(healthy(&after) >= healthy(&before) || after.len() < before.len(), "{chosen:?}");
@@ -165,15 +165,15 @@ fn growing_to_nine_nodes_balances_replicas_and_leaders_with_the_fewest_moves() {
     (4..=9).for_each(|id| model.order(&join(id)).unwrap());
     assert_eq!(model.settle(), 18 + 2, "three replicas for each new node, and two more voters of the system shard");
     assert_eq!(model.loads(), [3; 9]);
-    let mut survey = model.survey();
+    let mut health = model.health();
     let handovers = (0..100).map_while(|_| {
-        let (shard, to) = model.layout.next_handover(&survey)?;
+        let (shard, to) = model.layout.next_handover(&health)?;
         assert!(model.voters(shard).contains(&to));
-        survey.leaders.insert(shard, to)
+        health.leaders.insert(shard, to)
     });
     assert!((1..100).contains(&handovers.count()));
-    let leads = |node| survey.leaders.iter().filter(|(shard, leader)| !shard.is_system() && leader.0 == node).count();
-    assert!((1..=9).all(|node| leads(node) <= 2), "{survey:?}");
+    let leads = |node| health.leaders.iter().filter(|(shard, leader)| !shard.is_system() && leader.0 == node).count();
+    assert!((1..=9).all(|node| leads(node) <= 2), "{health:?}");
 }
 
 #[test]
@@ -192,10 +192,10 @@ fn nodes_with_full_disks_give_up_replicas_and_receive_none() {
     let mut model = Model::new(3, 4, 1);
     (4..=6).for_each(|id| model.order(&join(id)).unwrap());
     let (full, healthy) = ([1, 2, 3].map(NodeId).into(), [4, 5, 6].map(NodeId).into());
-    let survey = ClusterHealthSnapshot { full, healthy, ..model.survey() };
+    let health = ClusterHealthSnapshot { full, healthy, ..model.health() };
     let settle = |layout: &mut Layout| {
-        while let Some(chosen) = layout.next_move(&survey) {
-            assert!(chosen.to.is_none_or(|to| survey.healthy.contains(&to)));
+        while let Some(chosen) = layout.next_move(&health) {
+            assert!(chosen.to.is_none_or(|to| health.healthy.contains(&to)));
             layout.begin_move(chosen);
             layout.finish_move(chosen.shard);
         }
@@ -205,7 +205,7 @@ fn nodes_with_full_disks_give_up_replicas_and_receive_none() {
     assert_eq!(model.loads(), [2; 6]);
     model
         .layout
-        .apply_change(&LayoutChange::Drain { nodes: survey.full.iter().copied().collect() }, &survey.healthy)
+        .apply_change(&LayoutChange::Drain { nodes: health.full.iter().copied().collect() }, &health.healthy)
         .unwrap();
     settle(&mut model.layout);
     assert_eq!(model.loads(), [4; 3]);
@@ -217,8 +217,8 @@ fn replica_moves_from_the_node_with_the_most_bytes_when_counts_are_equal() {
     model.settle();
     model.order(&join(6)).unwrap();
     let heavy = ShardId(3);
-    let survey = ClusterHealthSnapshot { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
-    assert!(model.voters(heavy).contains(&model.layout.next_move(&survey).unwrap().from.unwrap()));
+    let health = ClusterHealthSnapshot { bytes: [(heavy, 1 << 30)].into(), ..model.health() };
+    assert!(model.voters(heavy).contains(&model.layout.next_move(&health).unwrap().from.unwrap()));
 }
 
 #[test]
@@ -260,8 +260,8 @@ fn only_a_restored_cluster_copies_several_shards_at_a_time() {
         (2..=nodes).for_each(|id| model.layout.admit_node(entry(id), "0".to_owned()));
         let (mut most, mut moves) = (0, 0);
         while !model.layout.is_stable() {
-            let (survey, layout, mut begun) = (model.survey(), &mut model.layout, BTreeSet::new());
-            while let Some(next) = layout.next_move(&survey).or_else(|| layout.next_parallel_copy(&survey)) {
+            let (health, layout, mut begun) = (model.health(), &mut model.layout, BTreeSet::new());
+            while let Some(next) = layout.next_move(&health).or_else(|| layout.next_parallel_copy(&health)) {
                 layout.begin_move(next);
                 assert!(begun.insert(next.shard));
             }

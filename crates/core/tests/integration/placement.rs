@@ -36,15 +36,16 @@ fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
 fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() {
     for placement in [Placement::Key, Placement::PolicyAndKey] {
         let mut shard = Shard { term: 1, ..Shard::data() };
-        let seat = ShardIdAndCount { shard: shard.id, data_shards: 8 };
-        shard.machine = ShardStateMachine::new(seat.shard).with_data_shards(seat.data_shards);
+        let shard_and_count = ShardIdAndCount { shard: shard.id, data_shards: 8 };
+        shard.machine = ShardStateMachine::new(shard_and_count.shard).with_data_shards(shard_and_count.data_shards);
         shard.upgrade_to_format_3();
         shard.ahead(AnswerAheadCommand::Open);
         for spec in [token_bucket("2/s", 80), standard_bucket()] {
             shard.copy("api", Some(Policy { placement, ..shard.next_policy("api", spec) }));
         }
         let [own, other] = [placement, placement.opposite()].map(|by| {
-            let is_here = |by: Placement, key: &str| by.shard("api", key, seat.data_shards) == seat.shard;
+            let is_here =
+                |by: Placement, key: &str| by.shard("api", key, shard_and_count.data_shards) == shard_and_count.shard;
             (0..1_000).map(|n| n.to_string()).find(|key| is_here(by, key) && !is_here(by.opposite(), key)).unwrap()
         });
         let (items, before) = ([("api", own.as_str(), 1), ("api", other.as_str(), 1)], shard.rows.clone());
@@ -61,7 +62,7 @@ fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() 
         assert_eq!(shard.apply(Command::Reset(reset)), Reply::Reset(ResetReply::Misplaced));
         assert_eq!(shard.rows, before);
 
-        let (mut memory, now) = (LeaderBuckets::new(1, seat), ShardTime(shard.now));
+        let (mut memory, now) = (LeaderBuckets::new(1, shard_and_count), ShardTime(shard.now));
         memory.on_entry_applied(shard.term, shard.machine.take_limit_changes());
         let peek = PeekQuery { items: items_of(&items), request_id: None, hold: None };
         let peeked = peek.answer(&shard.rows, &mut shard.policies, Some(&memory), now).unwrap();

@@ -40,8 +40,12 @@ impl AnswerAheadCommand {
         }
         let now = tx.now;
         match self {
-            AnswerAheadCommand::Open => tx.update_leader_history(|succession| succession.start_answering_ahead(now)),
-            AnswerAheadCommand::Close => tx.update_leader_history(|succession| succession.stop_answering_ahead()),
+            AnswerAheadCommand::Open => {
+                tx.update_leader_history(|leader_history| leader_history.start_answering_ahead(now))
+            }
+            AnswerAheadCommand::Close => {
+                tx.update_leader_history(|leader_history| leader_history.stop_answering_ahead())
+            }
             AnswerAheadCommand::SetFills(fills) => fills.iter().try_for_each(|fill| fill.apply(tx))?,
         }
         Ok(())
@@ -51,14 +55,18 @@ impl AnswerAheadCommand {
 impl CachedFillLevel {
     fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         // If the policy was deleted, the bucket is gone too.
-        let (of, plan) = (tx.key_with_policy(&self.policy, &self.key)?, self.plan.as_deref());
-        let Some(of) = &of.filter(|of| of.counter_rule(plan) != EffectiveRule::Deny) else { return Ok(()) };
-        let mut bucket = tx.view().bucket_with_plan(of, plan)?;
+        let (key_with_policy, plan) = (tx.key_with_policy(&self.policy, &self.key)?, self.plan.as_deref());
+        let Some(key_with_policy) =
+            &key_with_policy.filter(|key_with_policy| key_with_policy.counter_rule(plan) != EffectiveRule::Deny)
+        else {
+            return Ok(());
+        };
+        let mut bucket = tx.view().bucket_with_plan(key_with_policy, plan)?;
         bucket.value.fill = self.fill.clone();
         if self.held > 0 {
             tx.state.held.insert(bucket.row.clone(), self.held);
         }
-        tx.put_bucket(of, bucket);
+        tx.put_bucket(key_with_policy, bucket);
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct CheckAssessment<'a> {
 
 /// The items of a check that use one counter, with their costs added up.
 struct ItemsOnCounter<'a> {
-    of: KeyWithPolicy<'a>,
+    key_with_policy: KeyWithPolicy<'a>,
     /// The first of these items, and its index in the check.
     item: &'a CheckItem,
     item_index: usize,
@@ -35,7 +35,7 @@ struct ItemsOnCounter<'a> {
 }
 
 struct AssessedCounterItems<'a> {
-    demand: ItemsOnCounter<'a>,
+    on_counter: ItemsOnCounter<'a>,
     /// The counter's evaluation. It is `Err` with a ready result if the key is exempt or denied, or was already
     /// admitted under the same `request_id`.
     evaluation: Result<Box<EvaluatedCounter>, ItemResult>,
@@ -81,7 +81,7 @@ impl LimitsTx<'_> {
         id: Option<&str>,
     ) -> Result<Result<CheckAssessment<'i>, CheckReply>, RowsError> {
         Ok(match self.assess(items, id).and_then(CheckAssessment::require_leases_for_slots) {
-            Err(stop) => Err(CheckReply::Refused(stop.into_refusal()?)),
+            Err(error) => Err(CheckReply::Refused(error.into_refusal()?)),
             Ok(assessment) if assessment.verdict() == CheckVerdict::Fits => match id {
                 // A lease has changed, so the assessment's copy of the leases is stale. Start over.
                 Some(id) if assessment.protect_earlier_admissions_from_tenant(self, id)? => {
@@ -103,8 +103,20 @@ impl LimitsTx<'_> {
         items: &'i [CheckItem],
         id: Option<&str>,
     ) -> Result<CheckAssessment<'i>, LimitsTxError> {
-        let LimitsTx { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
-        assess(LimitsView { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None }, chains, items, id)
+        let LimitsTx { rows, now, leader_history, state: LimitsState { shard_and_count, chains, held, .. } } = self;
+        assess(
+            LimitsView {
+                rows: &**rows,
+                now: *now,
+                shard_and_count: *shard_and_count,
+                leader_history,
+                held,
+                memory: None,
+            },
+            chains,
+            items,
+            id,
+        )
     }
 }
 
@@ -115,19 +127,26 @@ pub(crate) fn assess<'a>(
     items: &'a [CheckItem],
     request_id: Option<&str>,
 ) -> Result<CheckAssessment<'a>, LimitsTxError> {
-    let mut demands = Vec::with_capacity(items.len());
+    let mut on_counters = Vec::with_capacity(items.len());
     for (item_index, item) in first_item_per_counter(items) {
-        let of = chains.local_key_with_policy(view.rows, view.seat, &item.policy, &item.key)?;
-        if let Some(plan) = of.chain.unknown_plan(&item.options.plan) {
+        let key_with_policy = chains.local_key_with_policy(view.rows, view.shard_and_count, &item.policy, &item.key)?;
+        if let Some(plan) = key_with_policy.chain.unknown_plan(&item.options.plan) {
             return Err(LimitRefusal::PlanNotFound { policy: item.policy.clone(), plan: plan.to_owned() }.into());
         }
         let lease_us =
             items.iter().filter(|it| it.shares_counter_with(item)).filter_map(|it| it.options.lease_us).max();
-        demands.push(ItemsOnCounter { of, item, item_index, cost: item.total_cost_on_counter(items), lease_us });
+        on_counters.push(ItemsOnCounter {
+            key_with_policy,
+            item,
+            item_index,
+            cost: item.total_cost_on_counter(items),
+            lease_us,
+        });
     }
-    let (mut counters, mut leases) = (Vec::with_capacity(demands.len()), Vec::new());
-    for demand in demands {
-        counters.push(AssessedCounterItems { evaluation: demand.assess(view, request_id, &mut leases)?, demand });
+    let (mut counters, mut leases) = (Vec::with_capacity(on_counters.len()), Vec::new());
+    for on_counter in on_counters {
+        counters
+            .push(AssessedCounterItems { evaluation: on_counter.assess(view, request_id, &mut leases)?, on_counter });
     }
     Ok(CheckAssessment { items, counters, leases, at: (view.now, view.format()?) })
 }
@@ -139,35 +158,37 @@ impl<'a> ItemsOnCounter<'a> {
         request_id: Option<&str>,
         leases: &mut Vec<(&'a str, LoadedRow<Leases>)>,
     ) -> Result<Result<Box<EvaluatedCounter>, ItemResult>, LimitsTxError> {
-        let (of, spec, choice) = (&self.of, self.of.spec(), &self.item.options.plan);
-        let assignment = view.assignment(of)?;
+        let (key_with_policy, spec, choice) =
+            (&self.key_with_policy, self.key_with_policy.spec(), &self.item.options.plan);
+        let assignment = view.assignment(key_with_policy)?;
         let mut plan = spec.resolve_plan(choice, assignment.plan.as_deref());
         if (plan.is_none() && *choice == PlanChoice::LastUsed) || *choice == PlanChoice::Counted {
-            let counter = view.counter(of)?.value;
+            let counter = view.counter(key_with_policy)?.value;
             plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan()).or(plan);
         }
-        let effective_limit = match ItemResult::limit_or_fixed_result(spec, of.key, plan) {
+        let effective_limit = match ItemResult::limit_or_fixed_result(spec, key_with_policy.key, plan) {
             Err(result) if result.exempt => return Ok(Err(result)),
             effective_limit => effective_limit,
         };
         let (mut admitted_id, mut lease) = (None, None);
         let earlier = match (request_id, self.lease_us) {
             (Some(id), Some(lease_us)) => {
-                let at = leases.iter().position(|(key, _)| *key == of.key).unwrap_or(leases.len());
+                let at = leases.iter().position(|(key, _)| *key == key_with_policy.key).unwrap_or(leases.len());
                 if at == leases.len() {
-                    leases.push((of.key, view.leases(of.key, id)?));
+                    leases.push((key_with_policy.key, view.leases(key_with_policy.key, id)?));
                 }
                 lease = Some((at, ExpiringAmounts::rounded_expiry(view.now, lease_us)));
                 self.existing_lease(view, &leases[at].1.value)?
             }
             (Some(id), None) => {
                 let found = admitted_id.insert(view.admitted_id(self.item, id)?);
-                let earlier = found.value.as_ref().filter(|earlier| earlier.is_admitted(&of.chain, view.now));
+                let earlier =
+                    found.value.as_ref().filter(|earlier| earlier.is_admitted(&key_with_policy.chain, view.now));
                 earlier.map(|earlier| (earlier.cost, earlier.result.clone()))
             }
             (None, _) => None,
         };
-        let (policy, key) = (|| of.policy.to_owned(), || of.key.to_owned());
+        let (policy, key) = (|| key_with_policy.policy.to_owned(), || key_with_policy.key.to_owned());
         let effective_limit = match (earlier, effective_limit) {
             (Some((cost, result)), _) if cost == self.cost => return Ok(Err(result)),
             (Some((admitted_cost, _)), _) => {
@@ -177,16 +198,16 @@ impl<'a> ItemsOnCounter<'a> {
             (None, Err(denied)) => return Ok(Err(denied)),
             (None, Ok(effective_limit)) => effective_limit,
         };
-        let mut counter = view.counter_with_plan(of, plan, assignment.anchor)?;
+        let mut counter = view.counter_with_plan(key_with_policy, plan, assignment.anchor)?;
         let has_credits = counter.value.as_quota_mut().is_some_and(|quota| quota.accounting.has_credits());
         if spec.cost_exceeds_capacity(&effective_limit, self.cost) && !has_credits {
             let (cost, burst) = (self.cost, effective_limit.burst());
             return Err(LimitRefusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }
-        counter.value.require_current_period(of)?;
+        counter.value.require_current_period(key_with_policy)?;
         let is_switched = counter.value.plan() != plan || counter.value.has_lost_plan();
         if is_switched {
-            view.switch_plan(of, &mut counter.value, plan)?;
+            view.switch_plan(key_with_policy, &mut counter.value, plan)?;
         }
         let verdict = counter.value.verdict(&effective_limit, self.cost);
         Ok(Ok(Box::new(EvaluatedCounter { effective_limit, verdict, counter, is_switched, admitted_id, lease })))
@@ -200,10 +221,10 @@ impl<'a> ItemsOnCounter<'a> {
         view: LimitsView<'_>,
         plan: Option<&str>,
     ) -> Result<ItemResult, LimitsTxError> {
-        let counter = view.counter(&self.of)?.value;
-        counter.require_current_period(&self.of)?;
+        let counter = view.counter(&self.key_with_policy)?.value;
+        counter.require_current_period(&self.key_with_policy)?;
         let usage = counter
-            .to_item_result(&self.of.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
+            .to_item_result(&self.key_with_policy.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
             .usage_or_derived();
         let beyond = usage.beyond.map(|beyond| QuotaBreakdown { allowance: None, overage_cap: 0, ..beyond });
         Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
@@ -215,26 +236,36 @@ impl<'a> ItemsOnCounter<'a> {
         view: LimitsView<'_>,
         leases: &Leases,
     ) -> Result<Option<(u64, ItemResult)>, LimitsTxError> {
-        let of = &self.of;
-        match leases.index_for_policy(of).map(|at| &leases.0[at]) {
-            Some(it) if it.is_live(&view.counter(of)?.value, view.now) => Ok(Some((it.cost, it.result.clone()))),
+        let key_with_policy = &self.key_with_policy;
+        match leases.index_for_policy(key_with_policy).map(|at| &leases.0[at]) {
+            Some(it) if it.is_live(&view.counter(key_with_policy)?.value, view.now) => {
+                Ok(Some((it.cost, it.result.clone())))
+            }
             None if leases.0.len() < LEASES_OF_ID_MAX => Ok(None),
-            _ => Err(LimitRefusal::RequestIdSpent { policy: of.policy.to_owned(), key: of.key.to_owned() }.into()),
+            _ => Err(LimitRefusal::RequestIdSpent {
+                policy: key_with_policy.policy.to_owned(),
+                key: key_with_policy.key.to_owned(),
+            }
+            .into()),
         }
     }
 }
 
 impl EvaluatedCounter {
-    fn result(&self, ItemsOnCounter { of, cost, .. }: &ItemsOnCounter<'_>, at: (ShardTime, Format)) -> ItemResult {
+    fn result(
+        &self,
+        ItemsOnCounter { key_with_policy, cost, .. }: &ItemsOnCounter<'_>,
+        at: (ShardTime, Format),
+    ) -> ItemResult {
         let mut result =
             self.counter.value.to_item_result(&self.effective_limit, *cost, self.verdict == CheckVerdict::Fits, at);
-        if of.spec().bans_on_denial()
-            && (self.verdict, result.mark) == (CheckVerdict::Denied, BanOrShadowStatus::None)
+        if key_with_policy.spec().bans_on_denial()
+            && (self.verdict, result.ban_or_shadow) == (CheckVerdict::Denied, BanOrShadowStatus::None)
             && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_exhausted_by_own_usage(&self.effective_limit, *cost))
         {
-            result.mark = BanOrShadowStatus::OwesBan;
+            result.ban_or_shadow = BanOrShadowStatus::OwesBan;
         }
-        result.mark_if_shadow(of.spec())
+        result.mark_if_shadow(key_with_policy.spec())
     }
 }
 
@@ -250,11 +281,11 @@ impl<'a> CheckAssessment<'a> {
     /// whether a lease has changed.
     fn protect_earlier_admissions_from_tenant(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
-        let retries = self.counters.iter().filter(|it| it.evaluation.is_err() && it.demand.item.options.is_guarded);
-        for AssessedCounterItems { demand, .. } in retries {
-            match demand.lease_us {
-                Some(_) => has_changed |= tx.protect_lease_from_tenant(&demand.of, id)?,
-                None => tx.protect_admitted_id_from_tenant(demand.item, id)?,
+        let retries = self.counters.iter().filter(|it| it.evaluation.is_err() && it.on_counter.item.options.is_guarded);
+        for AssessedCounterItems { on_counter, .. } in retries {
+            match on_counter.lease_us {
+                Some(_) => has_changed |= tx.protect_lease_from_tenant(&on_counter.key_with_policy, id)?,
+                None => tx.protect_admitted_id_from_tenant(on_counter.item, id)?,
             }
         }
         Ok(has_changed)
@@ -263,27 +294,28 @@ impl<'a> CheckAssessment<'a> {
     /// Refuses a check that takes a slot without a lease, because nothing would free the slot. A peek needs no lease.
     fn require_leases_for_slots(self) -> Result<Self, LimitsTxError> {
         let lacks_lease = |it: &&AssessedCounterItems<'_>| {
-            it.demand.of.spec().kind == PolicyKind::Slots && it.evaluation.as_ref().is_ok_and(|it| it.lease.is_none())
+            it.on_counter.key_with_policy.spec().kind == PolicyKind::Slots
+                && it.evaluation.as_ref().is_ok_and(|it| it.lease.is_none())
         };
         match self.counters.iter().find(lacks_lease) {
-            Some(assessed) => Err(LimitRefusal::NeedsLease { policy: assessed.demand.item.policy.clone() }.into()),
+            Some(assessed) => Err(LimitRefusal::NeedsLease { policy: assessed.on_counter.item.policy.clone() }.into()),
             None => Ok(self),
         }
     }
 
     /// Returns the evaluation and the total cost of each item's counter.
     pub(crate) fn item_evaluations(&self) -> impl Iterator<Item = (&Result<Box<EvaluatedCounter>, ItemResult>, u64)> {
-        self.assessed_items().map(|it| (&it.evaluation, it.demand.cost))
+        self.assessed_items().map(|it| (&it.evaluation, it.on_counter.cost))
     }
 
     fn assessed_items(&self) -> impl Iterator<Item = &AssessedCounterItems<'a>> {
-        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.shares_counter_with(item)))
+        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.on_counter.item.shares_counter_with(item)))
     }
 
     /// Returns a result for each item, from the counters' current state.
     fn results(&self) -> Vec<ItemResult> {
-        let result = |AssessedCounterItems { demand, evaluation }: &AssessedCounterItems<'_>| {
-            evaluation.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
+        let result = |AssessedCounterItems { on_counter, evaluation }: &AssessedCounterItems<'_>| {
+            evaluation.as_ref().map_or_else(Clone::clone, |counted| counted.result(on_counter, self.at))
         };
         self.assessed_items().map(result).collect()
     }
@@ -302,7 +334,7 @@ impl<'a> CheckAssessment<'a> {
         mut take: impl FnMut(PendingCharge<'_>),
     ) -> Result<Decision, RowsError> {
         let (taken_at, is_listed) = (tx.now, self.at.1.charges_lease_estimates_upfront());
-        for AssessedCounterItems { demand: ItemsOnCounter { of, item_index, cost, .. }, evaluation } in
+        for AssessedCounterItems { on_counter: ItemsOnCounter { key_with_policy, item_index, cost, .. }, evaluation } in
             &mut self.counters
         {
             let (Ok(counted), cost @ 1..) = (evaluation, *cost) else { continue };
@@ -315,13 +347,15 @@ impl<'a> CheckAssessment<'a> {
                 counter,
                 effective_limit,
                 cost,
-                created_revision: of.chain.created_revision,
+                created_revision: key_with_policy.chain.created_revision,
                 lease,
             });
         }
         let (results, mut changed) = (self.results(), Vec::new());
-        for AssessedCounterItems { demand: ItemsOnCounter { of, item, item_index, cost, .. }, evaluation } in
-            self.counters
+        for AssessedCounterItems {
+            on_counter: ItemsOnCounter { key_with_policy, item, item_index, cost, .. },
+            evaluation,
+        } in self.counters
         {
             let Ok(EvaluatedCounter { mut counter, admitted_id, lease, is_switched, .. }) = evaluation.map(|it| *it)
             else {
@@ -329,22 +363,22 @@ impl<'a> CheckAssessment<'a> {
             };
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == ChargeOrigin::Check) {
-                tx.record_admission(found, (&of, item), (epoch, cost), results[item_index].clone());
+                tx.record_admission(found, (&key_with_policy, item), (epoch, cost), results[item_index].clone());
                 counter.value.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(epoch, taken_at));
             }
             if let Some((at, ends_at)) = lease {
                 let claim = Claim { purpose: ClaimPurpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
-                let lease = Lease::new((&of, item), claim, by == ChargeOrigin::Hold, &results[item_index]);
+                let lease = Lease::new((&key_with_policy, item), claim, by == ChargeOrigin::Hold, &results[item_index]);
                 let expiry =
                     item.total_expiry_cost_on_counter(self.items).filter(|_| counter.value.as_quota_mut().is_some());
                 self.leases[at].1.value.0.push(Lease { expiry: expiry.map(LeaseExpiryCost::Costs), ..lease });
-                changed.push(of.key);
+                changed.push(key_with_policy.key);
             }
             if is_switched {
                 tx.record_plan_switch(&counter.row);
             }
             if cost > 0 || is_switched {
-                tx.put_counter(&of, counter)?;
+                tx.put_counter(&key_with_policy, counter)?;
             }
         }
         self.leases.into_iter().filter(|(key, _)| changed.contains(key)).for_each(|(_, it)| tx.put_leases(it));
@@ -354,18 +388,19 @@ impl<'a> CheckAssessment<'a> {
     /// Stores the side effects of a denial: a bucket refills under its new plan from now on, and a quota publishes that
     /// it is used up.
     pub(crate) fn store_denial_effects(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        for AssessedCounterItems { demand, evaluation } in self.counters {
+        for AssessedCounterItems { on_counter, evaluation } in self.counters {
             let Ok(mut counted) = evaluation else { continue };
             let (counter, limit) = (&mut counted.counter.value, counted.effective_limit.limit());
-            let owes_notice = matches!(counter, Counter::Quota(quota) if quota.denial_needs_event(limit, demand.cost));
+            let owes_notice =
+                matches!(counter, Counter::Quota(quota) if quota.denial_needs_event(limit, on_counter.cost));
             if let Some(quota) = counter.as_quota_mut().filter(|_| owes_notice) {
-                tx.queue_quota_events(&demand.of, quota, Some(demand.cost));
+                tx.queue_quota_events(&on_counter.key_with_policy, quota, Some(on_counter.cost));
             }
             if counted.is_switched {
                 tx.record_plan_switch(&counted.counter.row);
             }
             if owes_notice || counted.is_switched {
-                tx.put_counter(&demand.of, counted.counter)?;
+                tx.put_counter(&on_counter.key_with_policy, counted.counter)?;
             }
         }
         Ok(())

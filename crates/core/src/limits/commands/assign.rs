@@ -49,32 +49,36 @@ impl AssignCommand {
     }
 
     fn assign(&self, tx: &mut LimitsTx<'_>) -> Result<(), LimitsTxError> {
-        let (policy, mut subjects) = (|| self.policy.clone(), Vec::new());
+        let (policy, mut keys_with_policy) = (|| self.policy.clone(), Vec::new());
         tx.policy_chain(&self.policy)?.ok_or_else(|| LimitRefusal::PolicyNotFound { policy: policy() })?;
         for change in &self.changes {
-            let of = tx.local_key_with_policy(&self.policy, &change.key)?;
+            let key_with_policy = tx.local_key_with_policy(&self.policy, &change.key)?;
             match &change.plan {
-                _ if of.chain.created_revision != self.created_revision => {
+                _ if key_with_policy.chain.created_revision != self.created_revision => {
                     Err(LimitRefusal::Misplaced { policy: policy() })
                 }
-                AssignmentUpdate::Set(plan) if !of.spec().plans.contains_key(plan) => {
+                AssignmentUpdate::Set(plan) if !key_with_policy.spec().plans.contains_key(plan) => {
                     Err(LimitRefusal::PlanNotFound { policy: policy(), plan: plan.clone() })
                 }
                 _ => Ok(()),
             }?;
-            subjects.push(of);
+            keys_with_policy.push(key_with_policy);
         }
         // A quota's count moves to the new plan and anchor as of today, so the shard must know the date.
-        if let (Some(of), false) = (subjects.first(), tx.view().format()?.has_undated_edits()) {
-            tx.view().counter(of)?.value.require_current_period(of)?;
+        if let (Some(key_with_policy), false) = (keys_with_policy.first(), tx.view().format()?.has_undated_edits()) {
+            tx.view().counter(key_with_policy)?.value.require_current_period(key_with_policy)?;
         }
-        Ok(self.changes.iter().zip(&subjects).try_for_each(|(change, of)| change.apply(tx, of))?)
+        Ok(self
+            .changes
+            .iter()
+            .zip(&keys_with_policy)
+            .try_for_each(|(change, key_with_policy)| change.apply(tx, key_with_policy))?)
     }
 }
 
 impl AssignmentChange {
-    fn apply(&self, tx: &mut LimitsTx<'_>, of: &KeyWithPolicy<'_>) -> Result<(), RowsError> {
-        let row = keys::assignment(of.policy, of.chain.created_revision, of.key);
+    fn apply(&self, tx: &mut LimitsTx<'_>, key_with_policy: &KeyWithPolicy<'_>) -> Result<(), RowsError> {
+        let row = keys::assignment(key_with_policy.policy, key_with_policy.chain.created_revision, key_with_policy.key);
         let before: Assignment = read(tx.rows, &row)?.unwrap_or_default();
         let mut after = before.clone();
         self.plan.apply(&mut after.plan);
@@ -82,28 +86,33 @@ impl AssignmentChange {
         if after == before {
             return Ok(());
         }
-        let mut found = tx.view().counter_with_plan(of, of.spec().known_plan(before.plan.as_deref()), before.anchor)?;
+        let mut found = tx.view().counter_with_plan(
+            key_with_policy,
+            key_with_policy.spec().known_plan(before.plan.as_deref()),
+            before.anchor,
+        )?;
         match after == Assignment::default() {
             true => tx.rows.delete(Table::State, row),
             false => tx.put(row, &after),
         }
-        let plan = of.spec().known_plan(after.plan.as_deref());
+        let plan = key_with_policy.spec().known_plan(after.plan.as_deref());
         // If the new plan denies the key, its bucket keeps refilling under the previous plan. Changing only the anchor
         // also leaves the counter's plan alone.
-        let is_denied = of.counter_rule(plan) == EffectiveRule::Deny && matches!(found.value, Counter::Bucket(_));
+        let is_denied =
+            key_with_policy.counter_rule(plan) == EffectiveRule::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
-        tx.view().switch_plan(of, &mut found.value, plan.as_deref())?;
+        tx.view().switch_plan(key_with_policy, &mut found.value, plan.as_deref())?;
         match &mut found.value {
             Counter::Bucket(bucket) if is_denied && !tx.view().format()?.has_inexact_debits() => {
                 bucket.accounting.plan_state = PlanState::Withdrawn;
             }
-            Counter::Quota(quota) => tx.view().catch_up_quota(of, quota, after.anchor, true)?,
+            Counter::Quota(quota) => tx.view().catch_up_quota(key_with_policy, quota, after.anchor, true)?,
             Counter::Bucket(_) | Counter::Slots(_) => {}
         }
-        let effective_limit = of.effective_limit(plan.as_deref());
+        let effective_limit = key_with_policy.effective_limit(plan.as_deref());
         tx.record_plan_switch(&found.row);
         if found.exists || found.value.remaining(&effective_limit) < effective_limit.limit() {
-            tx.put_counter(of, found)?;
+            tx.put_counter(key_with_policy, found)?;
         }
         Ok(())
     }

@@ -45,17 +45,18 @@ pub enum BanReply {
 
 impl BanCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<BanReply, RowsError> {
-        let of = &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
-            Ok(of) => of,
-            Err(Ok(LimitRefusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
-            Err(other) => return other.map(|_| BanReply::Misplaced),
-        };
-        let (spec, mut found) = (of.spec(), tx.view().counter(of)?);
+        let key_with_policy =
+            &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
+                Ok(key_with_policy) => key_with_policy,
+                Err(Ok(LimitRefusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
+                Err(other) => return other.map(|_| BanReply::Misplaced),
+            };
+        let (spec, mut found) = (key_with_policy.spec(), tx.view().counter(key_with_policy)?);
         let Counter::Bucket(bucket) = &mut found.value else { return Ok(BanReply::NotARate) };
         let for_us = match (self.cause, bucket.ban_left_us()) {
             _ if spec.is_shadow => return Ok(BanReply::Shadow),
-            _ if spec.resolve_rule(of.key, None) == EffectiveRule::Exempt => return Ok(BanReply::Exempt),
-            _ if spec.escrow_in_effect() == Escrow::Auto && tx.succession.previous_leader_may_answer(tx.now) => {
+            _ if spec.resolve_rule(key_with_policy.key, None) == EffectiveRule::Exempt => return Ok(BanReply::Exempt),
+            _ if spec.escrow_in_effect() == Escrow::Auto && tx.leader_history.previous_leader_may_answer(tx.now) => {
                 return Ok(BanReply::Waits);
             }
             (BanCause::Refusal, Some(left_us)) => return Ok(BanReply::Banned { left_us }),
@@ -65,8 +66,8 @@ impl BanCommand {
         };
         let ban = Ban { until: tx.now.plus_us(for_us), is_by_person: self.cause != BanCause::Refusal };
         bucket.accounting.ban = Some(ban);
-        tx.put_counter(of, found)?;
-        tx.index_ban(of.policy, of.key, ban)?;
+        tx.put_counter(key_with_policy, found)?;
+        tx.index_ban(key_with_policy.policy, key_with_policy.key, ban)?;
         Ok(BanReply::Banned { left_us: for_us })
     }
 }

@@ -42,7 +42,7 @@ impl RecordRefusalCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.assess(&self.items, None) {
             Ok(assessment) => assessment.store_denial_effects(tx)?,
-            Err(stop) => drop(stop.into_refusal()?),
+            Err(error) => drop(error.into_refusal()?),
         }
         Ok(())
     }

@@ -40,7 +40,7 @@ impl CopyPolicies {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<u64, RowsError> {
         let synced = synced_revision(tx.rows)?;
         // Policies must not change while a previous leader may still answer by the old ones. The sender retries.
-        if self.from > synced || self.to <= synced || tx.succession.previous_leader_may_answer(tx.now) {
+        if self.from > synced || self.to <= synced || tx.leader_history.previous_leader_may_answer(tx.now) {
             return Ok(synced);
         }
         for change in self.changes.iter().filter(|change| change.revision > synced) {
@@ -104,7 +104,7 @@ fn put_policy(
         .as_deref()
         .cloned()
         .unwrap_or_else(|| PolicyChain::new(policy, tx.now).with_separate_rows(has_separate_rows));
-    if tx.succession.was_ever_open() {
+    if tx.leader_history.was_ever_open() {
         if let Some(earlier) = earlier.as_ref().filter(|_| !is_restored) {
             preserve_debits(tx, earlier, policy)?;
         }
@@ -154,16 +154,17 @@ fn pays_debts_while_idle(spec: &PolicySpec) -> bool {
 /// its plans, and the buckets of keys that have or get an override.
 fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
     let (policy, spec) = (next.name.as_str(), chain.spec());
-    let subject = |key| KeyWithPolicy { chain: Arc::clone(chain), policy, key };
+    let with_policy = |key| KeyWithPolicy { chain: Arc::clone(chain), policy, key };
     for key in spec.overrides.keys().chain(next.spec.overrides.keys()).collect::<BTreeSet<_>>() {
-        if tx.state.seat.owns_bucket(chain.placement(), policy, key) {
-            preserve_key_debit(tx, &subject(key.as_str()), &next.spec)?;
+        if tx.state.shard_and_count.owns_bucket(chain.placement(), policy, key) {
+            preserve_key_debit(tx, &with_policy(key.as_str()), &next.spec)?;
         }
     }
     // The policy's own default bucket comes last, because those of new plans start as copies of it.
     for plan in next.spec.plans_and_default() {
-        let (of, known) = (subject(DEFAULT_KEY), spec.known_plan(plan));
-        let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counter_rule(known));
+        let (key_with_policy, known) = (with_policy(DEFAULT_KEY), spec.known_plan(plan));
+        let (mut value, counted) =
+            (tx.view().bucket_without_row(&key_with_policy, known)?, key_with_policy.counter_rule(known));
         if !value.is_full(counted) {
             value.accounting.plan = plan.map(str::to_owned);
             let (row, due) = (keys::default_bucket(policy, plan), tx.next_bucket_expiry_check(&value, counted));
@@ -175,34 +176,40 @@ fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Polic
 
 /// Stores the bucket of one key that has not refilled a debit. The checks of a key without a row may have named any
 /// plan, so it gets the plan that leaves it the fewest tokens.
-fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &KeyWithPolicy<'_>, next: &PolicySpec) -> Result<(), RowsError> {
-    let (view, spec) = (tx.view(), of.spec());
-    let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
+fn preserve_key_debit(
+    tx: &mut LimitsTx<'_>,
+    key_with_policy: &KeyWithPolicy<'_>,
+    next: &PolicySpec,
+) -> Result<(), RowsError> {
+    let (view, spec) = (tx.view(), key_with_policy.spec());
+    let mut plans = vec![spec.known_plan(view.assignment(key_with_policy)?.plan.as_deref())];
     if !view.format()?.has_inexact_debits() && spec.kind.is_rate() {
         plans.extend(spec.plans.keys().map(|plan| Some(plan.as_str())));
     }
     let mut owing = Vec::new();
     for &plan in &plans {
-        let bucket = view.bucket_without_row(of, plan)?;
-        if !bucket.is_full(of.counter_rule(plan)) {
-            let effective_limit = next.counter_rule(of.key, plan).effective_limit().unwrap_or(next.default_limit());
+        let bucket = view.bucket_without_row(key_with_policy, plan)?;
+        if !bucket.is_full(key_with_policy.counter_rule(plan)) {
+            let effective_limit =
+                next.counter_rule(key_with_policy.key, plan).effective_limit().unwrap_or(next.default_limit());
             owing.push((
                 bucket.remaining_under_limit(&effective_limit),
-                Reverse(bucket.deficit(&of.effective_limit(plan))),
+                Reverse(bucket.deficit(&key_with_policy.effective_limit(plan))),
                 plan,
             ));
         }
     }
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };
-    let stored: Option<Bucket> = read(view.rows, &keys::bucket(of.policy, of.key))?;
+    let stored: Option<Bucket> = read(view.rows, &keys::bucket(key_with_policy.policy, key_with_policy.key))?;
     let is_used = |bucket: Bucket| {
-        bucket.created_revision == of.chain.created_revision && bucket.accounting.plan_state != PlanState::Unknown
+        bucket.created_revision == key_with_policy.chain.created_revision
+            && bucket.accounting.plan_state != PlanState::Unknown
     };
-    let mut found = view.bucket_with_plan(of, plan)?;
+    let mut found = view.bucket_with_plan(key_with_policy, plan)?;
     if plans.len() > 1 && !stored.is_some_and(is_used) {
         found.value.accounting.plan_state = PlanState::Unknown;
     }
-    tx.put_bucket(of, found);
+    tx.put_bucket(key_with_policy, found);
     Ok(())
 }
 

@@ -55,21 +55,26 @@ impl CreditsReply {
 
 impl AddCredits {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, RowsError> {
-        self.add(tx).or_else(|stop| stop.into_refusal().map(CreditsReply::Refused))
+        self.add(tx).or_else(|error| error.into_refusal().map(CreditsReply::Refused))
     }
 
     fn add(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
-        let of = &tx.local_key_with_policy(&self.policy, &self.key)?;
-        let mut found = tx.view().counter(of)?;
-        found.value.require_current_period(of)?;
-        let limit = of.effective_limit(found.value.plan()).limit();
-        let (Some(quota), Some(calendar)) = (found.value.as_quota_mut(), of.spec().kind.calendar()) else {
+        let key_with_policy = &tx.local_key_with_policy(&self.policy, &self.key)?;
+        let mut found = tx.view().counter(key_with_policy)?;
+        found.value.require_current_period(key_with_policy)?;
+        let limit = key_with_policy.effective_limit(found.value.plan()).limit();
+        let (Some(quota), Some(calendar)) = (found.value.as_quota_mut(), key_with_policy.spec().kind.calendar()) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };
         if tx.view().format()?.lacks_credits() {
             return Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() }.into());
         }
-        let row = keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &self.id);
+        let row = keys::credit_purchase(
+            key_with_policy.policy,
+            key_with_policy.chain.created_revision,
+            key_with_policy.key,
+            &self.id,
+        );
         match read::<Purchase>(tx.rows, &row)?.filter(|_| !faults::active(Fault::AddCreditsTwice)) {
             Some(earlier) if (earlier.units, earlier.expires_ms) == (self.units, self.expires_ms) => {
                 return Ok(CreditsReply::Added { credits: quota.credits(), is_new: false });
@@ -81,59 +86,67 @@ impl AddCredits {
             return Ok(CreditsReply::NotAdded(refusal));
         }
         let credits = quota.credits();
-        let mut life = PurchaseHistory::default();
+        let mut history = PurchaseHistory::default();
         if !tx.view().has_undated_purchases()? {
-            life.added = quota.date().map(|(_, date_ms)| (tx.now, date_ms));
+            history.added = quota.date().map(|(_, date_ms)| (tx.now, date_ms));
         }
         if !quota.lacks_journal() {
-            life.order = PurchaseOrder::Epoch(quota.last_epoch());
+            history.order = PurchaseOrder::Epoch(quota.last_epoch());
         }
-        tx.put(row, &Purchase { units: self.units, expires_ms: self.expires_ms, life });
-        tx.put_counter(of, found)?;
+        tx.put(row, &Purchase { units: self.units, expires_ms: self.expires_ms, history });
+        tx.put_counter(key_with_policy, found)?;
         Ok(CreditsReply::Added { credits, is_new: true })
     }
 }
 
 impl RevokeCredits {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, RowsError> {
-        self.revoke(tx).or_else(|stop| stop.into_refusal().map(CreditsReply::Refused))
+        self.revoke(tx).or_else(|error| error.into_refusal().map(CreditsReply::Refused))
     }
 
     fn revoke(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
-        let of = &tx.local_key_with_policy(&self.policy, &self.key)?;
-        let mut found = tx.view().counter(of)?;
-        found.value.require_current_period(of)?;
+        let key_with_policy = &tx.local_key_with_policy(&self.policy, &self.key)?;
+        let mut found = tx.view().counter(key_with_policy)?;
+        found.value.require_current_period(key_with_policy)?;
         let Some(quota) = found.value.as_quota_mut() else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };
-        let Some(all) = read_purchases(tx.rows, of, quota)? else {
+        let Some(all) = read_purchases(tx.rows, key_with_policy, quota)? else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::TooManyPurchases));
         };
         let Some(at) = all.iter().position(|listed| listed.id == self.id) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::UnknownId));
         };
         let (mut purchase, left) = (all[at].purchase, all[at].left);
-        if purchase.life.revoked.is_none() {
+        if purchase.history.revoked.is_none() {
             let later = all[..at].iter().filter(|it| it.purchase.expires_ms == purchase.expires_ms);
             let later = later.map(|it| it.purchase.unrevoked_units()).fold(0, u64::saturating_add);
             let (id, expires_ms) = (self.id.clone(), purchase.expires_ms.unwrap_or(NEVER_MS));
             quota.revoke_credits(Revocation { id, expires_ms, units: purchase.units, later, revoked: left });
             if !quota.lacks_journal() && remainder_depends_on_purchase_order(&purchase, &all) {
-                purchase.life.order = PurchaseOrder::Guessed;
+                purchase.history.order = PurchaseOrder::Guessed;
             }
         }
-        let (credits, revoked) = (quota.credits(), *purchase.life.revoked.get_or_insert(left));
-        tx.put(keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &self.id), &purchase);
-        tx.put_counter(of, found)?;
-        Ok(CreditsReply::Revoked { credits, revoked, is_guessed: purchase.life.order == PurchaseOrder::Guessed })
+        let (credits, revoked) = (quota.credits(), *purchase.history.revoked.get_or_insert(left));
+        tx.put(
+            keys::credit_purchase(
+                key_with_policy.policy,
+                key_with_policy.chain.created_revision,
+                key_with_policy.key,
+                &self.id,
+            ),
+            &purchase,
+        );
+        tx.put_counter(key_with_policy, found)?;
+        Ok(CreditsReply::Revoked { credits, revoked, is_guessed: purchase.history.order == PurchaseOrder::Guessed })
     }
 }
 
 /// Returns whether the unspent part of this purchase depends on the unknown order of the purchases that have no date.
 fn remainder_depends_on_purchase_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
     let is_alike =
-        |it: &&ListedPurchase| it.purchase.life.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;
+        |it: &&ListedPurchase| it.purchase.history.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;
     let sum = |part: fn(&ListedPurchase) -> u64| all.iter().filter(is_alike).map(part).fold(0, u64::saturating_add);
     let (bought, left) = (sum(|it| it.purchase.unrevoked_units()), sum(|it| it.left));
-    purchase.life.added.is_none() && purchase.units < bought && 0 < left && left < bought
+    purchase.history.added.is_none() && purchase.units < bought && 0 < left && left < bought
 }

@@ -33,13 +33,13 @@ pub struct OtherGenerations {
 
 impl OtherGenerationsQuery {
     pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<OtherGenerations, RowsError> {
-        let (policy, span, succession) = (self.policy.as_str(), self.span, &read_leader_history(rows)?);
+        let (policy, span, leader_history) = (self.policy.as_str(), self.span, &read_leader_history(rows)?);
         let now = read_clock(rows)?;
         let view = LimitsView {
             rows,
             now,
-            seat: ShardIdAndCount::default(),
-            succession,
+            shard_and_count: ShardIdAndCount::default(),
+            leader_history,
             held: &BTreeMap::new(),
             memory: None,
         };

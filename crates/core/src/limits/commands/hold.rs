@@ -61,7 +61,7 @@ impl HoldCommand {
                     lease.map_or((ClaimPurpose::Hold, false), |it| (ClaimPurpose::HeldLease, it.is_listed));
                 let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
                 counter.reserve(effective_limit, &claim);
-                claims.push(HeldClaim { place: item_index, created_revision, claim });
+                claims.push(HeldClaim { item_index, created_revision, claim });
             };
         let decision = assessment.take_costs(tx, ChargeOrigin::Hold, reserve)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
@@ -75,7 +75,7 @@ impl HoldCommand {
         // new attempt must be charged, so it can't share the hold.
         for (item_index, item) in first_item_per_counter(&hold.items) {
             if let Some(request_id) = &hold.request_id
-                && hold.claims.iter().all(|held| held.place != item_index)
+                && hold.claims.iter().all(|held| held.item_index != item_index)
                 && view.admitted_id(item, request_id)?.value.is_some_and(|it| it.refund.is_some())
             {
                 return Ok(false);
@@ -89,7 +89,7 @@ impl HoldCommand {
 /// Returns the keys of the marker rows that make a refund wait until the hold has ended.
 fn refund_blocker_keys(hold: &Hold) -> impl Iterator<Item = Bytes> {
     hold.claims.iter().filter(|held| held.claim.purpose == ClaimPurpose::Hold).filter_map(|held| {
-        let item = &hold.items[held.place];
+        let item = &hold.items[held.item_index];
         Some(keys::held_request_id(&item.policy, &item.key, hold.request_id.as_deref()?))
     })
 }
@@ -110,17 +110,17 @@ impl EndHold {
     }
 
     fn commit_or_release_claim(&self, tx: &mut LimitsTx<'_>, hold: &Hold, held: &HeldClaim) -> Result<(), RowsError> {
-        let (item @ CheckItem { policy, key, .. }, claim) = (&hold.items[held.place], &held.claim);
+        let (item @ CheckItem { policy, key, .. }, claim) = (&hold.items[held.item_index], &held.claim);
         let (is_leased, request_id) = (claim.purpose == ClaimPurpose::HeldLease, hold.request_id.as_deref());
         let cancelled = match request_id.filter(|_| is_leased) {
             Some(request_id) => tx.end_held_lease((item, held.created_revision), request_id, self.is_admitted)?,
             None => None,
         };
         // If the policy is gone, so is the counter.
-        let of = tx.key_with_policy_generation((policy, held.created_revision), key)?;
-        let Some(of) = &of else { return Ok(()) };
-        let mut found = tx.view().counter(of)?;
-        let (effective_limit, counter) = (of.effective_limit(found.value.plan()), &mut found.value);
+        let key_with_policy = tx.key_with_policy_generation((policy, held.created_revision), key)?;
+        let Some(key_with_policy) = &key_with_policy else { return Ok(()) };
+        let mut found = tx.view().counter(key_with_policy)?;
+        let (effective_limit, counter) = (key_with_policy.effective_limit(found.value.plan()), &mut found.value);
         if is_leased {
             counter.remove_claim(claim);
             cancelled.iter().for_each(|lease| counter.settle(&effective_limit, &lease.claim(), 0));
@@ -130,15 +130,15 @@ impl EndHold {
                 let earlier = tx.view().admitted_id(item, request_id)?;
                 tx.record_admission(
                     earlier,
-                    (of, item),
+                    (key_with_policy, item),
                     (claim.epoch, claim.cost),
-                    hold.decision.results[held.place].clone(),
+                    hold.decision.results[held.item_index].clone(),
                 );
                 counter.as_quota_mut().into_iter().for_each(|quota| quota.keep_open_for_refund(claim.epoch, tx.now));
             }
         }
         if found.exists {
-            tx.put_counter(of, found)?;
+            tx.put_counter(key_with_policy, found)?;
         }
         Ok(())
     }

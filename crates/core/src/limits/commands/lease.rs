@@ -54,7 +54,7 @@ pub enum LeaseOutcome {
 impl LeaseCommand {
     /// Returns an outcome for each item.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Vec<LeaseOutcome>, RowsError> {
-        let refused = |stop: LimitsTxError| stop.into_refusal().map(LeaseOutcome::Refused);
+        let refused = |error: LimitsTxError| error.into_refusal().map(LeaseOutcome::Refused);
         self.items.iter().map(|item| item.apply(tx, self).or_else(refused)).collect()
     }
 }
@@ -62,21 +62,27 @@ impl LeaseCommand {
 impl LeaseItem {
     fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, LimitsTxError> {
         let mut leases = tx.view().leases(&self.key, &command.request_id)?;
-        let has_lease = |_: LimitsView<'_>, of: &KeyWithPolicy<'_>| Ok(leases.value.index_for_policy(of).is_some());
-        let of = &tx.key_with_admitting_policy((&self.policy, &self.key), has_lease)?;
-        let lease = leases.value.index_for_policy(of).map(|at| &mut leases.value.0[at]);
+        let has_lease = |_: LimitsView<'_>, key_with_policy: &KeyWithPolicy<'_>| {
+            Ok(leases.value.index_for_policy(key_with_policy).is_some())
+        };
+        let key_with_policy = &tx.key_with_admitting_policy((&self.policy, &self.key), has_lease)?;
+        let lease = leases.value.index_for_policy(key_with_policy).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
-            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().default_limit()));
+            let exempt = key_with_policy
+                .spec()
+                .exempt
+                .contains(key_with_policy.key)
+                .then(|| ItemResult::exempt(&key_with_policy.spec().default_limit()));
             return Ok(exempt.map_or(LeaseOutcome::NoLease, LeaseOutcome::Done));
         };
         if let (LeaseAction::Settle { cost }, Some(settled)) = (self.action, lease.settled) {
             let same = (cost.unwrap_or(lease.cost) == settled).then(|| lease.result.clone());
             return Ok(same.map_or(LeaseOutcome::SettledAt(settled), LeaseOutcome::Done));
         }
-        let mut found = tx.view().counter(of)?;
+        let mut found = tx.view().counter(key_with_policy)?;
         let (effective_limit, counter, claim, now) =
-            (of.effective_limit(found.value.plan()), &mut found.value, lease.claim(), tx.now);
-        counter.require_current_period(of)?;
+            (key_with_policy.effective_limit(found.value.plan()), &mut found.value, lease.claim(), tx.now);
+        counter.require_current_period(key_with_policy)?;
         match self.action {
             LeaseAction::Extend { lease_us } | LeaseAction::Reprice { lease_us, .. } => {
                 if !lease.is_live(counter, now) {
@@ -103,7 +109,7 @@ impl LeaseItem {
         if lease.settled.is_some() {
             lease.result = result.clone();
         }
-        tx.put_counter(of, found)?;
+        tx.put_counter(key_with_policy, found)?;
         tx.put_leases(leases);
         Ok(LeaseOutcome::Done(result))
     }

@@ -49,10 +49,11 @@ impl PeekQuery {
         if policies.synced_revision != synced_revision {
             *policies = DecodedPolicies { synced_revision, chains: PolicyChainCache::default() };
         }
-        let (now, succession) = (now.max(read_clock(rows)?), read_leader_history(rows)?);
-        let seat = memory.map_or_else(ShardIdAndCount::default, LeaderBucketCache::seat);
-        let memory = memory.filter(|memory| memory.term() == succession.term);
-        let view = LimitsView { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };
+        let (now, leader_history) = (now.max(read_clock(rows)?), read_leader_history(rows)?);
+        let shard_and_count = memory.map_or_else(ShardIdAndCount::default, LeaderBucketCache::shard_and_count);
+        let memory = memory.filter(|memory| memory.term() == leader_history.term);
+        let view =
+            LimitsView { rows, now, shard_and_count, leader_history: &leader_history, held: &BTreeMap::new(), memory };
         if let Some(id) = self.hold {
             let (items, request_id) = (&self.items, self.request_id.as_deref());
             let held =
@@ -63,7 +64,7 @@ impl PeekQuery {
         }
         match assess(view, &mut policies.chains, &self.items, self.request_id.as_deref()) {
             Ok(assessment) => Ok(assessment.reply_without_taking()),
-            Err(stop) => Ok(CheckReply::Refused(stop.into_refusal()?)),
+            Err(error) => Ok(CheckReply::Refused(error.into_refusal()?)),
         }
     }
 }

@@ -83,12 +83,12 @@ impl PeriodsQuery {
             live => live,
         };
         let Some(chain) = chain.filter(|chain| chain.revision() >= self.revision) else { return Ok(None) };
-        let (now, succession) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
+        let (now, leader_history) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
         let view = LimitsView {
             rows,
             now,
-            seat: ShardIdAndCount::default(),
-            succession,
+            shard_and_count: ShardIdAndCount::default(),
+            leader_history,
             held: &BTreeMap::new(),
             memory: None,
         };
@@ -120,17 +120,18 @@ impl PeriodsReader<'_> {
     }
 
     fn list_for_key(&self, key: &str) -> Result<PeriodsPage, RowsError> {
-        let (of, rows) = (self.key_with_policy(key), self.view.rows);
+        let (key_with_policy, rows) = (self.key_with_policy(key), self.view.rows);
         let before = self.query.after.as_deref().and_then(keys::parse_epoch).unwrap_or(u64::MAX);
         let listed = |count, is_final| ListedPeriod { key: key.to_owned(), count, is_final };
         let open = self.tallies(key)?.into_iter().filter(|tally| tally.first_epoch < before);
         let mut found: Vec<_> = open.map(|tally| (tally.first_epoch, listed(tally.count(), false))).collect();
-        let prefix = keys::periods_by_key_prefix(of.policy, of.chain.created_revision, key);
-        let end = keys::period_by_key(of.policy, of.chain.created_revision, key, before);
+        let prefix = keys::periods_by_key_prefix(key_with_policy.policy, key_with_policy.chain.created_revision, key);
+        let end = keys::period_by_key(key_with_policy.policy, key_with_policy.chain.created_revision, key, before);
         for (row, last_day) in rows.scan_back(Table::State, &prefix, Some(&end), self.limit + 1)? {
             let lost = || corruption_error(Table::State, &row, "names no final period");
             let epoch = keys::parse_epoch(&row).ok_or_else(lost)?;
-            let count: Option<Option<PeriodCharges>> = read(rows, &of.period_row_key(decode(&row, &last_day)?, epoch))?;
+            let count: Option<Option<PeriodCharges>> =
+                read(rows, &key_with_policy.period_row_key(decode(&row, &last_day)?, epoch))?;
             found.push((epoch, listed(count.flatten().ok_or_else(lost)?, true)));
         }
         found.sort_unstable_by_key(|(epoch, _)| Reverse(*epoch));

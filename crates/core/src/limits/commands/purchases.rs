@@ -45,16 +45,19 @@ pub struct PurchasesPage {
 /// Returns all purchases of a key, newest first, or `None` if there are more than [`PURCHASES_MAX`].
 pub(super) fn read_purchases(
     rows: &dyn ReadRows,
-    of: &KeyWithPolicy<'_>,
+    key_with_policy: &KeyWithPolicy<'_>,
     quota: &Quota,
 ) -> Result<Option<Vec<ListedPurchase>>, RowsError> {
-    let (prefix, mut all) = (keys::credit_purchase(of.policy, of.chain.created_revision, of.key, ""), Vec::new());
+    let (prefix, mut all) = (
+        keys::credit_purchase(key_with_policy.policy, key_with_policy.chain.created_revision, key_with_policy.key, ""),
+        Vec::new(),
+    );
     for (row, value) in rows.scan(Table::State, &prefix, None, PURCHASES_MAX + 1)? {
         let id = String::from_utf8_lossy(&row[prefix.len()..]).into_owned();
         all.push(ListedPurchase { id, purchase: decode(&row, &value)?, left: 0 });
     }
-    all.sort_by_key(|ListedPurchase { purchase: Purchase { life, .. }, .. }| {
-        (life.added, if let PurchaseOrder::Epoch(epoch) = life.order { epoch } else { 0 })
+    all.sort_by_key(|ListedPurchase { purchase: Purchase { history, .. }, .. }| {
+        (history.added, if let PurchaseOrder::Epoch(epoch) = history.order { epoch } else { 0 })
     });
     all.reverse();
     let mut credits = BTreeMap::from_iter(quota.credits_by_expiry().iter().copied());
@@ -75,18 +78,22 @@ impl PurchasesQuery {
         now: ShardTime,
     ) -> Result<Result<PurchasesPage, CreditsRefusal>, RowsError> {
         let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Err(CreditsRefusal::NoQuota)) };
-        let (now, succession) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
+        let (now, leader_history) = (now.max(read_clock(rows)?), &read_leader_history(rows)?);
         let view = LimitsView {
             rows,
             now,
-            seat: ShardIdAndCount::default(),
-            succession,
+            shard_and_count: ShardIdAndCount::default(),
+            leader_history,
             held: &BTreeMap::new(),
             memory: None,
         };
-        let of = KeyWithPolicy { chain, policy: &self.policy, key: &self.key };
-        let Counter::Quota(quota) = view.counter(&of)?.value else { return Ok(Err(CreditsRefusal::NoQuota)) };
-        let Some(all) = read_purchases(rows, &of, &quota)? else { return Ok(Err(CreditsRefusal::TooManyPurchases)) };
+        let key_with_policy = KeyWithPolicy { chain, policy: &self.policy, key: &self.key };
+        let Counter::Quota(quota) = view.counter(&key_with_policy)?.value else {
+            return Ok(Err(CreditsRefusal::NoQuota));
+        };
+        let Some(all) = read_purchases(rows, &key_with_policy, &quota)? else {
+            return Ok(Err(CreditsRefusal::TooManyPurchases));
+        };
         let mut rest = all.into_iter();
         if self.after.as_ref().is_some_and(|after| !rest.any(|listed| listed.id == *after)) {
             return Ok(Err(CreditsRefusal::UnknownId));

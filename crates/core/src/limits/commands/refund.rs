@@ -54,21 +54,29 @@ pub enum RefundReply {
 
 impl RefundCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        let has_admitted = |view: LimitsView<'_>, of: &KeyWithPolicy<'_>| {
-            let found = view.load_row::<AdmittedId>(keys::admitted_request_id(of.policy, of.key, &self.request_id))?;
-            Ok(found.value.is_some_and(|admitted| admitted.is_valid(&of.chain, view.now)))
+        let has_admitted = |view: LimitsView<'_>, key_with_policy: &KeyWithPolicy<'_>| {
+            let found = view.load_row::<AdmittedId>(keys::admitted_request_id(
+                key_with_policy.policy,
+                key_with_policy.key,
+                &self.request_id,
+            ))?;
+            Ok(found.value.is_some_and(|admitted| admitted.is_valid(&key_with_policy.chain, view.now)))
         };
         tx.key_with_admitting_policy((&self.policy, &self.key), has_admitted)
-            .map_or_else(refusal_reply, |of| self.refund(tx, &of))
+            .map_or_else(refusal_reply, |key_with_policy| self.refund(tx, &key_with_policy))
     }
 
-    fn refund(&self, tx: &mut LimitsTx<'_>, of: &KeyWithPolicy<'_>) -> Result<RefundReply, RowsError> {
-        if tx.has_row(&keys::held_request_id(of.policy, of.key, &self.request_id))? {
+    fn refund(&self, tx: &mut LimitsTx<'_>, key_with_policy: &KeyWithPolicy<'_>) -> Result<RefundReply, RowsError> {
+        if tx.has_row(&keys::held_request_id(key_with_policy.policy, key_with_policy.key, &self.request_id))? {
             return Ok(RefundReply::AwaitsHold);
         }
-        let found = tx.view().load_row::<AdmittedId>(keys::admitted_request_id(of.policy, of.key, &self.request_id))?;
+        let found = tx.view().load_row::<AdmittedId>(keys::admitted_request_id(
+            key_with_policy.policy,
+            key_with_policy.key,
+            &self.request_id,
+        ))?;
         let seen = found.value.filter(|admitted| !(admitted.is_guarded && self.by_tenant));
-        let Some(admitted) = seen.filter(|admitted| admitted.is_valid(&of.chain, tx.now)) else {
+        let Some(admitted) = seen.filter(|admitted| admitted.is_valid(&key_with_policy.chain, tx.now)) else {
             return Ok(RefundReply::Forgotten);
         };
         match admitted.refund {
@@ -76,8 +84,13 @@ impl RefundCommand {
             None if self.cost <= admitted.cost => {}
             _ => return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost }),
         }
-        let refund =
-            refund_to_counter(tx, of, tx.view().counter(of)?, (admitted.epoch, admitted.admitted_at), self.cost)?;
+        let refund = refund_to_counter(
+            tx,
+            key_with_policy,
+            tx.view().counter(key_with_policy)?,
+            (admitted.epoch, admitted.admitted_at),
+            self.cost,
+        )?;
         tx.put(found.row, &AdmittedId { refund: Some(refund), ..admitted });
         Ok(refund.reply())
     }
@@ -85,22 +98,22 @@ impl RefundCommand {
 
 impl GiveBackCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        tx.local_key_with_policy(&self.policy, &self.key).map_or_else(refusal_reply, |of| {
-            let counter = tx.view().counter(&of)?;
-            let EffectiveRule::Limit(effective_limit) = of.counter_rule(counter.value.plan()) else {
+        tx.local_key_with_policy(&self.policy, &self.key).map_or_else(refusal_reply, |key_with_policy| {
+            let counter = tx.view().counter(&key_with_policy)?;
+            let EffectiveRule::Limit(effective_limit) = key_with_policy.counter_rule(counter.value.plan()) else {
                 return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
             };
             // Anything that still counts can be given back: for a rate the oldest tokens first, and for a quota the
             // latest.
-            let age_us = if of.spec().kind.is_rate() { effective_limit.window_us() } else { 0 };
+            let age_us = if key_with_policy.spec().kind.is_rate() { effective_limit.window_us() } else { 0 };
             let taken = (counter.value.epoch(), ShardTime(tx.now.0.saturating_sub(age_us)));
-            Ok(refund_to_counter(tx, &of, counter, taken, self.cost)?.reply())
+            Ok(refund_to_counter(tx, &key_with_policy, counter, taken, self.cost)?.reply())
         })
     }
 }
 
-fn refusal_reply(stop: LimitsTxError) -> Result<RefundReply, RowsError> {
-    Ok(match stop.into_refusal()? {
+fn refusal_reply(error: LimitsTxError) -> Result<RefundReply, RowsError> {
+    Ok(match error.into_refusal()? {
         LimitRefusal::PolicyNotFound { policy } => RefundReply::PolicyNotFound { policy },
         _ => RefundReply::Misplaced,
     })
@@ -109,20 +122,20 @@ fn refusal_reply(stop: LimitsTxError) -> Result<RefundReply, RowsError> {
 /// Gives a cost back to a counter. `taken` is the counter's epoch and the time when the cost was taken.
 fn refund_to_counter(
     tx: &mut LimitsTx<'_>,
-    of: &KeyWithPolicy<'_>,
+    key_with_policy: &KeyWithPolicy<'_>,
     mut counter: LoadedRow<Counter>,
     taken: (u64, ShardTime),
     cost: u64,
 ) -> Result<RefundRecord, RowsError> {
     let credited = counter.value.refund(taken.0, taken.1, cost);
     let (at, effective_limit) =
-        ((tx.now, tx.view().format()?), of.counter_rule(counter.value.plan()).effective_limit());
+        ((tx.now, tx.view().format()?), key_with_policy.counter_rule(counter.value.plan()).effective_limit());
     let result = effective_limit
         .map(|effective_limit| counter.value.to_item_result(&effective_limit, 0, true, at))
         .unwrap_or_default();
     // The refund may lower the charge of an ended period even if nothing reaches the current one.
     if credited > 0 || counter.value.as_quota_mut().is_some_and(|quota| !quota.accounting.tallies.is_empty()) {
-        tx.put_counter(of, counter)?;
+        tx.put_counter(key_with_policy, counter)?;
     }
     Ok(RefundRecord { cost, credited, limit: result.limit, remaining: result.remaining })
 }

@@ -31,24 +31,25 @@ pub enum ResetReply {
 
 impl ResetCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<ResetReply, RowsError> {
-        let of = &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
-            Ok(of) => of,
-            Err(Ok(LimitRefusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
-            Err(other) => return other.map(|_| ResetReply::Misplaced),
-        };
-        if self.only_rates && !of.spec().kind.is_rate() {
+        let key_with_policy =
+            &match tx.local_key_with_policy(&self.policy, &self.key).map_err(LimitsTxError::into_refusal) {
+                Ok(key_with_policy) => key_with_policy,
+                Err(Ok(LimitRefusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
+                Err(other) => return other.map(|_| ResetReply::Misplaced),
+            };
+        if self.only_rates && !key_with_policy.spec().kind.is_rate() {
             return Ok(ResetReply::NotARate);
         }
-        let mut counter = tx.view().counter(of)?;
+        let mut counter = tx.view().counter(key_with_policy)?;
         let kept = match &counter.value {
             Counter::Bucket(bucket) => bucket.accounting.ban.filter(|ban| ban.is_by_person && self.only_rates),
             Counter::Quota(_) | Counter::Slots(_) => None,
         };
-        counter.value.reset(of.effective_limit(counter.value.plan()), tx.now);
+        counter.value.reset(key_with_policy.effective_limit(counter.value.plan()), tx.now);
         if let Counter::Bucket(bucket) = &mut counter.value {
             bucket.accounting.ban = kept;
         }
-        tx.put_counter(of, counter)?;
+        tx.put_counter(key_with_policy, counter)?;
         Ok(ResetReply::Done)
     }
 }

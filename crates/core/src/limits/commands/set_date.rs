@@ -31,7 +31,7 @@ impl SetDate {
         let (before, now) = (ShardDate::load(tx.rows)?, tx.now);
         let is_guarded = !tx.view().format()?.allows_any_date_jump();
         let SetDate { wall_ms, nonce, retention_us, is_ordered, .. } = *self;
-        let (term, set_back) = (tx.succession.term, is_guarded.then(DateSetBack::default));
+        let (term, set_back) = (tx.leader_history.term, is_guarded.then(DateSetBack::default));
         let mut date = ShardDate { term, set_at: now, wall_ms, reached_ms: 0, nonce, retention_us, set_back };
         if let Some(mut before) = before {
             before.set_back = before.set_back.or(set_back);

@@ -75,9 +75,20 @@ impl ShardDate {
     }
 
     /// Builds an event for the operational endpoints, dated `wall_ms`.
-    pub(crate) fn build_limit_notice(&self, wall_ms: u64, of: &KeyWithPolicy<'_>, event: LimitEvent) -> LimitNotice {
-        let (stamp, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
-        LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }
+    pub(crate) fn build_limit_notice(
+        &self,
+        wall_ms: u64,
+        key_with_policy: &KeyWithPolicy<'_>,
+        event: LimitEvent,
+    ) -> LimitNotice {
+        let (creation, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
+        LimitNotice {
+            policy: key_with_policy.policy.to_owned(),
+            key: key_with_policy.key.to_owned(),
+            event,
+            creation,
+            retention_us,
+        }
     }
 
     fn is_excessive_jump(&self, ms: u64) -> bool {

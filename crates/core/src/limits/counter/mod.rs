@@ -3,15 +3,15 @@
 mod bucket;
 mod date;
 mod fill;
+mod leader_history;
 mod ledger;
 mod local_bucket;
 mod quota;
 mod slots;
-mod succession;
 
 use std::sync::Arc;
 
-pub use self::{bucket::*, date::*, fill::*, local_bucket::*, succession::*};
+pub use self::{bucket::*, date::*, fill::*, leader_history::*, local_bucket::*};
 pub(crate) use self::{ledger::*, quota::periods::*, quota::*, slots::*};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US};
@@ -119,8 +119,8 @@ impl Counter {
     }
 
     /// Returns a `NoDate` refusal if this is a quota whose current period is not known.
-    pub(crate) fn require_current_period(&self, of: &KeyWithPolicy<'_>) -> Result<(), LimitRefusal> {
-        match (self, of.spec().kind.calendar()) {
+    pub(crate) fn require_current_period(&self, key_with_policy: &KeyWithPolicy<'_>) -> Result<(), LimitRefusal> {
+        match (self, key_with_policy.spec().kind.calendar()) {
             (Counter::Quota(quota), Some(calendar)) if !quota.is_current() => {
                 Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() })
             }

@@ -26,10 +26,10 @@ impl LeaderBuckets {
         &mut self,
         items: &[CheckItem],
         mode: CheckMode,
-        leading: LeadershipProof,
+        leadership: LeadershipProof,
         rows: &dyn AppliedRowsReader,
     ) -> Option<CheckReply> {
-        let verdict = self.assess(items, mode, leading, rows)?;
+        let verdict = self.assess(items, mode, leadership, rows)?;
         if mode != CheckMode::Peek && verdict == CheckVerdict::Fits {
             self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| memory.take_cost(index, cost));
         }
@@ -47,14 +47,14 @@ impl LeaderBuckets {
         &mut self,
         items: &[CheckItem],
         mode: CheckMode,
-        leading: LeadershipProof,
+        leadership: LeadershipProof,
         rows: &dyn AppliedRowsReader,
     ) -> Option<CheckVerdict> {
-        if leading.term != self.term || !self.is_caught_up() || self.is_closing {
+        if leadership.term != self.term || !self.is_caught_up() || self.is_closing {
             return None;
         }
-        self.renewed = self.renewed.max(leading.renewed);
-        self.advance_clock(leading.now);
+        self.renewed = self.renewed.max(leadership.renewed);
+        self.advance_clock(leadership.now);
         // Eviction changes the indexes of buckets, so it must happen before any are looked up.
         self.evict();
         self.assessed.clear();
@@ -65,13 +65,13 @@ impl LeaderBuckets {
                 Ok(index) => {
                     let (cached, cost) = (&mut self.buckets[index], item.total_cost_on_counter(items));
                     cached.is_evicting = false;
-                    cached.refresh(&self.succession, self.renewed, self.now);
+                    cached.refresh(&self.leader_history, self.renewed, self.now);
                     // A cost above the bucket's capacity is left to the log, which either denies it or reports it as
                     // the caller's mistake.
                     let verdict = (cost <= cached.effective_limit.burst())
                         .then(|| cached.bucket.verdict(&cached.effective_limit, cost))?;
                     may_admit &=
-                        self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
+                        self.leader_history.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
                     let is_first = !items[..position].iter().any(|other| other.shares_counter_with(item));
                     Ok(AssessedItem { index, cost, verdict, is_first })
                 }

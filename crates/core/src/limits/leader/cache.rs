@@ -64,9 +64,9 @@ impl LeaderBuckets {
             self.load_policy(&item.policy, rows);
         }
         let CachedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
-        let of = KeyWithPolicy { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
+        let key_with_policy = KeyWithPolicy { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
         let (spec, choice) = (chain.spec(), &item.options.plan);
-        let is_elsewhere = || !self.seat.owns_bucket(chain.placement(), &item.policy, &item.key);
+        let is_elsewhere = || !self.shard_and_count.owns_bucket(chain.placement(), &item.policy, &item.key);
         if chain.unknown_plan(choice).is_some() || choice.needs_counter() {
             return None;
         }
@@ -109,15 +109,15 @@ impl LeaderBuckets {
             Some(bucket) if bucket.as_of > self.now => return None,
             Some(bucket) if bucket.plan() != plan || bucket.accounting.plan_state != PlanState::InUse => return None,
             Some(mut bucket) => {
-                bucket.catch_up(chain, &item.key, &self.succession, self.now);
+                bucket.catch_up(chain, &item.key, &self.leader_history, self.now);
                 bucket
             }
             None => {
                 let default = defaults.get(plan.unwrap_or_default()).cloned();
-                Bucket::without_row(&of, plan, default, &self.succession, self.now)
+                Bucket::without_row(&key_with_policy, plan, default, &self.leader_history, self.now)
             }
         };
-        let cached = CachedBucket::new(bucket, of, effective_limit, assigned);
+        let cached = CachedBucket::new(bucket, key_with_policy, effective_limit, assigned);
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.key_buffer), cached).0))
     }
 
@@ -128,10 +128,10 @@ impl LeaderBuckets {
         // The error can be ignored: without the policy, the check goes through the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
-                let of = KeyWithPolicy { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
+                let key_with_policy = KeyWithPolicy { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
                 let mut defaults = BTreeMap::new();
                 for plan in chain.spec().plans_and_default() {
-                    let default = read_default_bucket(rows, &of, plan)?;
+                    let default = read_default_bucket(rows, &key_with_policy, plan)?;
                     defaults.extend(default.map(|bucket| (plan.unwrap_or_default().to_owned(), bucket)));
                 }
                 self.policies.insert(name.to_owned(), CachedPolicy { chain, defaults });
@@ -160,7 +160,7 @@ impl LeaderBuckets {
             {
                 continue;
             }
-            cached.refresh(&self.succession, self.renewed, self.now);
+            cached.refresh(&self.leader_history, self.renewed, self.now);
             if !cached.accepts_holds() {
                 continue;
             }

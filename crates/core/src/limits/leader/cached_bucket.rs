@@ -63,19 +63,22 @@ pub(super) enum FlushUrgency {
 impl CachedBucket {
     pub(super) fn new(
         bucket: Bucket,
-        of: KeyWithPolicy<'_>,
+        key_with_policy: KeyWithPolicy<'_>,
         effective_limit: EffectiveLimit,
         assigned: Option<String>,
     ) -> CachedBucket {
         // A successor may count the key under another plan, so the allowance for unlogged tokens must be safe for all
         // plans. A key with an override has the same limit under every plan, and needs no such cap.
-        let has_override = of.spec().overrides.contains_key(of.key);
-        let advance =
-            effective_limit.advance_tokens().min(if has_override { u64::MAX } else { of.spec().advance_max() });
+        let has_override = key_with_policy.spec().overrides.contains_key(key_with_policy.key);
+        let advance = effective_limit.advance_tokens().min(if has_override {
+            u64::MAX
+        } else {
+            key_with_policy.spec().advance_max()
+        });
         CachedBucket {
             advance,
             bucket,
-            chain: of.chain,
+            chain: key_with_policy.chain,
             effective_limit,
             assigned,
             is_switching: false,
@@ -104,14 +107,14 @@ impl CachedBucket {
     /// For example, a full bucket that admits 3 tokens and refills again agrees with its stored row, so it needs no log
     /// entry. Only the refill until the leader lease was last `renewed` counts for this, because a new leader may be
     /// spending any later refill.
-    pub(super) fn refresh(&mut self, succession: &LeaderChangeHistory, renewed: ShardTime, now: ShardTime) {
+    pub(super) fn refresh(&mut self, leader_history: &LeaderChangeHistory, renewed: ShardTime, now: ShardTime) {
         let limit = EffectiveRule::Limit(self.effective_limit);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
         if self.unlogged > 0 && !self.is_in_flight && self.bucket.as_of <= certain {
-            self.bucket.refill_and_pay_debits(limit, &self.chain, succession, certain);
+            self.bucket.refill_and_pay_debits(limit, &self.chain, leader_history, certain);
             self.unlogged = self.unlogged.min(self.bucket.deficit(&self.effective_limit));
         }
-        self.bucket.refill_and_pay_debits(limit, &self.chain, succession, now);
+        self.bucket.refill_and_pay_debits(limit, &self.chain, leader_history, now);
     }
 
     /// Returns whether `cost` may be admitted from memory. It must keep the tokens that a crash could lose within the

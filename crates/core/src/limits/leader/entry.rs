@@ -35,7 +35,7 @@ impl LeaderBuckets {
     /// shard for answers from memory.
     pub fn next_entry_deadline(&self) -> Option<ShardTime> {
         let closes_at =
-            (self.is_closing && self.succession.is_open() && self.holds.is_empty()).then_some(ShardTime::ZERO);
+            (self.is_closing && self.leader_history.is_open() && self.holds.is_empty()).then_some(ShardTime::ZERO);
         [self.earliest_open_time(), closes_at, self.flush_at]
             .into_iter()
             .flatten()
@@ -46,8 +46,8 @@ impl LeaderBuckets {
     /// Returns the earliest time at which the leader may log `Open`, which lets it admit checks from memory. Returns
     /// `None` if the shard is open already, is being handed over, or has a format without this feature.
     fn earliest_open_time(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.succession.is_open() && !self.format.lacks_answering_ahead();
-        wants.then(|| self.succession.earliest_open_time())
+        let wants = !self.is_closing && !self.leader_history.is_open() && !self.format.lacks_answering_ahead();
+        wants.then(|| self.leader_history.earliest_open_time())
     }
 
     /// Queues a bucket's level for the next log entry. This asks for an entry only if the queue is full.
@@ -93,7 +93,7 @@ impl LeaderBuckets {
             self.mark_in_flight(command, rows);
         }
         let changes = self.flush_for_policy_changes(commands);
-        let closes = self.is_closing && self.succession.is_open();
+        let closes = self.is_closing && self.leader_history.is_open();
         if closes && !faults::active(Fault::CloseUndrained) {
             self.queue_unlogged_buckets(|_, _| true);
         }
@@ -137,7 +137,7 @@ impl LeaderBuckets {
                     .flat_map(|hold| &hold.items)
                     .for_each(|item| self.mark_bucket_in_flight(&item.policy, &item.key, 0));
             }
-            Command::RecordRefusal(note) => note.items.iter().for_each(|item| self.mark_item_in_flight(item, 0)),
+            Command::RecordRefusal(refusal) => refusal.items.iter().for_each(|item| self.mark_item_in_flight(item, 0)),
             Command::Lease(lease) => {
                 for item in &lease.items {
                     let cost = if let LeaseAction::Settle { cost: Some(cost) } = item.action { cost } else { 0 };
@@ -151,7 +151,7 @@ impl LeaderBuckets {
                     .for_each(|change| self.mark_row_in_flight(&assign.policy, &change.key, 0, |_| true));
             }
             Command::Refund(refund) => self.mark_bucket_in_flight(&refund.policy, &refund.key, 0),
-            Command::GiveBack(gift) => self.mark_bucket_in_flight(&gift.policy, &gift.key, 0),
+            Command::GiveBack(give_back) => self.mark_bucket_in_flight(&give_back.policy, &give_back.key, 0),
             Command::Ban(ban) => self.mark_bucket_in_flight(&ban.policy, &ban.key, 0),
             Command::Reset(reset) => self.mark_bucket_in_flight(&reset.policy, &reset.key, 0),
             other => self.mark_legacy_hold_in_flight(other, rows),
@@ -171,7 +171,7 @@ impl LeaderBuckets {
     fn mark_row_in_flight(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
         let row = keys::bucket(policy, key);
         if let Some(cached) = self.buckets.get_mut(&row) {
-            cached.refresh(&self.succession, self.renewed, self.now);
+            cached.refresh(&self.leader_history, self.renewed, self.now);
             cached.is_in_flight = true;
             cached.is_switching |= switches(cached);
             cached.undecided = cached.undecided.saturating_add(cost);
@@ -187,7 +187,7 @@ impl LeaderBuckets {
     fn flush_for_policy_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
         // While a previous leader may still be answering by the old policies, the state machine applies no policy
         // change. So there is nothing to prepare.
-        let copies = commands.iter().filter(|_| !self.succession.previous_leader_may_answer(self.now));
+        let copies = commands.iter().filter(|_| !self.leader_history.previous_leader_may_answer(self.now));
         let changes: Vec<PolicyChange> = copies
             .flat_map(|command| if let Command::CopyPolicies(copy) = command { &copy.changes[..] } else { &[] })
             .cloned()
@@ -221,7 +221,7 @@ impl LeaderBuckets {
         for index in 0..self.buckets.len() {
             let (row, cached) = self.buckets.get_index_mut(index).expect("the index is below the length");
             if cached.unlogged > 0 && is_selected(row, cached) {
-                cached.refresh(&self.succession, self.renewed, self.now);
+                cached.refresh(&self.leader_history, self.renewed, self.now);
                 if cached.unlogged > 0 {
                     self.flush_by(index, self.now);
                 }
@@ -234,7 +234,7 @@ impl LeaderBuckets {
     fn levels_to_flush(&mut self) -> Vec<CachedFillLevel> {
         for row in self.flush_queue.drain(..self.flush_queue.len().min(FLUSH_BATCH_MAX)) {
             if let Some(cached) = self.buckets.get_mut(&row) {
-                cached.refresh(&self.succession, self.renewed, self.now);
+                cached.refresh(&self.leader_history, self.renewed, self.now);
                 (cached.is_queued, cached.is_in_flight) = (false, true);
                 self.in_flight.insert(row);
             }
@@ -270,8 +270,8 @@ impl LeaderBuckets {
     /// proposed last. Call this before replying to the entry's commands.
     pub fn on_entry_applied(&mut self, term: u64, applied: AppliedLimitChanges) {
         self.enter_term(term);
-        let Some((succession, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
-        (self.succession, self.now, self.format) = (succession, self.now.max(now), format);
+        let Some((leader_history, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
+        (self.leader_history, self.now, self.format) = (leader_history, self.now.max(now), format);
         self.finish_in_flight(true);
         for (name, chain) in applied.changes {
             self.apply_policy_change(&name, chain);
@@ -287,7 +287,7 @@ impl LeaderBuckets {
             let (_, key) = keys::parse_bucket(&row).expect("only rows of buckets come in");
             // Start from the row that the entry wrote, and charge again what was admitted from memory since it was
             // proposed. Charging that now instead of then can only give a lower level, which is safe.
-            bucket.catch_up(&cached.chain, key, &self.succession, cached.bucket.as_of);
+            bucket.catch_up(&cached.chain, key, &self.leader_history, cached.bucket.as_of);
             bucket.fill.materialize(&cached.effective_limit, bucket.as_of);
             bucket.charge(&cached.effective_limit, cached.unlogged);
             bucket.held = cached.bucket.held;
@@ -323,7 +323,7 @@ impl LeaderBuckets {
             let keeps = |chain: &&Arc<PolicyChain>| cached.is_valid_under(chain.created_revision, chain.spec(), key);
             let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_fully_logged()) else { return false };
             cached.chain = Arc::clone(chain);
-            cached.bucket.catch_up(chain, key, &self.succession, cached.bucket.as_of);
+            cached.bucket.catch_up(chain, key, &self.leader_history, cached.bucket.as_of);
             true
         });
     }

@@ -55,10 +55,10 @@ impl LeaderBuckets {
         id: HoldId,
         items: &[CheckItem],
         others: OtherShardsStatus,
-        leading: LeadershipProof,
+        leadership: LeadershipProof,
         rows: &dyn AppliedRowsReader,
     ) -> MemoryHoldReply {
-        match self.assess(items, CheckMode::Enforce, leading, rows) {
+        match self.assess(items, CheckMode::Enforce, leadership, rows) {
             Some(CheckVerdict::Fits) => {}
             Some(CheckVerdict::Denied) => {
                 return MemoryHoldReply::Denied(Decision { allowed: false, results: self.assessed_results() });
@@ -107,7 +107,7 @@ impl LeaderBuckets {
             let Some((index, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
             cached.bucket.held = cached.bucket.held.saturating_sub(cost);
             if spent {
-                cached.refresh(&self.succession, self.renewed, self.now);
+                cached.refresh(&self.leader_history, self.renewed, self.now);
                 self.take_cost(index, cost);
             } else if faults::active(Fault::GiveBackAdds) {
                 cached.bucket.refund(cached.bucket.epoch, self.now, cost);

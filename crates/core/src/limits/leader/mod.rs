@@ -98,14 +98,14 @@ pub trait AppliedRowsReader {
 /// The leader's cache of one shard's buckets. A new Raft term clears everything but the configuration and `is_closing`.
 #[derive(Debug, Default)]
 pub struct LeaderBuckets {
-    seat: ShardIdAndCount,
+    shard_and_count: ShardIdAndCount,
     buckets_max: usize,
     /// Set while the node prepares to hand the shard to another leader. No check is answered from memory then.
     is_closing: bool,
     term: u64,
     /// The replicated record of the shard's leaders, and of the tokens charged for their crashes. It is current once
     /// its term equals `term`.
-    succession: Arc<LeaderChangeHistory>,
+    leader_history: Arc<LeaderChangeHistory>,
     format: Format,
     /// The latest shard time that any caller has passed in. No cached bucket has been refilled beyond it.
     now: ShardTime,
@@ -158,16 +158,16 @@ impl BuildHasher for KeyedHasher {
 
 impl LeaderBuckets {
     /// Creates an empty cache. `seed` keys its hash tables, so it must be random and secret.
-    pub fn new(seed: u128, seat: ShardIdAndCount) -> LeaderBuckets {
-        LeaderBuckets::with_capacity(seed, seat, CACHED_BUCKETS_MAX)
+    pub fn new(seed: u128, shard_and_count: ShardIdAndCount) -> LeaderBuckets {
+        LeaderBuckets::with_capacity(seed, shard_and_count, CACHED_BUCKETS_MAX)
     }
 
     /// Creates an empty cache that holds at most `buckets_max` buckets.
-    pub fn with_capacity(seed: u128, seat: ShardIdAndCount, buckets_max: usize) -> LeaderBuckets {
+    pub fn with_capacity(seed: u128, shard_and_count: ShardIdAndCount, buckets_max: usize) -> LeaderBuckets {
         let seed = KeyedHasher(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
         LeaderBuckets {
-            seat,
+            shard_and_count,
             buckets_max,
             buckets,
             holds,
@@ -179,7 +179,7 @@ impl LeaderBuckets {
     /// Clears the cache when a new term starts, because another leader may have changed the buckets.
     pub fn enter_term(&mut self, term: u64) {
         if term > self.term {
-            let empty = LeaderBuckets::with_capacity(self.buckets.hasher().0, self.seat, self.buckets_max);
+            let empty = LeaderBuckets::with_capacity(self.buckets.hasher().0, self.shard_and_count, self.buckets_max);
             *self = LeaderBuckets { term, is_closing: self.is_closing, ..empty };
         }
     }
@@ -193,7 +193,7 @@ impl LeaderBuckets {
     /// Returns whether a successor could take over without charging the buckets for a crash. That needs a closed shard,
     /// and no proposed log entry that would open it again.
     pub fn is_closed(&self) -> bool {
-        !self.succession.is_open() && self.will_be_open != Some(true)
+        !self.leader_history.is_open() && self.will_be_open != Some(true)
     }
 
     /// Returns how many buckets are cached.
@@ -209,7 +209,7 @@ impl LeaderBuckets {
     /// Returns whether a log entry of this leader's term has been applied. Before that, the rows may still lack entries
     /// of earlier leaders.
     fn is_caught_up(&self) -> bool {
-        self.term > 0 && self.succession.term == self.term
+        self.term > 0 && self.leader_history.term == self.term
     }
 
     /// Moves the cache's clock forward to `now`, and expires the holds and policy pauses that have run out.
@@ -223,8 +223,8 @@ impl LeaderBuckets {
 }
 
 impl LeaderBucketCache for LeaderBuckets {
-    fn seat(&self) -> ShardIdAndCount {
-        self.seat
+    fn shard_and_count(&self) -> ShardIdAndCount {
+        self.shard_and_count
     }
 
     fn term(&self) -> u64 {

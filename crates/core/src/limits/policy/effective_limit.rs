@@ -31,7 +31,7 @@ pub enum EffectiveRule {
 
 impl EffectiveRule {
     pub(crate) fn effective_limit(self) -> Option<EffectiveLimit> {
-        if let EffectiveRule::Limit(terms) = self { Some(terms) } else { None }
+        if let EffectiveRule::Limit(effective_limit) = self { Some(effective_limit) } else { None }
     }
 }
 

@@ -136,8 +136,8 @@ impl PolicySpec {
 
     /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
     /// billing, where a cost that is too high for one key is normal for another.
-    pub fn cost_exceeds_capacity(&self, terms: &EffectiveLimit, cost: u64) -> bool {
-        cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
+    pub fn cost_exceeds_capacity(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
+        cost > effective_limit.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 
     /// Returns whether the policy is a token bucket or a sliding window without plans.

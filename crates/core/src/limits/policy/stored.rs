@@ -25,7 +25,7 @@ pub(super) struct StoredSpec {
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct StoredOptions {
-    meter: StoredKind,
+    stored_kind: StoredKind,
     plans: BTreeMap<String, Override>,
     denies_default: bool,
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -51,8 +51,9 @@ impl From<StoredSpec> for PolicySpec {
     fn from(stored: StoredSpec) -> PolicySpec {
         let StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options } =
             stored;
-        let StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } = options;
-        let kind = match (meter, algorithm) {
+        let StoredOptions { stored_kind, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } =
+            options;
+        let kind = match (stored_kind, algorithm) {
             (StoredKind::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
             (StoredKind::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
             (StoredKind::Quota(calendar), _) => PolicyKind::Quota(calendar),
@@ -92,12 +93,13 @@ impl From<PolicySpec> for StoredSpec {
             ban_ms,
         } = spec;
         let algorithm = kind.algorithm();
-        let meter = match kind {
+        let stored_kind = match kind {
             PolicyKind::TokenBucket | PolicyKind::SlidingWindow => StoredKind::Rate,
             PolicyKind::Quota(calendar) => StoredKind::Quota(calendar),
             PolicyKind::Slots => StoredKind::Slots,
         };
-        let options = StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
+        let options =
+            StoredOptions { stored_kind, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
     }
 }

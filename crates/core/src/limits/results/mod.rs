@@ -70,7 +70,7 @@ pub struct ItemResult {
     #[serde(default)]
     pub usage: Option<Box<Usage>>,
     #[serde(default)]
-    pub mark: BanOrShadowStatus,
+    pub ban_or_shadow: BanOrShadowStatus,
 }
 
 /// The ban or shadow status of a result, from format 7 on.
@@ -124,7 +124,7 @@ impl ItemResult {
     /// shadow.
     pub(crate) fn mark_if_shadow(mut self, spec: &PolicySpec) -> ItemResult {
         if spec.is_shadow && !self.allowed {
-            self.mark = BanOrShadowStatus::Shadow { would_refuse: Some(true) };
+            self.ban_or_shadow = BanOrShadowStatus::Shadow { would_refuse: Some(true) };
         }
         self
     }
@@ -137,13 +137,13 @@ impl ItemResult {
             retry_after_us: self.retry_after_us.map(|us| if self.allowed { us } else { us.max(left_us) }),
             reset_after_us: self.reset_after_us.max(left_us),
             more_after_us: Some(self.more_after_us.filter(|_| self.remaining == 0).unwrap_or(0).max(left_us)),
-            mark: BanOrShadowStatus::Banned { left_us },
+            ban_or_shadow: BanOrShadowStatus::Banned { left_us },
             ..self
         }
     }
 
     pub fn is_shadow_result(&self) -> bool {
-        matches!(self.mark, BanOrShadowStatus::Shadow { .. })
+        matches!(self.ban_or_shadow, BanOrShadowStatus::Shadow { .. })
     }
 
     pub(crate) fn verdict(&self) -> CheckVerdict {
@@ -159,7 +159,7 @@ impl ItemResult {
     pub fn reason(&self) -> Option<DenialReason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
             _ if self.is_denied_by_policy() => DenialReason::NoPlan,
-            _ if matches!(self.mark, BanOrShadowStatus::Banned { .. }) => DenialReason::Banned,
+            _ if matches!(self.ban_or_shadow, BanOrShadowStatus::Banned { .. }) => DenialReason::Banned,
             None | Some(UsageKind::Rate) => DenialReason::Rate,
             Some(UsageKind::Quota(_)) => DenialReason::Quota,
             Some(UsageKind::Slots) => DenialReason::Slots,

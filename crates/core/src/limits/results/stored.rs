@@ -7,7 +7,8 @@ use super::{BanOrShadowStatus, ItemResult};
 
 impl Serialize for ItemResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_given = [self.more_after_us.is_some(), self.usage.is_some(), self.mark != BanOrShadowStatus::None];
+        let is_given =
+            [self.more_after_us.is_some(), self.usage.is_some(), self.ban_or_shadow != BanOrShadowStatus::None];
         let length = is_given.iter().rposition(|is_given| *is_given).map_or(7, |last| 8 + last);
         let mut fields = serializer.serialize_tuple(length)?;
         fields.serialize_element(&self.allowed)?;
@@ -24,7 +25,7 @@ impl Serialize for ItemResult {
             fields.serialize_element(&self.usage)?;
         }
         if length > 9 {
-            fields.serialize_element(&self.mark)?;
+            fields.serialize_element(&self.ban_or_shadow)?;
         }
         fields.end()
     }

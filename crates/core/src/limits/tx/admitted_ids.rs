@@ -71,11 +71,11 @@ impl LimitsTx<'_> {
     pub(crate) fn record_admission(
         &mut self,
         found: LoadedRow<Option<AdmittedId>>,
-        (of, item): (&KeyWithPolicy<'_>, &CheckItem),
+        (key_with_policy, item): (&KeyWithPolicy<'_>, &CheckItem),
         (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {
-        let (created_revision, is_guarded) = (of.chain.created_revision, item.options.is_guarded);
+        let (created_revision, is_guarded) = (key_with_policy.chain.created_revision, item.options.is_guarded);
         let new = AdmittedId { created_revision, epoch, admitted_at: self.now, cost, result, refund: None, is_guarded };
         let due = new.expires_at();
         self.put_expiring(found.map(|_| new), due);

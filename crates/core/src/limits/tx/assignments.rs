@@ -35,11 +35,15 @@ pub enum AssignmentSelector {
 }
 
 impl LimitsView<'_> {
-    pub(crate) fn assignment(&self, of: &KeyWithPolicy<'_>) -> Result<Assignment, RowsError> {
-        if !of.chain.may_have_assignments() {
+    pub(crate) fn assignment(&self, key_with_policy: &KeyWithPolicy<'_>) -> Result<Assignment, RowsError> {
+        if !key_with_policy.chain.may_have_assignments() {
             return Ok(Assignment::default());
         }
-        Ok(read(self.rows, &keys::assignment(of.policy, of.chain.created_revision, of.key))?.unwrap_or_default())
+        Ok(read(
+            self.rows,
+            &keys::assignment(key_with_policy.policy, key_with_policy.chain.created_revision, key_with_policy.key),
+        )?
+        .unwrap_or_default())
     }
 }
 

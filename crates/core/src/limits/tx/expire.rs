@@ -33,18 +33,18 @@ impl LimitsTx<'_> {
         let (policy, key) =
             keys::parse_counter(row).ok_or_else(|| corruption_error(Table::State, row, "not a counter's key"))?;
         let quota: Option<Quota> = if Kind::from_key(row) == Some(Kind::Quota) { read(self.rows, row)? } else { None };
-        let of = match &quota {
+        let key_with_policy = match &quota {
             Some(quota) => self.key_with_policy_generation((policy, quota.created_revision), key)?,
             None => self.key_with_policy(policy, key)?,
         };
-        let Some(of) = of else { return Ok(None) };
+        let Some(key_with_policy) = key_with_policy else { return Ok(None) };
         // The policy may have been changed to another kind since the row was written.
-        match (Kind::from_key(row), &of.spec().kind) {
+        match (Kind::from_key(row), &key_with_policy.spec().kind) {
             (Some(Kind::Quota), PolicyKind::Quota(_)) => {
-                let Some(quota) = self.refresh_quota(&of)? else { return Ok(None) };
+                let Some(quota) = self.refresh_quota(&key_with_policy)? else { return Ok(None) };
                 // Keep the row until the clock has passed its last epoch. A new row takes its epoch from the clock, and
                 // skipped periods may have just used later ones.
-                let guards_epochs = of.spec().keep_periods() > 0 && !self.view().reuses_epochs()?;
+                let guards_epochs = key_with_policy.spec().keep_periods() > 0 && !self.view().reuses_epochs()?;
                 let last_epoch = guards_epochs.then(|| ShardTime(quota.last_epoch()));
                 Ok(Counter::Quota(quota).next_expiry_check(self.now).max(last_epoch))
             }
@@ -53,12 +53,12 @@ impl LimitsTx<'_> {
                 if accounting.has_credits() {
                     return Ok(Some(self.now.plus_us(BUCKET_RECHECK_US)));
                 }
-                self.update_losses((policy, &of.chain), |it| {
+                self.update_losses((policy, &key_with_policy.chain), |it| {
                     accounting.tallies.iter().for_each(|own| it.lost.add(own.last_day))
                 })?;
                 Ok(None)
             }
-            (_, PolicyKind::Slots) => Ok(self.view().counter(&of)?.value.next_expiry_check(self.now)),
+            (_, PolicyKind::Slots) => Ok(self.view().counter(&key_with_policy)?.value.next_expiry_check(self.now)),
             _ => Ok(None),
         }
     }
@@ -76,12 +76,12 @@ impl LimitsTx<'_> {
             return Ok(Some(bucket.as_of.plus_us(BUCKET_RECHECK_US)));
         }
         let written_at = bucket.as_of;
-        let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
-        let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
+        let has_old_advance = bucket.advance.is_some() && self.leader_history.was_ever_open();
+        let lagged = bucket.catch_up(&chain, key, &self.leader_history, self.now);
         let counted = chain.spec().counter_rule(key, bucket.plan());
         if !bucket.is_full(counted) {
             // Rewrite the row, so that the shard only has to remember the policy changes and debits since this visit.
-            if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
+            if lagged || has_old_advance || self.leader_history.has_debit_within(written_at, self.now) {
                 self.prepare_bucket_write(&mut bucket, &chain, counted);
                 self.put(row.clone(), &bucket);
             }

@@ -34,7 +34,7 @@ pub(crate) struct Hold {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeldClaim {
     /// The index of the first item that uses the counter.
-    pub(crate) place: usize,
+    pub(crate) item_index: usize,
     pub(crate) created_revision: u64,
     pub(crate) claim: Claim,
 }

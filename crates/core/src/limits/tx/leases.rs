@@ -79,14 +79,14 @@ pub(crate) enum LeaseKind {
 
 impl Lease {
     pub(crate) fn new(
-        (of, item): (&KeyWithPolicy<'_>, &CheckItem),
+        (key_with_policy, item): (&KeyWithPolicy<'_>, &CheckItem),
         claim: Claim,
         is_held: bool,
         check_result: &ItemResult,
     ) -> Lease {
         let Claim { epoch, taken_at, ends_at, cost, is_listed, .. } = claim;
         let (policy, created_revision, result) =
-            (of.policy.to_owned(), of.chain.created_revision, check_result.clone());
+            (key_with_policy.policy.to_owned(), key_with_policy.chain.created_revision, check_result.clone());
         let kind = if is_held { LeaseKind::Held } else { LeaseKind::Reserved };
         let (kind, is_guarded) = if is_listed { (LeaseKind::Listed, false) } else { (kind, item.options.is_guarded) };
         let (settled, expiry) = (None, None);
@@ -128,8 +128,10 @@ impl Lease {
 }
 
 impl Leases {
-    pub(crate) fn index_for_policy(&self, of: &KeyWithPolicy<'_>) -> Option<usize> {
-        self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
+    pub(crate) fn index_for_policy(&self, key_with_policy: &KeyWithPolicy<'_>) -> Option<usize> {
+        self.0.iter().position(|it| {
+            it.policy == key_with_policy.policy && it.created_revision == key_with_policy.chain.created_revision
+        })
     }
 
     /// Returns when expiry should next check the row, or `None` if it can be deleted. It checks early, because most
@@ -167,15 +169,17 @@ impl LimitsTx<'_> {
                 keys::parse_leases(row).ok_or_else(|| corruption_error(Table::State, row, "not a key of leases"))?;
             let estimate = lease.claim();
             (lease.expiry, has_changed) = (Some(LeaseExpiryCost::HasCost(cost)), true);
-            let Some(of) = self.key_with_policy_generation((&lease.policy, lease.created_revision), key)? else {
+            let Some(key_with_policy) =
+                self.key_with_policy_generation((&lease.policy, lease.created_revision), key)?
+            else {
                 continue;
             };
-            let mut found = self.view().counter(&of)?;
+            let mut found = self.view().counter(&key_with_policy)?;
             let Some(quota) = found.value.as_quota_mut() else { continue };
             quota.end_claim(&estimate);
             quota.refund((estimate.epoch, estimate.taken_at), estimate.cost.saturating_sub(cost));
             quota.keep_open_for_claim(&lease.claim());
-            self.put_counter(&of, found)?;
+            self.put_counter(&key_with_policy, found)?;
         }
         if has_changed {
             self.put(row.clone(), &leases);
@@ -190,11 +194,11 @@ impl LimitsTx<'_> {
     /// whether the lease has changed.
     pub(crate) fn protect_lease_from_tenant(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         request_id: &str,
     ) -> Result<bool, RowsError> {
-        let mut leases = self.view().leases(of.key, request_id)?;
-        let lease = leases.value.index_for_policy(of).map(|at| &mut leases.value.0[at]);
+        let mut leases = self.view().leases(key_with_policy.key, request_id)?;
+        let lease = leases.value.index_for_policy(key_with_policy).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|it| !it.is_guarded && it.kind != LeaseKind::Listed) else { return Ok(false) };
         (lease.is_guarded, lease.expiry) = (true, None);
         self.put_leases(leases);

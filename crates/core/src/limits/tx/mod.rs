@@ -39,10 +39,10 @@ use crate::{
 /// applied.
 #[derive(Debug, Default)]
 pub(crate) struct LimitsState {
-    pub(crate) seat: ShardIdAndCount,
+    pub(crate) shard_and_count: ShardIdAndCount,
     pub(crate) chains: PolicyChainCache,
     /// The cached record of the shard's leaders. It is `None` until the first entry has loaded it.
-    succession: Option<Arc<LeaderChangeHistory>>,
+    leader_history: Option<Arc<LeaderChangeHistory>>,
     /// The tokens held in the leader's memory, by the row key of their bucket. They apply only to the current entry.
     pub(crate) held: BTreeMap<Bytes, u64>,
     pub(crate) applied: AppliedLimitChanges,
@@ -70,8 +70,8 @@ pub struct AppliedLimitChanges {
 pub(crate) struct LimitsView<'a> {
     pub(crate) rows: &'a dyn ReadRows,
     pub(crate) now: ShardTime,
-    pub(crate) seat: ShardIdAndCount,
-    pub(crate) succession: &'a LeaderChangeHistory,
+    pub(crate) shard_and_count: ShardIdAndCount,
+    pub(crate) leader_history: &'a LeaderChangeHistory,
     pub(crate) held: &'a BTreeMap<Bytes, u64>,
     /// The leader's bucket cache, which has the admissions that the rows don't show yet.
     pub(crate) memory: Option<&'a dyn LeaderBucketCache>,
@@ -79,7 +79,7 @@ pub(crate) struct LimitsView<'a> {
 
 /// Read access to the buckets in a leader's cache.
 pub trait LeaderBucketCache {
-    fn seat(&self) -> ShardIdAndCount;
+    fn shard_and_count(&self) -> ShardIdAndCount;
 
     fn term(&self) -> u64;
 
@@ -91,7 +91,7 @@ pub trait LeaderBucketCache {
 pub(crate) struct LimitsTx<'a> {
     pub(crate) rows: &'a mut dyn Rows,
     pub(crate) now: ShardTime,
-    pub(crate) succession: Arc<LeaderChangeHistory>,
+    pub(crate) leader_history: Arc<LeaderChangeHistory>,
     pub(crate) state: &'a mut LimitsState,
 }
 
@@ -141,19 +141,19 @@ impl LimitsState {
     /// Prepares for applying a log entry of `term`, and records a change of leaders.
     pub(crate) fn begin_entry(&mut self, rows: &mut dyn Rows, term: u64, now: ShardTime) -> Result<(), RowsError> {
         self.held.clear();
-        if self.succession.is_none() {
-            self.succession = Some(Arc::new(read_leader_history(rows)?));
+        if self.leader_history.is_none() {
+            self.leader_history = Some(Arc::new(read_leader_history(rows)?));
         }
         let mut tx = LimitsTx::new(rows, self, now);
-        if term > tx.succession.term {
-            tx.update_leader_history(|succession| succession.record_new_leader(term, now));
+        if term > tx.leader_history.term {
+            tx.update_leader_history(|leader_history| leader_history.record_new_leader(term, now));
         }
         Ok(())
     }
 
     /// Records the shard's state after an entry was applied, for the leader's cache.
     pub(crate) fn end_entry(&mut self, now: ShardTime, format: Format) {
-        self.applied.shard = Some((self.succession.clone().unwrap_or_default(), now, format));
+        self.applied.shard = Some((self.leader_history.clone().unwrap_or_default(), now, format));
     }
 }
 
@@ -174,18 +174,25 @@ impl LimitsView<'_> {
 
 impl<'a> LimitsTx<'a> {
     pub(crate) fn new(rows: &'a mut dyn Rows, state: &'a mut LimitsState, now: ShardTime) -> LimitsTx<'a> {
-        LimitsTx { rows, now, succession: state.succession.clone().unwrap_or_default(), state }
+        LimitsTx { rows, now, leader_history: state.leader_history.clone().unwrap_or_default(), state }
     }
 
     pub(crate) fn update_leader_history(&mut self, change: impl FnOnce(&mut LeaderChangeHistory)) {
-        change(Arc::make_mut(&mut self.succession));
-        self.put(keys::LEADER_HISTORY.clone(), &*Arc::clone(&self.succession));
-        self.state.succession = Some(Arc::clone(&self.succession));
+        change(Arc::make_mut(&mut self.leader_history));
+        self.put(keys::LEADER_HISTORY.clone(), &*Arc::clone(&self.leader_history));
+        self.state.leader_history = Some(Arc::clone(&self.leader_history));
     }
 
     pub(crate) fn view(&self) -> LimitsView<'_> {
-        let LimitsState { seat, held, .. } = &*self.state;
-        LimitsView { rows: &*self.rows, now: self.now, seat: *seat, succession: &self.succession, held, memory: None }
+        let LimitsState { shard_and_count, held, .. } = &*self.state;
+        LimitsView {
+            rows: &*self.rows,
+            now: self.now,
+            shard_and_count: *shard_and_count,
+            leader_history: &self.leader_history,
+            held,
+            memory: None,
+        }
     }
 
     pub(crate) fn has_row(&self, row: &[u8]) -> Result<bool, RowsError> {

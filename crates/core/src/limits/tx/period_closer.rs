@@ -59,15 +59,19 @@ impl LimitsView<'_> {
 impl LimitsTx<'_> {
     /// Updates the period rows of a quota from its tallies, and closes the periods that have become final. Returns
     /// whether that has changed the quota.
-    pub(super) fn sync_period_rows(&mut self, of: &KeyWithPolicy<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
+    pub(super) fn sync_period_rows(
+        &mut self,
+        key_with_policy: &KeyWithPolicy<'_>,
+        quota: &mut Quota,
+    ) -> Result<bool, RowsError> {
         let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
             return Ok(false);
         };
-        let (keep_periods, now, mut has_changed) = (of.spec().keep_periods(), self.now, false);
+        let (keep_periods, now, mut has_changed) = (key_with_policy.spec().keep_periods(), self.now, false);
         let is_final = |tally: &PeriodTally| tally.is_final(now);
         quota.trim_journal();
         if keep_periods == 0 && !quota.accounting.tallies.is_empty() {
-            self.update_losses((of.policy, &of.chain), |losses| {
+            self.update_losses((key_with_policy.policy, &key_with_policy.chain), |losses| {
                 for tally in &quota.accounting.tallies {
                     if is_final(tally) { &mut losses.lost } else { &mut losses.unlisted }.add(tally.last_day);
                 }
@@ -77,7 +81,7 @@ impl LimitsTx<'_> {
         for tally in &mut quota.accounting.tallies {
             if keep_periods > 0 && tally.scheduled.is_none() && !self.view().has_inexact_billing()? {
                 tally.clamp_start_to_previous_end(
-                    earlier_end_ms.max(self.last_final_end_ms(of)?),
+                    earlier_end_ms.max(self.last_final_end_ms(key_with_policy)?),
                     date_ms,
                     shortest_ms,
                 );
@@ -86,17 +90,23 @@ impl LimitsTx<'_> {
             let scheduled = (keep_periods > 0 && !is_final(tally))
                 .then(|| (tally.last_day, tally.next_close_check_ms(now, date_ms)));
             has_changed |= is_final(tally) || scheduled != tally.scheduled;
-            self.reindex_period(of, tally, scheduled)?;
+            self.reindex_period(key_with_policy, tally, scheduled)?;
             if keep_periods > 0 && is_final(tally) {
-                let (row, count) = (of.period_row_key(tally.last_day, tally.first_epoch), tally.count());
-                let of_key = keys::period_by_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
+                let (row, count) = (key_with_policy.period_row_key(tally.last_day, tally.first_epoch), tally.count());
+                let of_key = keys::period_by_key(
+                    key_with_policy.policy,
+                    key_with_policy.chain.created_revision,
+                    key_with_policy.key,
+                    tally.first_epoch,
+                );
                 self.put(of_key, &tally.last_day);
                 self.put(row.clone(), &Some(&count));
                 self.schedule_period_close(count.kept_until_ms(keep_periods), &row)?;
-                let policy_id = (!self.view().ignores_earlier_generations()?).then_some(of.chain.created_revision);
+                let policy_id =
+                    (!self.view().ignores_earlier_generations()?).then_some(key_with_policy.chain.created_revision);
                 self.state.notices.push(date.build_limit_notice(
                     date_ms,
-                    of,
+                    key_with_policy,
                     LimitEvent::PeriodClosed(count, policy_id),
                 ));
             }
@@ -105,27 +115,31 @@ impl LimitsTx<'_> {
         Ok(has_changed)
     }
 
-    fn last_final_end_ms(&self, of: &KeyWithPolicy<'_>) -> Result<u64, RowsError> {
-        let prefix = keys::periods_by_key_prefix(of.policy, of.chain.created_revision, of.key);
+    fn last_final_end_ms(&self, key_with_policy: &KeyWithPolicy<'_>) -> Result<u64, RowsError> {
+        let prefix = keys::periods_by_key_prefix(
+            key_with_policy.policy,
+            key_with_policy.chain.created_revision,
+            key_with_policy.key,
+        );
         let Some((row, last_day)) = self.rows.scan_back(Table::State, &prefix, None, 1)?.pop() else { return Ok(0) };
-        let period = of.period_row_key(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
+        let period = key_with_policy.period_row_key(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
         Ok(read::<Option<PeriodCharges>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
     }
 
     fn reindex_period(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         tally: &mut PeriodTally,
         scheduled: Option<(Day, u64)>,
     ) -> Result<(), RowsError> {
         let before = std::mem::replace(&mut tally.scheduled, scheduled);
         if let Some((day, due_ms)) = before.filter(|_| before != scheduled) {
-            let row = of.period_row_key(day, tally.first_epoch);
+            let row = key_with_policy.period_row_key(day, tally.first_epoch);
             self.rows.delete(Table::State, keys::due_period(due_ms, &row));
             self.rows.delete(Table::State, row);
         }
         let Some((day, due_ms)) = scheduled.filter(|_| before != scheduled) else { return Ok(()) };
-        let row = of.period_row_key(day, tally.first_epoch);
+        let row = key_with_policy.period_row_key(day, tally.first_epoch);
         self.put(row.clone(), &None::<PeriodCharges>);
         self.schedule_period_close(due_ms, &row)
     }
@@ -215,31 +229,32 @@ impl LimitsTx<'_> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corruption_error(Table::State, row, "not a period's key"))?;
         // The periods of a purged policy are removed together with its assignments.
-        let Some(of) = self.key_with_policy_generation((policy, created_revision), key)? else {
+        let Some(key_with_policy) = self.key_with_policy_generation((policy, created_revision), key)? else {
             return Ok(());
         };
         match read::<Option<PeriodCharges>>(self.rows, row)?.flatten() {
-            Some(count) if count.kept_until_ms(of.spec().keep_periods()) > date_ms => {
-                self.schedule_period_close(count.kept_until_ms(of.spec().keep_periods()), row)?;
+            Some(count) if count.kept_until_ms(key_with_policy.spec().keep_periods()) > date_ms => {
+                self.schedule_period_close(count.kept_until_ms(key_with_policy.spec().keep_periods()), row)?;
             }
             Some(_) => {
                 self.rows.delete(Table::State, row.clone());
                 self.rows.delete(Table::State, keys::period_by_key(policy, created_revision, key, epoch));
                 self.record_last_lost_day(policy, created_revision, Some(last_day))?;
-                self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
+                self.update_losses((policy, &key_with_policy.chain), |losses| losses.lost.add(last_day))?;
             }
             None if self.view().closer_deletes_open_period_rows()? => {
                 self.rows.delete(Table::State, row.clone());
-                self.refresh_quota(&of)?;
+                self.refresh_quota(&key_with_policy)?;
             }
             // An open period's row is moved or closed through its tally. That may have happened already, with another
             // period of the same key.
             None => {
-                let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.accounting.tallies);
+                let tallies =
+                    self.refresh_quota(&key_with_policy)?.map_or_else(Vec::new, |quota| quota.accounting.tallies);
                 let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
                 if !is_open && !self.has_row(&keys::period_by_key(policy, created_revision, key, epoch))? {
                     self.rows.delete(Table::State, row.clone());
-                    self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
+                    self.update_losses((policy, &key_with_policy.chain), |losses| losses.lost.add(last_day))?;
                 }
             }
         }
@@ -255,9 +270,9 @@ impl LimitsTx<'_> {
         let (policy, deleted) = keys::parse_quota_refresh_scan(&review)
             .ok_or_else(|| corruption_error(Table::State, &review, "has no name"))?;
         let chain = match deleted {
-            Some(created_revision) => {
-                self.key_with_policy_generation((policy, created_revision), "")?.map(|of| of.chain)
-            }
+            Some(created_revision) => self
+                .key_with_policy_generation((policy, created_revision), "")?
+                .map(|key_with_policy| key_with_policy.chain),
             None => self.policy_chain(policy)?,
         };
         let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row_key(policy, ""));

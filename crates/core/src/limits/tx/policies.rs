@@ -34,12 +34,14 @@ impl PolicyChainCache {
     pub(crate) fn local_key_with_policy<'s>(
         &mut self,
         rows: &dyn ReadRows,
-        seat: ShardIdAndCount,
+        shard_and_count: ShardIdAndCount,
         policy: &'s str,
         key: &'s str,
     ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
         match self.get(rows, policy)? {
-            Some(chain) if seat.owns_bucket(chain.placement(), policy, key) => Ok(KeyWithPolicy { chain, policy, key }),
+            Some(chain) if shard_and_count.owns_bucket(chain.placement(), policy, key) => {
+                Ok(KeyWithPolicy { chain, policy, key })
+            }
             Some(_) => Err(LimitRefusal::Misplaced { policy: policy.to_owned() }.into()),
             None => Err(LimitRefusal::PolicyNotFound { policy: policy.to_owned() }.into()),
         }
@@ -87,7 +89,7 @@ impl LimitsTx<'_> {
         policy: &'s str,
         key: &'s str,
     ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
-        self.state.chains.local_key_with_policy(&*self.rows, self.state.seat, policy, key)
+        self.state.chains.local_key_with_policy(&*self.rows, self.state.shard_and_count, policy, key)
     }
 
     pub(crate) fn put_chain(&mut self, policy: &str, chain: PolicyChain) {
@@ -104,9 +106,11 @@ impl LimitsTx<'_> {
         (policy, created_revision): (&'s str, u64),
         key: &'s str,
     ) -> Result<Option<KeyWithPolicy<'s>>, RowsError> {
-        if let Some(of) = self.key_with_policy(policy, key)?.filter(|of| of.chain.created_revision == created_revision)
+        if let Some(key_with_policy) = self
+            .key_with_policy(policy, key)?
+            .filter(|key_with_policy| key_with_policy.chain.created_revision == created_revision)
         {
-            return Ok(Some(of));
+            return Ok(Some(key_with_policy));
         }
         let deleted: Option<PolicyChain> = read(self.rows, &keys::deleted_policy_chain(policy, created_revision))?;
         let quota = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
@@ -121,16 +125,16 @@ impl LimitsTx<'_> {
         has_admitted: impl Fn(LimitsView<'_>, &KeyWithPolicy<'_>) -> Result<bool, RowsError>,
     ) -> Result<KeyWithPolicy<'s>, LimitsTxError> {
         let live = match self.local_key_with_policy(policy, key) {
-            Ok(of) if has_admitted(self.view(), &of)? => return Ok(of),
+            Ok(key_with_policy) if has_admitted(self.view(), &key_with_policy)? => return Ok(key_with_policy),
             Err(LimitsTxError::Rows(error)) => return Err(error.into()),
             live if self.view().ignores_earlier_generations()? => return live,
             live => live,
         };
         let deleted = read_deleted_chains(self.rows, policy)?.into_iter();
         let quotas = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
-        for of in quotas.map(|chain| KeyWithPolicy { chain, policy, key }) {
-            if has_admitted(self.view(), &of)? {
-                return Ok(of);
+        for key_with_policy in quotas.map(|chain| KeyWithPolicy { chain, policy, key }) {
+            if has_admitted(self.view(), &key_with_policy)? {
+                return Ok(key_with_policy);
             }
         }
         live

@@ -13,7 +13,7 @@ pub struct Purchase {
     pub units: u64,
     pub expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub life: PurchaseHistory,
+    pub history: PurchaseHistory,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub enum PurchaseOrder {
 
 impl Purchase {
     pub(crate) fn unrevoked_units(&self) -> u64 {
-        if self.life.revoked.is_some() { 0 } else { self.units }
+        if self.history.revoked.is_some() { 0 } else { self.units }
     }
 }
 
@@ -47,13 +47,18 @@ impl LimitsTx<'_> {
     /// Updates the revoked amounts of a key's purchases, which grow when earlier estimates are lowered.
     pub(super) fn update_revoked_amounts(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         quota: &mut Quota,
     ) -> Result<(), RowsError> {
         for revocation in quota.take_revised_revocations() {
-            let row = keys::credit_purchase(of.policy, of.chain.created_revision, of.key, &revocation.id);
+            let row = keys::credit_purchase(
+                key_with_policy.policy,
+                key_with_policy.chain.created_revision,
+                key_with_policy.key,
+                &revocation.id,
+            );
             let Some(mut purchase) = read::<Purchase>(self.rows, &row)? else { continue };
-            purchase.life.revoked = Some(revocation.revoked);
+            purchase.history.revoked = Some(revocation.revoked);
             self.put(row, &purchase);
         }
         Ok(())

@@ -136,7 +136,7 @@ impl Converter<'_> {
     fn load_policy_chain(&mut self, policy: &str) -> Result<Option<&Format1PolicyChain>, RowsError> {
         let chain = match self.chains.entry(policy.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => place.insert(read(self.rows, &keys::policy_chain(policy))?),
+            Entry::Vacant(entry) => entry.insert(read(self.rows, &keys::policy_chain(policy))?),
         };
         Ok(chain.as_ref())
     }
@@ -230,7 +230,7 @@ impl Format1PolicyChain {
     fn burst_at_revision(&self, revision: u64, key: &str) -> u64 {
         let known = self.revisions().rev().filter(|link| link.revision <= revision);
         let burst = known.chain(self.revisions()).find_map(|link| match link.spec.counter_rule(key, None) {
-            EffectiveRule::Limit(terms) => Some(terms.burst()),
+            EffectiveRule::Limit(effective_limit) => Some(effective_limit.burst()),
             EffectiveRule::Deny | EffectiveRule::Exempt => None,
         });
         burst.unwrap_or(self.newest.spec.burst)

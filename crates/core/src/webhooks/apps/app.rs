@@ -83,7 +83,7 @@ pub struct PatchApp {
 }
 
 impl CreateApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         if let Some(uid) = &self.uid
             && let Some(found) = tx.find_app(&uid.clone().into())?
         {
@@ -92,21 +92,21 @@ impl CreateApp {
                 false => Err(WebhookRefusal::Taken.into()),
             };
         }
-        created_reply(create(tx, stamp, self.uid.clone(), self.spec.clone())?)
+        created_reply(create(tx, creation, self.uid.clone(), self.spec.clone())?)
     }
 }
 
 impl PutApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let Some(found) = tx.find_app(&self.app)? else {
             return match (&self.app, &self.uid) {
                 (AppRef::Uid(uid), Some(given)) if given != uid => Err(WebhookRefusal::UidFixed.into()),
                 (AppRef::Uid(uid), _) if Name::parse_app_uid(uid.as_str()).is_ok() => {
-                    created_reply(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                    created_reply(create(tx, creation, Some(uid.clone()), self.spec.clone())?)
                 }
                 // A name in the path that looks like an id is taken as a uid only if the body gives the same uid.
                 (AppRef::Id(id), Some(uid)) if AppId::parse(uid.as_str()) == Some(*id) => {
-                    created_reply(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                    created_reply(create(tx, creation, Some(uid.clone()), self.spec.clone())?)
                 }
                 _ => Err(WebhookRefusal::NoApp.into()),
             };
@@ -114,13 +114,13 @@ impl PutApp {
         if self.uid.is_some() && self.uid != found.row.uid {
             return Err(WebhookRefusal::UidFixed.into());
         }
-        let row = AppRow { spec: self.spec.clone(), updated_wall_ms: stamp.wall_ms, ..found.row };
+        let row = AppRow { spec: self.spec.clone(), updated_wall_ms: creation.wall_ms, ..found.row };
         update(tx, StoredApp { id: found.id, row })
     }
 }
 
 impl PatchApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let StoredApp { id, mut row } = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let AppPatch { name, rate_limit, metadata, uid } = self.patch.clone();
         if uid.is_some_and(|uid| uid != row.uid) {
@@ -129,7 +129,7 @@ impl PatchApp {
         row.spec.name = name.unwrap_or(row.spec.name);
         row.spec.rate_limit = rate_limit.unwrap_or(row.spec.rate_limit);
         row.spec.metadata = metadata.unwrap_or(row.spec.metadata);
-        row.updated_wall_ms = stamp.wall_ms;
+        row.updated_wall_ms = creation.wall_ms;
         update(tx, StoredApp { id, row })
     }
 }
@@ -158,15 +158,15 @@ pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> ActionResult {
 /// Creates an application. The caller must have checked that the uid is not in use.
 pub(crate) fn create(
     tx: &mut WebhookTx<'_>,
-    stamp: CreationContext,
+    creation: CreationContext,
     uid: Option<Name>,
     spec: AppSpec,
 ) -> Result<StoredApp, RowsError> {
-    let id = AppId(tx.next_id(stamp.nonce)?);
+    let id = AppId(tx.next_id(creation.nonce)?);
     if let Some(uid) = &uid {
         tx.put(keys::app_uid(uid.as_str()), &id);
     }
-    let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
+    let (created_wall_ms, updated_wall_ms) = (creation.wall_ms, creation.wall_ms);
     let row = AppRow { uid, spec, created_wall_ms, updated_wall_ms, endpoints: 0, inbox: None };
     tx.put(keys::app(id), &row);
     Ok(StoredApp { id, row })

@@ -78,21 +78,21 @@ pub enum EventTypeChange {
 }
 
 impl EventTypeChange {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         match self {
             EventTypeChange::Create { name, spec } => match find(tx.rows, name)? {
                 Some(row) if !row.spec.archived => Err(WebhookRefusal::Taken.into()),
-                before => store(tx, stamp, name, before, spec.clone(), true),
+                before => store(tx, creation, name, before, spec.clone(), true),
             },
             EventTypeChange::Put { name, spec } => {
                 let before = find(tx.rows, name)?;
                 let created = before.is_none();
-                store(tx, stamp, name, before, spec.clone(), created)
+                store(tx, creation, name, before, spec.clone(), created)
             }
             EventTypeChange::Patch { name, patch } => {
                 let before = find(tx.rows, name)?.ok_or(WebhookRefusal::NoEventType)?;
                 let spec = patch.clone().apply(before.spec.clone());
-                store(tx, stamp, name, Some(before), spec, false)
+                store(tx, creation, name, Some(before), spec, false)
             }
             EventTypeChange::Delete { name, expunge } => {
                 let before = find(tx.rows, name)?.ok_or(WebhookRefusal::NoEventType)?;
@@ -102,7 +102,7 @@ impl EventTypeChange {
                     store_with_next_revision(tx, EventTypeTotalsRow { number: all.number.saturating_sub(1), ..all });
                 } else {
                     let spec = EventTypeSpec { archived: true, ..before.spec.clone() };
-                    store(tx, stamp, name, Some(before), spec, false)?;
+                    store(tx, creation, name, Some(before), spec, false)?;
                 }
                 Ok(WebhookReply::Done)
             }
@@ -194,7 +194,7 @@ fn name_from_row_key(key: &[u8]) -> Result<Name, RowsError> {
 
 fn store(
     tx: &mut WebhookTx<'_>,
-    stamp: CreationContext,
+    creation: CreationContext,
     name: &Name,
     before: Option<EventTypeRow>,
     spec: EventTypeSpec,
@@ -206,8 +206,8 @@ fn store(
         return Err(WebhookRefusal::TooMany { max: EVENT_TYPES_MAX }.into());
     }
     store_with_next_revision(tx, EventTypeTotalsRow { number, ..all });
-    let created_wall_ms = before.map_or(stamp.wall_ms, |before| before.created_wall_ms);
-    let row = EventTypeRow { spec, created_wall_ms, updated_wall_ms: stamp.wall_ms };
+    let created_wall_ms = before.map_or(creation.wall_ms, |before| before.created_wall_ms);
+    let row = EventTypeRow { spec, created_wall_ms, updated_wall_ms: creation.wall_ms };
     tx.put(keys::event_type(name.as_str()), &row);
     Ok(WebhookReply::EventType { event_type: row.view(name.clone()), created })
 }

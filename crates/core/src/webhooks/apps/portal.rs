@@ -52,14 +52,14 @@ pub struct PortalTokenView {
 }
 
 impl CreatePortalToken {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?.id;
-        let id = PortalTokenId(tx.next_id(stamp.nonce)?);
+        let id = PortalTokenId(tx.next_id(creation.nonce)?);
         let token = PortalTokenRow {
             app,
             hash: self.hash,
             expires_at: tx.now.plus_us(self.ttl_us),
-            expires_wall_ms: stamp.wall_ms.saturating_add(self.ttl_us / 1_000),
+            expires_wall_ms: creation.wall_ms.saturating_add(self.ttl_us / 1_000),
             feature_flags: self.feature_flags.clone(),
         };
         let row = keys::portal_token(id);

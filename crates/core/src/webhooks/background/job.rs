@@ -121,7 +121,7 @@ pub(crate) struct JobRow {
     pub ended_before: ShardTime,
     /// Whether the job's next batch is in the task queue. A cancelled job's batch stays there until its turn comes.
     #[serde(default)]
-    pub has_piece: bool,
+    pub has_task: bool,
     /// The cursor of an unfinished search for the next message's last attempt. It is stored from format 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub searched_to: Option<Bytes>,
@@ -144,7 +144,7 @@ pub struct JobView {
 }
 
 impl StartJob {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key;
         let state = check_job_capacity(tx, endpoint)?;
@@ -152,8 +152,9 @@ impl StartJob {
             JobSelection::Waiting(_) => keys::pending_deliveries_prefix(endpoint),
             _ => cursor_before_time(tx, app.id, self.filter.after_wall_ms.unwrap_or(0))?,
         };
-        let job = JobRow { filter: self.filter.clone(), ..JobRow::new(endpoint, self.which, reached, tx.now, stamp) };
-        let id = JobId(tx.next_id(stamp.nonce)?);
+        let job =
+            JobRow { filter: self.filter.clone(), ..JobRow::new(endpoint, self.which, reached, tx.now, creation) };
+        let id = JobId(tx.next_id(creation.nonce)?);
         Ok(WebhookReply::Job(start_job(tx, id, job, state)?))
     }
 }
@@ -233,17 +234,17 @@ impl WebhookTx<'_> {
 
     /// Stores a running job and makes sure that it is in the task queue exactly once, however often it is resumed.
     fn store_running_job(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
-        if !job.has_piece {
+        if !job.has_task {
             self.schedule_task(job.app, &row)?;
         }
-        self.put(row, &JobRow { has_piece: true, ..job });
+        self.put(row, &JobRow { has_task: true, ..job });
         Ok(())
     }
 
     /// Runs the next batch of a job.
     pub(crate) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<TaskProgress, RowsError> {
         if job.state != JobState::Running {
-            self.put(row.clone(), &JobRow { has_piece: false, ..job });
+            self.put(row.clone(), &JobRow { has_task: false, ..job });
             return Ok(TaskProgress::Ended);
         }
         let id = keys::parse_ids(row)
@@ -421,8 +422,8 @@ impl WebhookTx<'_> {
             self.put(row, &endpoint_state);
             self.notify_dispatcher(endpoint);
         }
-        let has_piece = job.has_piece && state == JobState::Cancelled;
-        let job = JobRow { state, updated_at: self.now, has_piece, ..job };
+        let has_task = job.has_task && state == JobState::Cancelled;
+        let job = JobRow { state, updated_at: self.now, has_task, ..job };
         // No user queries a job that was started automatically, so delete it right away.
         if matches!(job.which, JobSelection::Waiting(WakeTrigger::Success | WakeTrigger::Probe))
             && state != JobState::Cancelled
@@ -469,7 +470,7 @@ impl JobRow {
         which: JobSelection,
         reached: Bytes,
         now: ShardTime,
-        stamp: CreationContext,
+        creation: CreationContext,
     ) -> JobRow {
         JobRow {
             app: endpoint.app,
@@ -482,9 +483,9 @@ impl JobRow {
             sent: 0,
             began_at: now,
             updated_at: now,
-            created_wall_ms: stamp.wall_ms,
+            created_wall_ms: creation.wall_ms,
             ended_before: ShardTime::ZERO,
-            has_piece: false,
+            has_task: false,
             searched_to: None,
         }
     }

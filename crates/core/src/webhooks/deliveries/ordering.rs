@@ -116,18 +116,18 @@ impl WebhookTx<'_> {
         let row = keys::ordering_queue(endpoint, &queue);
         let before: Option<QueueRow> = read(self.rows, &row)?;
         let ticket = before.map_or(0, |before| before.last.saturating_add(1));
-        let place = Some(QueuePosition { queue, ticket, blocks: false });
+        let position = Some(QueuePosition { queue, ticket, blocks: false });
         self.put(row, &QueueRow { first: before.map_or(ticket, |before| before.first), last: ticket });
         if before.is_none() {
             self.add_to_due_index(endpoint, message, now, payload_bytes);
-            return Ok((Some(now), place));
+            return Ok((Some(now), position));
         }
         self.put(
             keys::queued_message(endpoint, &queue, ticket),
             &QueuedMessageRow { message, payload_bytes, since: now },
         );
         state.queued = state.queued.saturating_add(1);
-        Ok((None, place))
+        Ok((None, position))
     }
 
     /// Removes a message from its ordering queue. If it was the head, the next message becomes due.
@@ -166,11 +166,11 @@ impl WebhookTx<'_> {
 
     /// Returns how many messages were queued behind this one, including any that were skipped since.
     pub(crate) fn count_queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
-        let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.queue_position) else {
+        let Some(position) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.queue_position) else {
             return Ok(0);
         };
-        let queue: Option<QueueRow> = read(self.rows, &keys::ordering_queue(endpoint, &place.queue))?;
-        Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
+        let queue: Option<QueueRow> = read(self.rows, &keys::ordering_queue(endpoint, &position.queue))?;
+        Ok(queue.map_or(0, |queue| queue.last.saturating_sub(position.ticket)))
     }
 
     /// Decrements the endpoint's count of queued messages. It does nothing for a deleted endpoint, which has no state
@@ -190,15 +190,15 @@ impl WebhookTx<'_> {
         message: MessageId,
         delivery: DeliveryRow,
     ) -> Result<(), RowsError> {
-        let (due, place) = (delivery.due, delivery.queue_position);
-        if due.is_none() && place.is_none() {
+        let (due, position) = (delivery.due, delivery.queue_position);
+        if due.is_none() && position.is_none() {
             return Ok(());
         }
         if let Some(due) = due {
             self.delete(keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message }));
         }
         self.put_delivery((endpoint, message), PreviousStatus::Status(delivery.status), &delivery.into_cancelled())?;
-        place.map_or(Ok(()), |place| self.leave_queue(endpoint, place))
+        position.map_or(Ok(()), |position| self.leave_queue(endpoint, position))
     }
 }
 

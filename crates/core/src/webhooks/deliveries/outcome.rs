@@ -135,7 +135,7 @@ pub struct AttemptView {
     pub message: MessageId,
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually, rather than made by the retry schedule.
-    pub is_asked: bool,
+    pub is_resend: bool,
     pub response: ReceiverResponse,
 }
 
@@ -193,14 +193,14 @@ impl RecordOutcomes {
         }
         let had_blocked = delivery.blocks();
         let leaves = delivery.queue_position.filter(|_| delivery.due.is_none());
-        if let Some(place) = leaves {
+        if let Some(position) = leaves {
             let is_exhausted = settled.is_none() && outcome.verdict == DeliveryVerdict::Exhausted;
             let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_exhausted);
-            delivery.queue_position = blocks.then_some(QueuePosition { blocks, ..place });
+            delivery.queue_position = blocks.then_some(QueuePosition { blocks, ..position });
         }
         tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
-        if let Some(place) = leaves.filter(|_| delivery.queue_position.is_none()) {
-            tx.leave_queue(endpoint, place)?;
+        if let Some(position) = leaves.filter(|_| delivery.queue_position.is_none()) {
+            tx.leave_queue(endpoint, position)?;
         }
         if delivery.blocks() && !had_blocked {
             self.report_blocked_queue(tx, endpoint, cached, outcome)?;
@@ -390,8 +390,8 @@ impl RecordOutcomes {
             verdict if verdict.status() == DeliveryStatus::Pending && !is_last => AttemptStatus::Retrying,
             _ => AttemptStatus::Failed,
         };
-        let (is_asked, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
-        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, response };
+        let (is_resend, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
+        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_resend, response };
         tx.put(keys::attempt(outcome.app, outcome.message, id), &attempt);
         tx.put(keys::attempt_of_endpoint(endpoint, id), &outcome.message);
         Ok(id)
@@ -454,14 +454,14 @@ impl RecordOutcomes {
         attempt: DeliveryAttemptId,
         failing: Option<FailingSince>,
     ) -> Result<(), RowsError> {
-        let stamp = self.creation_context(outcome);
+        let creation = self.creation_context(outcome);
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         let is_of_inbox = cached.row.spec.is_inbox();
         if let Some(notice) =
             outcome.operational_event_constructor(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER })
         {
             let about = EndpointDetails::read(tx.rows, endpoint, cached.row.uid.as_ref())?;
-            notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
+            notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, creation, self.retention_us)?;
         }
         // An inbox's endpoint is never disabled, because its events would then be withheld.
         let Some(failing) = failing.filter(|_| !cached.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
@@ -474,7 +474,7 @@ impl RecordOutcomes {
             let about = EndpointDetails::read(tx.rows, endpoint, row.uid.as_ref())?;
             let fail_since = Some(operational::rfc3339(failing.since_wall_ms));
             let notice = OperationalEvent::EndpointDisabled { about, fail_since, trigger: DisableTrigger::Automatic };
-            notice.publish(tx, stamp, self.retention_us)?;
+            notice.publish(tx, creation, self.retention_us)?;
         }
         Ok(())
     }

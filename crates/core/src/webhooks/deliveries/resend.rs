@@ -34,13 +34,13 @@ pub struct Resend {
 }
 
 impl Resend {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
         let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         let mut state = tx.endpoint_state(endpoint.key)?;
         let before = tx.delivery(endpoint.key, message)?;
-        if !tx.redeliver(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, stamp.wall_ms)? {
+        if !tx.redeliver(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, creation.wall_ms)? {
             return Err(WebhookRefusal::NoPayload.into());
         }
         tx.put(keys::endpoint_state(endpoint.key), &state);
@@ -71,14 +71,14 @@ impl WebhookTx<'_> {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
         });
-        let (due, place) = match delivery.queue_position {
+        let (due, position) = match delivery.queue_position {
             // The message is already queued behind others, and will be sent when it reaches the head.
-            Some(place) if delivery.due.is_none() && !place.blocks => return Ok(true),
+            Some(position) if delivery.due.is_none() && !position.blocks => return Ok(true),
             None if delivery.due.is_none() => {
                 let queue = row.ordering_queue(spec.ordering);
                 self.enqueue_delivery(endpoint, state, message, queue, payload_bytes, wall_ms)?
             }
-            place => {
+            position => {
                 if let Some(due) = delivery.due {
                     self.delete(keys::delivery_due(endpoint, DueIndexEntry { at: due.at, message }));
                     if delivery.status_before_resend.is_none() && !replay::counts_resends_as_retries(self)? {
@@ -87,17 +87,17 @@ impl WebhookTx<'_> {
                 }
                 let now = DueTime { at: self.now, wall_ms };
                 self.add_to_due_index(endpoint, message, now, payload_bytes);
-                (Some(now), place)
+                (Some(now), position)
             }
         };
-        let (asked_from, asked) =
+        let (status_before_resend, requested) =
             (delivery.status_before_resend.or(Some(delivery.status)), delivery.requested.saturating_add(1));
         let again = DeliveryRow {
             status: DeliveryStatus::Pending,
             due,
-            queue_position: place,
-            status_before_resend: asked_from,
-            requested: asked,
+            queue_position: position,
+            status_before_resend,
+            requested,
             postponed: None,
             skipped: false,
             ..delivery

@@ -131,7 +131,7 @@ impl WebhookTx<'_> {
         &mut self,
         endpoint: EndpointKey,
         due: DueTime,
-        stamp: CreationContext,
+        creation: CreationContext,
     ) -> Result<(), RowsError> {
         let state = self.endpoint_state(endpoint)?;
         let by = match due.at >= self.earliest_wakeable_due_time() {
@@ -148,13 +148,13 @@ impl WebhookTx<'_> {
             self.put(keys::endpoint_state(endpoint), &EndpointState { waking: WakeState::default(), ..state });
             return Ok(());
         }
-        let id = JobId(self.next_id(stamp.nonce)?);
+        let id = JobId(self.next_id(creation.nonce)?);
         let job = JobRow::new(
             endpoint,
             JobSelection::Waiting(by),
             keys::pending_deliveries_prefix(endpoint),
             self.now,
-            stamp,
+            creation,
         );
         let waking = WakeState { job: Some(id), has_failed: false };
         job::start_job(self, id, job, EndpointState { waking, ..state }).map(drop)

@@ -247,15 +247,15 @@ pub struct RotateSecret {
 }
 
 impl CreateEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
-        let row = new_row(stamp, self.uid.clone(), self.spec.clone(), self.headers.clone(), self.secret.clone());
-        create(tx, stamp, app, row, self.retention_us)
+        let row = new_row(creation, self.uid.clone(), self.spec.clone(), self.headers.clone(), self.secret.clone());
+        create(tx, creation, app, row, self.retention_us)
     }
 }
 
 impl PutEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let Some(found) = tx.find_endpoint(app.id, &self.endpoint)? else {
             let EndpointRef::Uid(path) = &self.endpoint else { return Err(WebhookRefusal::NoEndpoint.into()) };
@@ -263,8 +263,8 @@ impl PutEndpoint {
                 return Err(WebhookRefusal::NoEndpoint.into());
             }
             let uid = self.uid.as_ref().unwrap_or(path).clone();
-            let row = new_row(stamp, Some(uid), self.spec.clone(), Headers::new(), self.secret.clone());
-            return create(tx, stamp, app, row, self.retention_us);
+            let row = new_row(creation, Some(uid), self.spec.clone(), Headers::new(), self.secret.clone());
+            return create(tx, creation, app, row, self.retention_us);
         };
         // If the path names the endpoint by uid, keep that uid, so that a retry finds the same endpoint.
         let named_by = match &self.endpoint {
@@ -272,12 +272,12 @@ impl PutEndpoint {
             EndpointRef::Id(_) => None,
         };
         let uid = self.uid.clone().or(named_by);
-        update(tx, stamp, found, uid, self.spec.clone(), self.retention_us)
+        update(tx, creation, found, uid, self.spec.clone(), self.retention_us)
     }
 }
 
 impl PatchEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let found = find(tx, &self.app, &self.endpoint)?;
         let patch = self.patch.clone();
         let uid = patch.uid.unwrap_or_else(|| found.row.uid.clone());
@@ -296,14 +296,14 @@ impl PatchEndpoint {
             polled: before.polled,
             options: patch.options.apply_to(before.options.without_secret()),
         };
-        update(tx, stamp, found, uid, spec, self.retention_us)
+        update(tx, creation, found, uid, spec, self.retention_us)
     }
 }
 
 impl DeleteEndpoint {
     /// Deletes the endpoint. Its pending deliveries are removed later in batches, and its attempts stay listed under
     /// their messages.
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let mut app = tx.find_endpoint_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         if let Some(uid) = &found.row.uid {
@@ -322,13 +322,13 @@ impl DeleteEndpoint {
         app.row.endpoints = app.row.endpoints.saturating_sub(1);
         tx.put(keys::app(app.id), &app.row);
         operational::bump_revision_if_operational(tx, app.id)?;
-        publish_endpoint_event(tx, stamp, &found, self.retention_us, OperationalEvent::EndpointDeleted)?;
+        publish_endpoint_event(tx, creation, &found, self.retention_us, OperationalEvent::EndpointDeleted)?;
         Ok(WebhookReply::Done)
     }
 }
 
 impl SetHeaders {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         let set = self.headers.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
         if found.row.spec.options.oauth.is_some() && has_authorization_header(set.clone()) {
@@ -347,14 +347,14 @@ impl SetHeaders {
             return Err(WebhookRefusal::HeadersTooLarge.into());
         }
         found.row.headers = headers;
-        found.row.updated_wall_ms = stamp.wall_ms;
+        found.row.updated_wall_ms = creation.wall_ms;
         store(tx, &found)?;
         Ok(WebhookReply::Done)
     }
 }
 
 impl RotateSecret {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         if found.row.secret == self.secret {
             return Ok(WebhookReply::Done);
@@ -368,9 +368,9 @@ impl RotateSecret {
         }
         found.row.previous_secrets = former;
         found.row.secret = self.secret.clone();
-        found.row.updated_wall_ms = stamp.wall_ms;
+        found.row.updated_wall_ms = creation.wall_ms;
         store(tx, &found)?;
-        publish_endpoint_event(tx, stamp, &found, self.retention_us, OperationalEvent::EndpointUpdated)?;
+        publish_endpoint_event(tx, creation, &found, self.retention_us, OperationalEvent::EndpointUpdated)?;
         Ok(WebhookReply::Done)
     }
 }
@@ -381,20 +381,20 @@ fn find(tx: &WebhookTx<'_>, app: &AppRef, endpoint: &EndpointRef) -> ActionResul
 }
 
 fn new_row(
-    stamp: CreationContext,
+    creation: CreationContext,
     uid: Option<Name>,
     spec: EndpointSpec,
     headers: Headers,
     secret: Secret,
 ) -> EndpointRow {
-    let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
+    let (created_wall_ms, updated_wall_ms) = (creation.wall_ms, creation.wall_ms);
     EndpointRow { uid, spec, headers, secret, previous_secrets: Vec::new(), created_wall_ms, updated_wall_ms }
 }
 
 /// Publishes an operational event about an endpoint. Changes to the operational endpoints themselves are not reported.
 fn publish_endpoint_event(
     tx: &mut WebhookTx<'_>,
-    stamp: CreationContext,
+    creation: CreationContext,
     found: &StoredEndpoint,
     retention_us: u64,
     notice: impl FnOnce(EndpointDetails) -> OperationalEvent,
@@ -402,12 +402,12 @@ fn publish_endpoint_event(
     if found.key.app == AppId::OPERATIONAL {
         return Ok(());
     }
-    notice(EndpointDetails::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, stamp, retention_us)
+    notice(EndpointDetails::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, creation, retention_us)
 }
 
 fn create(
     tx: &mut WebhookTx<'_>,
-    stamp: CreationContext,
+    creation: CreationContext,
     mut app: StoredApp,
     mut row: EndpointRow,
     retention_us: u64,
@@ -426,7 +426,7 @@ fn create(
     {
         return Err(WebhookRefusal::Taken.into());
     }
-    let key = EndpointKey { app: app.id, endpoint: EndpointId(tx.next_id(stamp.nonce)?) };
+    let key = EndpointKey { app: app.id, endpoint: EndpointId(tx.next_id(creation.nonce)?) };
     if let Some(uid) = &row.uid {
         tx.put(keys::endpoint_uid(app.id, uid.as_str()), &key.endpoint);
     }
@@ -435,13 +435,13 @@ fn create(
     let endpoint = row.view(key.endpoint);
     let made = StoredEndpoint { key, row };
     store(tx, &made)?;
-    publish_endpoint_event(tx, stamp, &made, retention_us, OperationalEvent::EndpointCreated)?;
+    publish_endpoint_event(tx, creation, &made, retention_us, OperationalEvent::EndpointCreated)?;
     Ok(WebhookReply::Endpoint { endpoint, created: true })
 }
 
 fn update(
     tx: &mut WebhookTx<'_>,
-    stamp: CreationContext,
+    creation: CreationContext,
     mut found: StoredEndpoint,
     uid: Option<Name>,
     mut spec: EndpointSpec,
@@ -481,11 +481,11 @@ fn update(
     let was_disabled = found.row.spec.disabled;
     found.row.uid = uid;
     found.row.spec = spec;
-    found.row.updated_wall_ms = stamp.wall_ms;
+    found.row.updated_wall_ms = creation.wall_ms;
     store(tx, &found)?;
-    publish_endpoint_event(tx, stamp, &found, retention_us, OperationalEvent::EndpointUpdated)?;
+    publish_endpoint_event(tx, creation, &found, retention_us, OperationalEvent::EndpointUpdated)?;
     if found.row.spec.disabled != was_disabled {
-        publish_endpoint_event(tx, stamp, &found, retention_us, |about| match was_disabled {
+        publish_endpoint_event(tx, creation, &found, retention_us, |about| match was_disabled {
             true => OperationalEvent::EndpointEnabled(about),
             false => OperationalEvent::EndpointDisabled { about, fail_since: None, trigger: DisableTrigger::Manual },
         })?;

@@ -315,7 +315,7 @@ impl OperationalEvent {
     pub(crate) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
     ) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
@@ -337,13 +337,13 @@ impl OperationalEvent {
             ordering_key: None,
             plain_digest: None,
         };
-        message.store_and_fan_out(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
+        message.store_and_fan_out(tx, AppId::OPERATIONAL, creation, retention_us, None).map(drop)
     }
 }
 
 impl LimitNotice {
     pub(crate) fn publish(self, tx: &mut WebhookTx<'_>) -> Result<(), RowsError> {
-        let LimitNotice { policy, key, event, stamp, retention_us } = self;
+        let LimitNotice { policy, key, event, creation, retention_us } = self;
         let notice = match event {
             LimitEvent::ThresholdReached { plan, threshold, limit, used, period } => {
                 let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
@@ -387,7 +387,7 @@ impl LimitNotice {
                 OperationalEvent::OverageCapped { policy, key, plan, cap, overage, period_start, period_end }
             }
         };
-        notice.publish(tx, stamp, retention_us)
+        notice.publish(tx, creation, retention_us)
     }
 }
 

@@ -48,8 +48,10 @@ impl Reencrypt {
         for (endpoint, replacements) in &self.endpoints {
             let Some(mut row) = read::<EndpointRow>(tx.rows, &keys::endpoint(*endpoint))? else { continue };
             split_off_path(tx.rows, &mut row)?;
-            for (of, value) in secrets_mut(&mut row) {
-                if let Some(replacement) = replacements.iter().find(|replacement| replacement.applies_to(of, value)) {
+            for (purpose, value) in secrets_mut(&mut row) {
+                if let Some(replacement) =
+                    replacements.iter().find(|replacement| replacement.applies_to(purpose, value))
+                {
                     *value = replacement.new.clone();
                     replaced += 1;
                 }
@@ -66,8 +68,8 @@ impl Reencrypt {
 }
 
 impl SecretReplacement {
-    pub(crate) fn applies_to(&self, of: SecretPurpose, value: &SealedSecret) -> bool {
-        self.of == of && self.old == *value && self.new.value_len() == value.value_len()
+    pub(crate) fn applies_to(&self, purpose: SecretPurpose, value: &SealedSecret) -> bool {
+        self.purpose == purpose && self.old == *value && self.new.value_len() == value.value_len()
     }
 }
 
@@ -107,7 +109,7 @@ pub fn list_secrets(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<S
     for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {
         let mut row = decode(&key, &value)?;
         split_off_path(rows, &mut row)?;
-        let found = secrets_mut(&mut row).map(|(of, value)| (of, value.clone())).collect();
+        let found = secrets_mut(&mut row).map(|(purpose, value)| (purpose, value.clone())).collect();
         endpoints.push((EndpointKey::from_row_key(&key)?, found));
         bytes += value.len();
         if bytes >= PAGE_BYTES {

@@ -43,34 +43,34 @@ impl GateEvent {
         &self,
         tx: &mut WebhookTx<'_>,
         account: &str,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
     ) -> Result<(), RowsError> {
-        let Err(stop) = self.try_to_publish(tx, account, stamp, retention_us) else { return Ok(()) };
+        let Err(exit) = self.try_to_publish(tx, account, creation, retention_us) else { return Ok(()) };
         let notice = OperationalEvent::GateEventRefused {
             gate: self.gate.clone(),
             account: account.to_owned(),
             event_type: self.event_type.clone(),
-            reason: stop.into_refusal()?,
+            reason: exit.into_refusal()?,
         };
-        notice.publish(tx, stamp, retention_us)
+        notice.publish(tx, creation, retention_us)
     }
 
     fn try_to_publish(
         &self,
         tx: &mut WebhookTx<'_>,
         account: &str,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
     ) -> Result<(), EarlyExit<String>> {
         let message = self.message.as_ref().map_err(|why| EarlyExit::Refused(why.clone()))?;
         let app = match tx.find_app_id_by_account(account)? {
             Some(app) => app,
-            None => create_app(tx, account, stamp)?,
+            None => create_app(tx, account, creation)?,
         };
-        match message.publish(tx, app, stamp, retention_us, None) {
+        match message.publish(tx, app, creation, retention_us, None) {
             Ok(_) => Ok(()),
-            Err(stop) => Err(EarlyExit::Refused(match stop.into_refusal()? {
+            Err(exit) => Err(EarlyExit::Refused(match exit.into_refusal()? {
                 WebhookRefusal::EventIdTaken => "its event id was published with other content".to_owned(),
                 other => format!("it can't be published: {other:?}"),
             })),
@@ -79,7 +79,7 @@ impl GateEvent {
 }
 
 /// Creates the application of an account that has none.
-fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: CreationContext) -> Result<AppId, EarlyExit<String>> {
+fn create_app(tx: &mut WebhookTx<'_>, account: &str, creation: CreationContext) -> Result<AppId, EarlyExit<String>> {
     let refused = |why: String| EarlyExit::Refused(format!("the account can't have an application: its name {why}"));
     let uid = match replay::restricts_uids(tx)? {
         false => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
@@ -89,5 +89,5 @@ fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: CreationContext) -> 
         return Err(refused("is the id of another account's application".to_owned()));
     }
     let spec = AppSpec { name: account.to_owned(), rate_limit: None, metadata: BTreeMap::new() };
-    Ok(app::create(tx, stamp, Some(uid), spec)?.id)
+    Ok(app::create(tx, creation, Some(uid), spec)?.id)
 }

@@ -121,13 +121,13 @@ pub struct MessageView {
 }
 
 impl Publish {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let app = find_app_id(tx.rows, &self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let only = match &self.only {
             Some(endpoint) => Some(tx.find_endpoint(app, endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key.endpoint),
             None => None,
         };
-        let (message, repeated) = self.message.publish(tx, app, stamp, self.retention_us, only)?;
+        let (message, repeated) = self.message.publish(tx, app, creation, self.retention_us, only)?;
         Ok(WebhookReply::Published { message, repeated })
     }
 }
@@ -152,12 +152,12 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
     ) -> ActionResult<(MessageView, bool)> {
         match self.find_by_event_id(tx, app)? {
-            EventIdMatch::None => Ok((self.store_and_fan_out(tx, app, stamp, retention_us, only)?, false)),
+            EventIdMatch::None => Ok((self.store_and_fan_out(tx, app, creation, retention_us, only)?, false)),
             EventIdMatch::Duplicate(message) => {
                 let row = keys::message(app, message);
                 let known: Option<MessageRow> = read(tx.rows, &row)?;
@@ -185,11 +185,11 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
     ) -> Result<MessageView, RowsError> {
-        self.store(tx, app, stamp, retention_us, only, None)
+        self.store(tx, app, creation, retention_us, only, None)
     }
 
     /// Works like `append`, but can also store an event in an inbox. `received` has that event's arrivals, its digest
@@ -198,12 +198,12 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
         received: Option<(DuplicateArrivals, Digest, Option<SubscriberIndexEntries>)>,
     ) -> Result<MessageView, RowsError> {
-        let id = MessageId(tx.next_id(stamp.nonce)?);
+        let id = MessageId(tx.next_id(creation.nonce)?);
         let expires_at = tx.now.plus_us(retention_us);
         let payload_bytes = payload::uncompressed_size(&self.payload);
         let row = MessageRow {
@@ -211,13 +211,13 @@ impl NewMessage {
             event_type: self.event_type.clone(),
             channels: self.channels.clone(),
             tags: self.tags.clone(),
-            created_wall_ms: stamp.wall_ms + faults::by_chance(),
+            created_wall_ms: creation.wall_ms + faults::by_chance(),
             expires_at,
             payload_expires_at: self.payload_retention_us.map(|us| tx.now.plus_us(us)).filter(|at| *at < expires_at),
             ordering_key: self.ordering_key.clone(),
             payload_bytes: Some(payload_bytes),
             arrivals: received.as_ref().map(|(arrivals, ..)| *arrivals),
-            subscriber_index: received.as_ref().and_then(|(.., filing)| filing.clone()),
+            subscriber_index: received.as_ref().and_then(|(.., index_entries)| index_entries.clone()),
         };
         if let Some(event_id) = &self.event_id {
             // An inbox never compares contents, so store the digest that came with the event.
@@ -225,15 +225,15 @@ impl NewMessage {
             let known = EventIdRow { message: id, digest };
             tx.put(keys::event_id(app, event_id.as_str()), &known);
         }
-        if let Some(filing) = &row.subscriber_index {
-            filing.put_markers(tx, app, id);
+        if let Some(index_entries) = &row.subscriber_index {
+            index_entries.put_markers(tx, app, id);
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
         let key = keys::message(app, id);
         tx.schedule_expiry(&key, row.next_expiry());
         tx.put(key, &row);
         tx.record_first_counted_message(id)?;
-        self.fan_out(tx, app, (id, &row), stamp, only)?;
+        self.fan_out(tx, app, (id, &row), creation, only)?;
         Ok(row.view(id))
     }
 
@@ -242,7 +242,7 @@ impl NewMessage {
         tx: &mut WebhookTx<'_>,
         app: AppId,
         (id, row): (MessageId, &MessageRow),
-        stamp: CreationContext,
+        creation: CreationContext,
         only: Option<EndpointId>,
     ) -> Result<(), RowsError> {
         let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, app)?;
@@ -274,12 +274,12 @@ impl NewMessage {
                 state.sequence = state.sequence.saturating_add(1);
             }
             let withheld = DeliveryRow::new(state.sequence, DeliveryStatus::Withheld);
-            let mut delivery = DeliveryRow { trace: stamp.trace, ..withheld };
+            let mut delivery = DeliveryRow { trace: creation.trace, ..withheld };
             if !spec.disabled {
                 let queue = row.ordering_queue(spec.ordering);
-                let (due, place) =
-                    tx.enqueue_delivery(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
-                delivery = DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: place, ..delivery };
+                let (due, position) =
+                    tx.enqueue_delivery(endpoint, &mut state, id, queue, payload_bytes, creation.wall_ms)?;
+                delivery = DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: position, ..delivery };
             }
             tx.put(keys::endpoint_state(endpoint), &state);
             tx.put_delivery((endpoint, id), before, &delivery)?;
@@ -338,7 +338,7 @@ impl MessageRow {
     /// Returns the message's ordering queue on an endpoint with this ordering, or `None` if it is not ordered.
     pub(crate) fn ordering_queue(&self, ordering: DeliveryOrder) -> Option<QueueId> {
         match &self.subscriber_index {
-            Some(filing) => filing.queue.map(|queue| queue.into_array()),
+            Some(index_entries) => index_entries.queue.map(|queue| queue.into_array()),
             None => ordering.queue(self.ordering_key.as_deref()),
         }
     }

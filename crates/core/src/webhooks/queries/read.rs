@@ -51,7 +51,7 @@ impl From<MissingObject> for EarlyExit<MissingObject> {
 }
 
 pub(crate) fn answer(rows: &dyn ReadRows, query: &WebhookQuery) -> Result<WebhookAnswer, RowsError> {
-    run_query(&CountingReader::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.into_refusal()?)))
+    run_query(&CountingReader::new(rows), query).or_else(|exit| Ok(WebhookAnswer::NotFound(exit.into_refusal()?)))
 }
 
 impl WebhookQuery {
@@ -466,8 +466,8 @@ impl AttemptFilter {
         if !matches_attempt || !self.message.has_message_conditions() {
             return Ok(matches_attempt);
         }
-        let of = MessageFilter { before_wall_ms: None, after_wall_ms: None, ..self.message.clone() };
-        Ok(read::<MessageRow>(rows, &keys::message(app, message))?.is_some_and(|message| of.matches(&message)))
+        let untimed = MessageFilter { before_wall_ms: None, after_wall_ms: None, ..self.message.clone() };
+        Ok(read::<MessageRow>(rows, &keys::message(app, message))?.is_some_and(|message| untimed.matches(&message)))
     }
 }
 
@@ -489,12 +489,12 @@ impl AttemptRow {
 
     /// An attempt has the whole URL if it is older than format 9, or than its endpoint's preset or template.
     fn view(self, has_secret_path: bool, message: MessageId, id: Id) -> AttemptView {
-        let AttemptRow { endpoint, status, is_asked, response: mut answer } = self;
+        let AttemptRow { endpoint, status, is_resend, response: mut answer } = self;
         if has_secret_path {
             let path = answer.url.split_off(origin(&answer.url).len());
             mask_secret_path(&mut answer.body, &path);
         }
-        AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, response: answer }
+        AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_resend, response: answer }
     }
 }
 

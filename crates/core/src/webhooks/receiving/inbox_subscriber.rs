@@ -40,14 +40,14 @@ pub struct InboxSubscriber {
 /// The index entries of a stored event for its subscriber: its markers for duplicate detection, and its ordering queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubscriberIndexEntries {
-    pub marks: Vec<ByteArray<16>>,
+    pub markers: Vec<ByteArray<16>>,
     /// The subscriber's queue for the event's ordering key.
     pub queue: Option<ByteArray<16>>,
 }
 
 impl InboxSubscriber {
     /// Returns how many marker rows the event gets.
-    pub(crate) fn marks(&self) -> usize {
+    pub(crate) fn marker_count(&self) -> usize {
         self.names.len() * self.verified_by.len()
     }
 
@@ -62,8 +62,8 @@ impl InboxSubscriber {
 
     /// Returns the stored event that this one is a duplicate of.
     pub(crate) fn find_duplicate(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<MessageId>, RowsError> {
-        for mark in self.marker_hashes(&self.event[..]) {
-            if let Some(known) = read::<EventIdRow>(tx.rows, &marker_key(app, &mark))? {
+        for marker in self.marker_hashes(&self.event[..]) {
+            if let Some(known) = read::<EventIdRow>(tx.rows, &marker_key(app, &marker))? {
                 return Ok(Some(known.message));
             }
         }
@@ -76,9 +76,9 @@ impl InboxSubscriber {
         endpoint: EndpointKey,
         ordering_key: Option<&str>,
     ) -> Result<SubscriberIndexEntries, RowsError> {
-        let marks = self.marker_hashes(&self.event[..]).take(self.marks()).map(ByteArray::new).collect();
+        let markers = self.marker_hashes(&self.event[..]).take(self.marker_count()).map(ByteArray::new).collect();
         let queue = ordering_key.map(|key| self.queue(tx, endpoint, key)).transpose()?;
-        Ok(SubscriberIndexEntries { marks, queue: queue.flatten().map(ByteArray::new) })
+        Ok(SubscriberIndexEntries { markers, queue: queue.flatten().map(ByteArray::new) })
     }
 
     /// Returns the ordering queue in which the subscriber's earlier events with this key are waiting, or else the id
@@ -95,20 +95,20 @@ impl InboxSubscriber {
 
 impl SubscriberIndexEntries {
     pub(crate) fn put_markers(&self, tx: &mut WebhookTx<'_>, app: AppId, message: MessageId) {
-        for mark in &self.marks {
-            tx.put(marker_key(app, mark), &EventIdRow { message, digest: Digest::default() });
+        for marker in &self.markers {
+            tx.put(marker_key(app, marker), &EventIdRow { message, digest: Digest::default() });
         }
     }
 
     pub(crate) fn delete_markers(&self, tx: &mut WebhookTx<'_>, app: AppId) {
-        for mark in &self.marks {
-            tx.delete(marker_key(app, mark));
+        for marker in &self.markers {
+            tx.delete(marker_key(app, marker));
         }
     }
 }
 
 /// Returns the key of a marker row. Markers are stored among the event ids, and can't collide with them, as no event id
 /// contains `#`.
-fn marker_key(app: AppId, mark: &[u8; 16]) -> Bytes {
-    keys::event_id(app, &format!("#{:032x}", u128::from_be_bytes(*mark)))
+fn marker_key(app: AppId, marker: &[u8; 16]) -> Bytes {
+    keys::event_id(app, &format!("#{:032x}", u128::from_be_bytes(*marker)))
 }

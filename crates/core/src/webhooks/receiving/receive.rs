@@ -58,33 +58,37 @@ enum DuplicateCheck {
 }
 
 impl ReceiveEvent {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let endpoint = match read(tx.rows, &keys::inbox(self.inbox.as_str()))? {
             Some(endpoint) => endpoint,
-            None => inbox::create(tx, &self.inbox, stamp)?,
+            None => inbox::create(tx, &self.inbox, creation)?,
         };
-        let (app, first) =
-            (endpoint.app, DuplicateArrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
+        let (app, first) = (
+            endpoint.app,
+            DuplicateArrivals { duplicates: 0, last_wall_ms: creation.wall_ms, last_nonce: creation.nonce },
+        );
         let (id, mut row) = match self.check_duplicate(tx, app)? {
             DuplicateCheck::Duplicate(stored) => *stored,
             DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
-                let filing = self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
-                if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
-                    event_id = self.message.event_id.as_ref().map(|plain| event_id_with_hash_suffix(plain, &mark[..]));
+                let index_entries =
+                    self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
+                if let Some(marker) = index_entries.as_ref().and_then(|it| it.markers.first()).filter(|_| is_taken) {
+                    event_id =
+                        self.message.event_id.as_ref().map(|plain| event_id_with_hash_suffix(plain, &marker[..]));
                 }
                 let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
-                let received = (first, self.digest.unwrap_or_default().into_array(), filing);
+                let received = (first, self.digest.unwrap_or_default().into_array(), index_entries);
                 let event = NewMessage { event_id, ..self.message.clone() };
-                let message = event.store(tx, app, stamp, retention_us, None, Some(received))?;
+                let message = event.store(tx, app, creation, retention_us, None, Some(received))?;
                 return Ok(WebhookReply::Published { message, repeated: false });
             }
         };
         let arrivals = *row.arrivals.get_or_insert(first);
-        if arrivals.last_nonce != stamp.nonce {
+        if arrivals.last_nonce != creation.nonce {
             row.arrivals = Some(DuplicateArrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
             if !replay::lacks_wake_jobs(tx)? {
-                self.retry_undelivered_original(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
+                self.retry_undelivered_original(tx, endpoint, (id, &mut row), creation.wall_ms)?;
             }
         }
         tx.put(keys::message(app, id), &row);

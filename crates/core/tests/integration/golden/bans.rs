@@ -35,9 +35,9 @@ fn format_7_has_bans_and_shadows() {
     results.push(shard.check(1));
     shard.policy("api", shadow);
     results.push(shard.check(1));
-    let marks = Vec::from_iter(results.iter().map(|result| round_trip(result.clone()).mark));
+    let statuses = Vec::from_iter(results.iter().map(|result| round_trip(result.clone()).ban_or_shadow));
     assert_eq!(
-        marks,
+        statuses,
         [
             BanOrShadowStatus::OwesBan,
             BanOrShadowStatus::Banned { left_us: 5 },

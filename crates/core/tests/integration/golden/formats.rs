@@ -120,7 +120,7 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
     let endpoint = shard.endpoint(catch_all_endpoint());
     let old = shard.secrets_of(endpoint)[0].key().clone();
     let new = SealedSecret::Encrypted { key: 2, nonce: [3; 24], text: vec![4; old.value_len() + 16].into() };
-    let replacement = SecretReplacement { of: SecretPurpose::Signing, old, new: new.clone() };
+    let replacement = SecretReplacement { purpose: SecretPurpose::Signing, old, new: new.clone() };
     let reencrypt = Command::from(Reencrypt { endpoints: vec![(endpoint, vec![replacement])], gate: None });
     let raise = |to| Command::from(RaiseFormat { to });
 

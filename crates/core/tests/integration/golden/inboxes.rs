@@ -16,7 +16,7 @@ fn format_4_adds_inboxes_and_routes_that_receive() {
     shard.apply(RaiseFormat { to: Format::FOUR }.into());
     let receive = Command::from(shard.webhook(receiving("evt", "body")));
     let query = WebhookQuery::Inboxes { gate: gate.clone() };
-    let replacement = SecretReplacement { of: SecretPurpose::Receiving, old: sealed("a"), new: sealed("b") };
+    let replacement = SecretReplacement { purpose: SecretPurpose::Receiving, old: sealed("a"), new: sealed("b") };
     let reencrypt = Reencrypt { endpoints: Vec::new(), gate: Some((gate.clone(), vec![replacement])) };
     let mut lines = vec![
         ("Command".to_owned(), bytes_of(&receive)),

@@ -485,17 +485,17 @@ fn bucket_stored_before_advances_existed_decodes_without_an_advance() {
 
 fn shard_with_idempotency_keys() -> Shard {
     let mut shard = Shard::data();
-    let of = |begin: BeginCommand, name: &str| BeginCommand { key: key(name), ..begin };
+    let with_key = |begin: BeginCommand, name: &str| BeginCommand { key: key(name), ..begin };
     let drawn = |begin: BeginCommand| BeginCommand { attempt: AttemptId::Random(1 << 100), ..begin };
-    shard.start(of(shard.holding("lapses"), "indeterminate"));
-    shard.start(of(drawn(shard.begin_command("")), "lapsed"));
+    shard.start(with_key(shard.holding("lapses"), "indeterminate"));
+    shard.start(with_key(drawn(shard.begin_command("")), "lapsed"));
     shard.now += LEASE_US;
     shard.expire();
-    shard.start(of(shard.holding("attempt-1"), "held"));
-    shard.start(of(drawn(shard.begin_command("")), "in-progress"));
+    shard.start(with_key(shard.holding("attempt-1"), "held"));
+    shard.start(with_key(drawn(shard.begin_command("")), "in-progress"));
     shard.start(BeginCommand { account: account("ü"), ..shard.begin_command("attempt-1") });
     for (name, response) in [("text", text_response()), ("binary", binary_response())] {
-        let token = shard.start(of(shard.begin_command("attempt-1"), name));
+        let token = shard.start(with_key(shard.begin_command("attempt-1"), name));
         let (account, key, wall_ms) = (account("acme"), key(name), shard.wall_ms());
         shard.apply(Command::Complete(CompleteCommand {
             account,
@@ -535,9 +535,9 @@ fn completions_stored_before_webhooks_existed_decode_without_messages() {
     }
     assert_ne!(older.rows, shard.rows);
     for (name, response) in [("text", text_response()), ("binary", binary_response())] {
-        let of = |shard: &Shard| shard.run_query(Query::Record { account: account("acme"), key: key(name) });
-        assert_eq!(of(&older), of(&shard));
-        assert!(matches!(of(&older), Answer::Record(Some(view)) if view.response == Some(response)));
+        let record = |shard: &Shard| shard.run_query(Query::Record { account: account("acme"), key: key(name) });
+        assert_eq!(record(&older), record(&shard));
+        assert!(matches!(record(&older), Answer::Record(Some(view)) if view.response == Some(response)));
     }
 }
 

@@ -283,7 +283,7 @@ fn operational_endpoint() -> OperationalEndpoint {
 
 pub fn commands() -> Vec<Command> {
     let request = RequestIdempotencyKey { scope: "token".to_owned(), key: key("8e03978e-40d5"), fingerprint: [5; 32] };
-    let of = |action: WebhookAction, request: Option<RequestIdempotencyKey>| {
+    let command_for = |action: WebhookAction, request: Option<RequestIdempotencyKey>| {
         Command::Webhook(Box::new(WebhookCommand {
             action,
             request,
@@ -292,8 +292,8 @@ pub fn commands() -> Vec<Command> {
             trace: None,
         }))
     };
-    let mut commands: Vec<Command> = actions().into_iter().map(|action| of(action, None)).collect();
-    commands.push(of(actions().remove(12), Some(request)));
+    let mut commands: Vec<Command> = actions().into_iter().map(|action| command_for(action, None)).collect();
+    commands.push(command_for(actions().remove(12), Some(request)));
     commands.push(Command::RecordOutcomes(outcomes()));
     let copy = CopyOperationalEndpoints { revision: 7, endpoints: vec![operational_endpoint()] };
     commands.push(Command::CopyOperationalEndpoints(copy));
@@ -457,7 +457,7 @@ pub fn answers() -> Vec<Answer> {
         endpoint: endpoint_id(),
         message: message_id(),
         status,
-        is_asked: status == AttemptStatus::Failed,
+        is_resend: status == AttemptStatus::Failed,
         response: answered(502),
     };
     let attempts = [AttemptStatus::Succeeded, AttemptStatus::Retrying, AttemptStatus::Failed].map(attempt);
@@ -643,9 +643,9 @@ pub fn system_shard() -> Shard {
         grace_us: DAY_US,
         retention_us: RETENTION_US,
     }));
-    for of in ["invoice.paid", "invoice.sent"] {
-        let put = EventTypeChange::Put { name: name(of), spec: event_type_spec() };
-        shard.act_once("token", of, 6, WebhookAction::EventType(put));
+    for type_name in ["invoice.paid", "invoice.sent"] {
+        let put = EventTypeChange::Put { name: name(type_name), spec: event_type_spec() };
+        shard.act_once("token", type_name, 6, WebhookAction::EventType(put));
     }
     shard.act(WebhookAction::EventType(EventTypeChange::Delete { name: name("invoice.sent"), expunge: false }));
     shard

@@ -282,7 +282,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         )
     };
     let at = || (any_app(), any_endpoint());
-    let of = || (any_app(), any_message());
+    let app_and_message = || (any_app(), any_message());
     prop_oneof![
         any_app().prop_map(|app| WebhookQuery::App { app }),
         page().prop_map(|page| WebhookQuery::Apps { page }),
@@ -290,7 +290,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         (any_app(), page()).prop_map(|(app, page)| WebhookQuery::Endpoints { app, page }),
         at().prop_map(|(app, endpoint)| WebhookQuery::Secret { app, endpoint }),
         at().prop_map(|(app, endpoint)| WebhookQuery::Headers { app, endpoint }),
-        (of(), any::<bool>()).prop_map(|((app, message), with_payload)| WebhookQuery::Message {
+        (app_and_message(), any::<bool>()).prop_map(|((app, message), with_payload)| WebhookQuery::Message {
             app,
             message,
             with_payload
@@ -298,24 +298,17 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         (any_app(), filter(), any::<bool>(), page()).prop_map(|(app, filter, with_payload, page)| {
             WebhookQuery::Messages { app, filter, with_payload, page }
         }),
-        (of(), attempts(), page()).prop_map(|((app, message), filter, page)| WebhookQuery::AttemptsOfMessage {
-            app,
-            message,
-            filter,
-            page
-        }),
+        (app_and_message(), attempts(), page())
+            .prop_map(|((app, message), filter, page)| WebhookQuery::AttemptsOfMessage { app, message, filter, page }),
         (at(), attempts(), page()).prop_map(|((app, endpoint), filter, page)| WebhookQuery::AttemptsOfEndpoint {
             app,
             endpoint,
             filter,
             page
         }),
-        (of(), select(FIXTURE_IDS.attempts.clone())).prop_map(|((app, message), attempt)| WebhookQuery::Attempt {
-            app,
-            message,
-            attempt
-        }),
-        (of(), page()).prop_map(|((app, message), page)| WebhookQuery::Deliveries { app, message, page }),
+        (app_and_message(), select(FIXTURE_IDS.attempts.clone()))
+            .prop_map(|((app, message), attempt)| WebhookQuery::Attempt { app, message, attempt }),
+        (app_and_message(), page()).prop_map(|((app, message), page)| WebhookQuery::Deliveries { app, message, page }),
         any_name().prop_map(|name| WebhookQuery::EventType { name }),
         (prop::option::of(any_name()), any::<bool>(), any::<bool>(), any::<u32>()).prop_map(
             |(cursor, backwards, descending, limit)| WebhookQuery::EventTypes {

@@ -395,15 +395,15 @@ impl ModelRun {
         self.open.extend(live.map(|(name, record)| (name.clone(), record.token)));
     }
 
-    fn has_moved_on(&self, (of, bare): &AccountAndKey, token: u64) -> bool {
+    fn has_moved_on(&self, (owner, bare): &AccountAndKey, token: u64) -> bool {
         let bare = Key::try_from(bare.clone()).expect("a bare key");
-        has_attempt_ended(&self.shard.rows, &account(of), &bare, token).expect("memory rows are sound")
+        has_attempt_ended(&self.shard.rows, &account(owner), &bare, token).expect("memory rows are sound")
     }
 
     fn assert_reads(&self) {
         let now = self.reference.now;
-        for (slot, (of, text)) in SLOTS.iter().enumerate() {
-            let (name, account, key) = (name_of(slot), account(of), key(text));
+        for (slot, (owner, text)) in SLOTS.iter().enumerate() {
+            let (name, account, key) = (name_of(slot), account(owner), key(text));
             let record = self.reference.records.get(&name);
             let query = Query::Record { account: account.clone(), key: key.clone() };
             assert_eq!(self.shard.run_query(query), Answer::Record(record.map(Record::view)));
@@ -430,12 +430,12 @@ impl ModelRun {
     fn assert_lists(&self) {
         const STATES: [RecordState; 3] = [RecordState::InProgress, RecordState::Completed, RecordState::Indeterminate];
         let limit = 1 + self.reference.tokens as u32 % 3;
-        for (of, _) in SLOTS {
-            let mine = || self.reference.records.iter().filter(|(name, _)| name.0 == of);
+        for (owner, _) in SLOTS {
+            let mine = || self.reference.records.iter().filter(|(name, _)| name.0 == owner);
             for state in STATES.map(Some).into_iter().chain([None]) {
-                let listed = self.shard.list(of, state, limit);
+                let listed = self.shard.list(owner, state, limit);
                 for summary in &listed {
-                    let view = self.reference.records[&(of.to_owned(), summary.key.as_str().to_owned())].view();
+                    let view = self.reference.records[&(owner.to_owned(), summary.key.as_str().to_owned())].view();
                     let expected = RecordSummary {
                         key: summary.key.clone(),
                         state: view.state,
@@ -458,7 +458,7 @@ impl ModelRun {
                     })
                     .map(|(name, _)| name.1.as_str())
                     .collect();
-                assert_eq!(listed, expected, "{of} {state:?}");
+                assert_eq!(listed, expected, "{owner} {state:?}");
             }
         }
     }
@@ -466,9 +466,9 @@ impl ModelRun {
     /// Asserts that every record is scheduled in the expiry table no later than its next change by timeout.
     fn assert_expiry_scheduled(&self) {
         let now = self.reference.now;
-        for ((of, bare), record) in &self.reference.records {
+        for ((owner, bare), record) in &self.reference.records {
             let Some(edge) = record.expiry_instants().into_iter().find(|&edge| edge > now) else { continue };
-            let row = record_row(of, bare);
+            let row = record_row(owner, bare);
             let mut filed = self.shard.rows.scheduled().into_iter().filter(|(_, filed)| *filed == row);
             assert!(filed.any(|(at, _)| at <= ShardTime(edge)), "{record:?} comes up too late");
         }
@@ -484,9 +484,9 @@ impl ModelRun {
         }
         let mut left: BTreeSet<Bytes> = [keys::CLOCK.clone(), keys::FORMAT.clone()].into();
         left.extend((self.reference.tokens > 0).then(|| keys::TOKENS.clone()));
-        for ((of, bare), record) in &self.reference.records {
+        for ((owner, bare), record) in &self.reference.records {
             assert_eq!(record.state(), RecordState::Indeterminate);
-            let row = record_row(of, bare);
+            let row = record_row(owner, bare);
             left.extend([keys::indeterminate_index(&row), row]);
         }
         assert_eq!(self.shard.rows.state.keys().cloned().collect::<BTreeSet<_>>(), left);

@@ -240,14 +240,14 @@ impl ModelRun {
             }
         }
         self.assert_waits_are_exact(cost, &result);
-        let mark = match self.model.ban_left().filter(|_| !self.model.denied) {
+        let ban_or_shadow = match self.model.ban_left().filter(|_| !self.model.denied) {
             Some(left_us) => BanOrShadowStatus::Banned { left_us },
             None if is_counted && !allowed && self.ban_ms > 0 => BanOrShadowStatus::OwesBan,
             None => BanOrShadowStatus::None,
         };
-        assert_eq!(result.mark, mark);
+        assert_eq!(result.ban_or_shadow, ban_or_shadow);
         // A node whose refusal was slower sends this command when the key is already banned.
-        if mark != BanOrShadowStatus::None && self.ban_ms > 0 {
+        if ban_or_shadow != BanOrShadowStatus::None && self.ban_ms > 0 {
             self.ban(BanCause::Refusal);
         }
     }

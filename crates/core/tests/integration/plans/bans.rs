@@ -27,7 +27,7 @@ fn ban_is_triggered_only_by_spent_tokens_not_by_holds_or_reservations() {
                 return BanOrShadowStatus::None;
             };
             assert!(!it.allowed);
-            it.results.remove(0).mark
+            it.results.remove(0).ban_or_shadow
         });
         assert_eq!(
             marks,
@@ -106,7 +106,8 @@ fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
         for digit in [1, 10, 100, 1_000] {
             steps[story / digit % 10](&mut shard);
             let refused = shard.peek(1);
-            let left_us = if let BanOrShadowStatus::Banned { left_us } = refused.mark { Some(left_us) } else { None };
+            let left_us =
+                if let BanOrShadowStatus::Banned { left_us } = refused.ban_or_shadow { Some(left_us) } else { None };
             assert_eq!(Vec::from_iter(active_bans(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");
         }
         assert_eq!(rows_after(&mut shard, 10 * DAY_US, Kind::Ban), 0, "{story}");

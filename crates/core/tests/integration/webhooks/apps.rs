@@ -65,14 +65,14 @@ fn applications_account_is_its_uid_or_else_its_id() {
     let unnamed = shard.create_app(None);
     assert_eq!(named.account(), "acme");
     assert_eq!(unnamed.account(), unnamed.id.to_string());
-    for (of, is_account) in [("acme".to_owned(), true), (unnamed.account(), true), (named.id.to_string(), false)] {
-        let (of, key) = (account(&of), key("k"));
-        let token = shard.start(BeginCommand { account: of.clone(), ..shard.begin_command("1") });
+    for (owner, is_account) in [("acme".to_owned(), true), (unnamed.account(), true), (named.id.to_string(), false)] {
+        let (owner, key) = (account(&owner), key("k"));
+        let token = shard.start(BeginCommand { account: owner.clone(), ..shard.begin_command("1") });
         let publishing =
             Outbox { messages: vec![message("{}")], retention_us: RETENTION_US, nonce: NONCE, event: None };
         let (response, wall_ms) = (response("ok"), shard.wall_ms());
         let complete =
-            CompleteCommand { account: of, key, token, response: response.into(), wall_ms, publishing, trace: None };
+            CompleteCommand { account: owner, key, token, response: response.into(), wall_ms, publishing, trace: None };
         let reply = shard.apply(Command::Complete(complete));
         let is_completed = matches!(reply, Reply::Complete(CompleteReply::Completed { .. }));
         assert_eq!(is_completed, is_account, "{reply:?}");

@@ -79,23 +79,23 @@ fn headers_are_replaced_or_patched_whatever_their_case() {
         let endpoint = EndpointRef::Id(endpoint.endpoint);
         WebhookAction::SetHeaders(SetHeaders { app: acme(), endpoint, patch, headers })
     };
-    let of = |shard: &Shard| shard.target_of(endpoint).unwrap().headers;
+    let target_headers = |shard: &Shard| shard.target_of(endpoint).unwrap().headers;
     let headers = |all: &[(&str, &str)]| -> Headers {
         all.iter().map(|(name, value)| ((*name).to_owned(), sealed(value))).collect()
     };
     shard.act(set(false, &[("X-One", Some("1")), ("x-two", Some("2"))]));
-    assert_eq!(of(&shard), headers(&[("X-One", "1"), ("x-two", "2")]));
+    assert_eq!(target_headers(&shard), headers(&[("X-One", "1"), ("x-two", "2")]));
     shard.act(set(true, &[("x-one", Some("one")), ("X-Three", Some("3")), ("X-TWO", None), ("x-none", None)]));
-    assert_eq!(of(&shard), headers(&[("x-one", "one"), ("X-Three", "3")]));
+    assert_eq!(target_headers(&shard), headers(&[("x-one", "one"), ("X-Three", "3")]));
     let long = "v".repeat(HEADER_BYTES_MAX);
     assert_eq!(shard.refused(set(true, &[("x-long", Some(&long))])), WebhookRefusal::HeadersTooLarge);
     let names: Vec<String> = (0..=HEADERS_MAX).map(|n| format!("x-{n}")).collect();
     let many: Vec<_> = names.iter().map(|name| (name.as_str(), Some("v"))).collect();
     assert_eq!(shard.refused(set(false, &many)), WebhookRefusal::HeadersTooLarge);
     assert_eq!(shard.act(set(false, &many[1..])), WebhookReply::Done);
-    assert_eq!(of(&shard).len(), HEADERS_MAX);
+    assert_eq!(target_headers(&shard).len(), HEADERS_MAX);
     shard.act(set(false, &[]));
-    assert_eq!(of(&shard), headers(&[]));
+    assert_eq!(target_headers(&shard), headers(&[]));
 }
 
 #[test]

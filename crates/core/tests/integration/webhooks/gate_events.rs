@@ -8,10 +8,10 @@ use onceward_core::{
 use super::*;
 use crate::kit::idempotency::{account, key, response};
 
-fn announcing(shard: &Shard, token: u64, of: &str, message: Result<NewMessage, String>) -> Command {
+fn announcing(shard: &Shard, token: u64, owner: &str, message: Result<NewMessage, String>) -> Command {
     let event = GateEvent { gate: GateName::parse("api").unwrap(), event_type: "payment.created".to_owned(), message };
     Command::Complete(CompleteCommand {
-        account: account(of),
+        account: account(owner),
         key: key("k"),
         token,
         response: response("ok").into(),
@@ -40,15 +40,15 @@ fn announced_event_is_published_with_the_completion_and_creates_its_application(
 
 #[test]
 fn unpublishable_event_still_stores_the_response_and_notifies_operational_endpoints() {
-    for (of, message, reason) in [
+    for (owner, message, reason) in [
         ("acme", Err("is no JSON".to_owned()), "is no JSON"),
         ("acme", Ok(message_with_id("evt", "{\"other\": 1}")), "its event id was published with other content"),
         ("a b", Ok(message("{}")), "the account can't have an application"),
     ] {
         let (mut shard, told) = with_operational();
         shard.publish(message_with_id("evt", "{}"));
-        let token = shard.start(BeginCommand { account: account(of), ..shard.begin_command("1") });
-        let complete = announcing(&shard, token, of, message);
+        let token = shard.start(BeginCommand { account: account(owner), ..shard.begin_command("1") });
+        let complete = announcing(&shard, token, owner, message);
         assert!(is_completed(&shard.apply(complete)), "{reason}");
         let notices = shard.notices();
         assert_eq!((notices.len(), shard.due_now(told).len()), (1, 1), "{reason}");
@@ -56,7 +56,7 @@ fn unpublishable_event_still_stores_the_response_and_notifies_operational_endpoi
         let data = &notices[0]["data"];
         assert_eq!(
             (&data["gate"], &data["account"], &data["eventType"]),
-            (&"api".into(), &of.into(), &"payment.created".into())
+            (&"api".into(), &owner.into(), &"payment.created".into())
         );
         assert!(data["reason"].as_str().unwrap().starts_with(reason), "{data}");
     }

@@ -64,13 +64,13 @@ proptest! {
         let (mut messages, mut times) = (vec![shard.publish(message("{}"))], vec![0, u64::MAX]);
         for (step, one, other) in steps {
             let (key, id) = (*one.get(&endpoints), *other.get(&messages));
-            let (app, endpoint, of) = (acme(), EndpointRef::Id(key.endpoint), MessageRef::Id(id));
+            let (app, endpoint, message_ref) = (acme(), EndpointRef::Id(key.endpoint), MessageRef::Id(id));
             match step {
                 Step::Publish => messages.push(shard.publish(message("{}"))),
                 Step::Report(verdict) => _ = shard.report(vec![outcome(key, id, 0, verdict)]),
-                Step::Resend => _ = shard.act(WebhookAction::Resend(Resend { app, message: of, endpoint })),
-                Step::Skip => _ = shard.act(WebhookAction::Skip(SkipDelivery { app, message: of, endpoint })),
-                Step::Expunge => _ = shard.act(WebhookAction::ExpungeMessage(ExpungeMessage { app, message: of })),
+                Step::Resend => _ = shard.act(WebhookAction::Resend(Resend { app, message: message_ref, endpoint })),
+                Step::Skip => _ = shard.act(WebhookAction::Skip(SkipDelivery { app, message: message_ref, endpoint })),
+                Step::Expunge => _ = shard.act(WebhookAction::ExpungeMessage(ExpungeMessage { app, message: message_ref })),
                 Step::Commit(number) => {
                     let (endpoint, to) = (EndpointRef::Id(endpoints[3].endpoint), ConsumerPosition::Committed(number));
                     shard.act(WebhookAction::SetConsumerPosition(SetConsumerPosition { app, endpoint, consumer: name("c"), to }));

@@ -18,9 +18,9 @@ use crate::kit::{Shard, webhooks::*};
 fn event_types_are_listed_page_by_page_in_both_orders_and_both_directions() {
     let mut shard = Shard::system();
     let names: Vec<String> = (10..31).map(|n| format!("t{n}")).collect();
-    for of in &names {
-        let spec = EventTypeSpec { archived: of.ends_with('5'), ..event_type_spec("") };
-        shard.act(WebhookAction::EventType(EventTypeChange::Put { name: name(of), spec }));
+    for type_name in &names {
+        let spec = EventTypeSpec { archived: type_name.ends_with('5'), ..event_type_spec("") };
+        shard.act(WebhookAction::EventType(EventTypeChange::Put { name: name(type_name), spec }));
     }
     for (limit, include_archived, descending) in paging_options() {
         let page = |cursor: Option<Name>, backwards: bool| {
@@ -34,7 +34,7 @@ fn event_types_are_listed_page_by_page_in_both_orders_and_both_directions() {
             }
         };
         let mut expected: Vec<String> =
-            names.iter().filter(|of| include_archived || !of.ends_with('5')).cloned().collect();
+            names.iter().filter(|type_name| include_archived || !type_name.ends_with('5')).cloned().collect();
         if descending {
             expected.reverse();
         }
@@ -169,7 +169,8 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
         }
     };
     let all = AttemptFilter::default;
-    let of_type = |of: &str| MessageFilter { event_types: Some(vec![name(of)]), ..MessageFilter::default() };
+    let of_type =
+        |type_name: &str| MessageFilter { event_types: Some(vec![name(type_name)]), ..MessageFilter::default() };
     let by_message: Vec<_> = endpoints.iter().map(|endpoint| (first, endpoint.endpoint)).collect();
     assert_pages(&by_message, of_message(all()));
     let one = Some(EndpointRef::Id(endpoints[4].endpoint));

@@ -41,7 +41,7 @@ fn resend_makes_one_more_attempt_for_succeeded_and_failed_deliveries() {
         assert_eq!(shard.status(endpoint, id), Some(DeliveryStatus::Succeeded));
         assert_eq!(sequence(&shard, endpoint, id), number);
         let attempts = shard.attempts_of(id);
-        assert_eq!(attempts.iter().map(|attempt| attempt.is_asked).collect::<Vec<_>>(), [false, true, true, true]);
+        assert_eq!(attempts.iter().map(|attempt| attempt.is_resend).collect::<Vec<_>>(), [false, true, true, true]);
         assert!(attempts.iter().all(|attempt| attempt.status != AttemptStatus::Retrying));
     }
 }
@@ -68,7 +68,7 @@ fn manual_resend_still_happens_if_an_earlier_attempt_ends_meanwhile() {
         assert_eq!(shard.status(endpoint, id), Some(status), "{first:?} {then:?}");
         assert!(shard.due_now(endpoint).is_empty());
         let attempts = shard.attempts_of(id);
-        assert_eq!(attempts.iter().map(|attempt| attempt.is_asked).collect::<Vec<_>>(), [false, true]);
+        assert_eq!(attempts.iter().map(|attempt| attempt.is_resend).collect::<Vec<_>>(), [false, true]);
     }
 }
 

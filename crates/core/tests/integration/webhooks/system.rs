@@ -74,8 +74,13 @@ fn each_change_of_an_operational_endpoint_increments_the_revision() {
     assert_eq!(copied.previous_secrets, [(secret(1), HOUR_US / 2)], "with the time that is left");
     let app = AppRef::Operational;
     let patch = EndpointPatch { uid: Some(None), disabled: Some(true), ..EndpointPatch::default() };
-    let of = EndpointRef::Id(endpoint);
-    shard.act(WebhookAction::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint: of, patch, retention_us: 1 }));
+    let endpoint_ref = EndpointRef::Id(endpoint);
+    shard.act(WebhookAction::PatchEndpoint(PatchEndpoint {
+        app: app.clone(),
+        endpoint: endpoint_ref,
+        patch,
+        retention_us: 1,
+    }));
     shard.act(WebhookAction::SetHeaders(SetHeaders {
         app: app.clone(),
         endpoint: EndpointRef::Id(endpoint),
@@ -110,10 +115,10 @@ fn event_types_can_be_archived_restored_and_expunged() {
     let mut shard = Shard::system();
     let change = |change| WebhookAction::EventType(change);
     let (create, put) = (
-        |of: &str| change(EventTypeChange::Create { name: name(of), spec: event_type_spec("first") }),
-        |of: &str| change(EventTypeChange::Put { name: name(of), spec: event_type_spec("put") }),
+        |type_name: &str| change(EventTypeChange::Create { name: name(type_name), spec: event_type_spec("first") }),
+        |type_name: &str| change(EventTypeChange::Put { name: name(type_name), spec: event_type_spec("put") }),
     );
-    let delete = |of: &str, expunge| change(EventTypeChange::Delete { name: name(of), expunge });
+    let delete = |type_name: &str, expunge| change(EventTypeChange::Delete { name: name(type_name), expunge });
     let stored = |reply: WebhookReply| match reply {
         WebhookReply::EventType { event_type, created } => (event_type, created),
         other => panic!("{other:?}"),
@@ -131,7 +136,7 @@ fn event_types_can_be_archived_restored_and_expunged() {
     assert_eq!((patched.spec.description.as_str(), patched.spec.deprecated), ("put", true));
 
     assert_eq!(shard.act(delete("user.created", true)), WebhookReply::Done);
-    let get = |of: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(of) });
+    let get = |type_name: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(type_name) });
     assert_eq!(get("user.created"), WebhookAnswer::NotFound(MissingObject::EventType));
     assert_eq!(get("user.deleted"), WebhookAnswer::EventType(patched));
     assert_eq!(shard.refused(delete("user.created", true)), WebhookRefusal::NoEventType);

@@ -225,8 +225,10 @@ impl Reference {
                     true => (DeliveryStatus::Withheld, None),
                     false => (DeliveryStatus::Pending, Some(ShardTime(now))),
                 };
-                deliveries
-                    .insert(*endpoint, StoredDelivery { sequence: found.sequence, tries: 0, status, due, place: None });
+                deliveries.insert(
+                    *endpoint,
+                    StoredDelivery { sequence: found.sequence, tries: 0, status, due, queue_position: None },
+                );
             }
         }
         let ever = deliveries.keys().map(|endpoint| (EndpointKey { app: app_id, endpoint: *endpoint }, id));

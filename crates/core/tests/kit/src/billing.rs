@@ -38,7 +38,7 @@ impl Shard {
     pub fn purchases(&self) -> Vec<[u64; 2]> {
         let query = PurchasesQuery { policy: "api".into(), key: "k".into(), after: None, limit: u32::MAX };
         let listed = query.answer(&self.rows, ShardTime(self.now)).unwrap().unwrap().purchases;
-        listed.iter().rev().map(|it| [it.left, it.purchase.life.revoked.unwrap_or(0)]).collect()
+        listed.iter().rev().map(|it| [it.left, it.purchase.history.revoked.unwrap_or(0)]).collect()
     }
 
     pub fn periods_page(&self, which: PeriodSelector, after: Option<Bytes>, limit: u32) -> PeriodsPage {

@@ -23,8 +23,8 @@ pub fn key(text: &str) -> Key {
     Key::parse(text).expect("a key")
 }
 
-pub fn record_row(of: &str, name: &str) -> Bytes {
-    keys::record(of, name)
+pub fn record_row(owner: &str, name: &str) -> Bytes {
+    keys::record(owner, name)
 }
 
 pub fn given(attempt: &str) -> AttemptId {
@@ -177,12 +177,12 @@ impl Shard {
     /// Returns one page of records, and the key after which the next page begins.
     pub fn page(
         &self,
-        of: &str,
+        owner: &str,
         state: Option<RecordState>,
         after: Option<&str>,
         limit: u32,
     ) -> (Vec<RecordSummary>, Option<Key>) {
-        let query = Query::Records { account: account(of), state, after: after.map(key), limit };
+        let query = Query::Records { account: account(owner), state, after: after.map(key), limit };
         match self.run_query(query) {
             Answer::Records(page) => (page.records, page.next),
             other => panic!("{other:?}"),
@@ -190,11 +190,11 @@ impl Shard {
     }
 
     /// Returns the records of all pages.
-    pub fn list(&self, of: &str, state: Option<RecordState>, limit: u32) -> Vec<RecordSummary> {
-        let (mut all, mut next) = self.page(of, state, None, limit);
+    pub fn list(&self, owner: &str, state: Option<RecordState>, limit: u32) -> Vec<RecordSummary> {
+        let (mut all, mut next) = self.page(owner, state, None, limit);
         while let Some(after) = next {
             // Pass the cursor key in the form that callers write.
-            let (records, behind) = self.page(of, state, Some(&after.to_string()), limit);
+            let (records, behind) = self.page(owner, state, Some(&after.to_string()), limit);
             assert!(records.len() <= limit as usize);
             all.extend(records);
             next = behind;

@@ -140,7 +140,7 @@ pub struct StoredDelivery {
     pub status: DeliveryStatus,
     pub due: Option<ShardTime>,
     /// Its queue and its ticket, and whether it blocks the queue.
-    pub place: Option<([u8; 16], u64, bool)>,
+    pub queue_position: Option<([u8; 16], u64, bool)>,
 }
 
 impl StoredDelivery {
@@ -161,9 +161,11 @@ impl StoredDelivery {
             #[serde(default)] serde::de::IgnoredAny,
             #[serde(default)] serde::de::IgnoredAny,
         );
-        let Row(sequence, tries, status, due, _, _, place, ..) = codec::decode(bytes).expect("a delivery's row");
-        let place = place.map(|(queue, ticket, blocks)| (queue[..].try_into().expect("16 bytes"), ticket, blocks));
-        StoredDelivery { sequence, tries, status, due: due.map(|(at, _)| at), place }
+        let Row(sequence, tries, status, due, _, _, queue_position, ..) =
+            codec::decode(bytes).expect("a delivery's row");
+        let queue_position =
+            queue_position.map(|(queue, ticket, blocks)| (queue[..].try_into().expect("16 bytes"), ticket, blocks));
+        StoredDelivery { sequence, tries, status, due: due.map(|(at, _)| at), queue_position }
     }
 }
 
@@ -490,7 +492,7 @@ impl Shard {
                 continue;
             }
             let Some(at) = delivery.due else {
-                let (queue, ticket, blocks) = delivery.place.expect("it is due or waits for others");
+                let (queue, ticket, blocks) = delivery.queue_position.expect("it is due or waits for others");
                 assert!(
                     !blocks && self.rows.state.contains_key(&keys::queued_message(endpoint, &queue, ticket)),
                     "{delivery:?}"

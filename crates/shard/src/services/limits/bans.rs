@@ -13,7 +13,7 @@ use crate::protocol::outcome::ServiceError;
 pub(super) fn requires_ban(mode: CheckMode, decision: &Decision) -> bool {
     !decision.allowed
         && mode == CheckMode::Enforce
-        && decision.results.iter().any(|result| result.mark == BanOrShadowStatus::OwesBan)
+        && decision.results.iter().any(|result| result.ban_or_shadow == BanOrShadowStatus::OwesBan)
 }
 
 impl LimitService {
@@ -32,7 +32,7 @@ impl LimitService {
     /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
     pub(super) async fn ban_denied_keys(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
         let results = request.items.iter().zip(&mut answer.decision.results);
-        let owing = results.filter(|(_, result)| result.mark == BanOrShadowStatus::OwesBan);
+        let owing = results.filter(|(_, result)| result.ban_or_shadow == BanOrShadowStatus::OwesBan);
         join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;
         answer
     }

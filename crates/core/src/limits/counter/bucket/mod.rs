@@ -205,15 +205,18 @@ impl Bucket {
     /// Usually that is a copy of its plan's `default` bucket. A key with an override, or whose plan has no default
     /// bucket, was full when the policy last changed. Either way, it pays for the leaders that have crashed since.
     pub(crate) fn without_row(
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         plan: Option<&str>,
         default: Option<Bucket>,
-        succession: &LeaderChangeHistory,
+        leader_history: &LeaderChangeHistory,
         now: ShardTime,
     ) -> Bucket {
-        let (chain, counted, pays) = (&*of.chain, of.counter_rule(plan), !faults::active(Fault::DebitOnlyRows));
-        if let Some(mut bucket) = default.filter(|_| pays && !of.spec().overrides.contains_key(of.key)) {
-            bucket.catch_up(chain, DEFAULT_KEY, succession, now);
+        let (chain, counted, pays) =
+            (&*key_with_policy.chain, key_with_policy.counter_rule(plan), !faults::active(Fault::DebitOnlyRows));
+        if let Some(mut bucket) =
+            default.filter(|_| pays && !key_with_policy.spec().overrides.contains_key(key_with_policy.key))
+        {
+            bucket.catch_up(chain, DEFAULT_KEY, leader_history, now);
             return bucket;
         }
         let paying = counted.effective_limit().filter(|effective_limit| pays && effective_limit.advance_tokens() > 0);
@@ -227,7 +230,7 @@ impl Bucket {
             accounting: BucketAccounting { plan: plan.map(str::to_owned), ..BucketAccounting::default() },
             ..Bucket::default()
         };
-        bucket.refill_and_pay_debits(counted, chain, succession, now);
+        bucket.refill_and_pay_debits(counted, chain, leader_history, now);
         bucket
     }
 
@@ -237,27 +240,27 @@ impl Bucket {
         &mut self,
         chain: &PolicyChain,
         key: &str,
-        succession: &LeaderChangeHistory,
+        leader_history: &LeaderChangeHistory,
         now: ShardTime,
     ) -> bool {
-        self.schedule_row_debit(succession);
+        self.schedule_row_debit(leader_history);
         let lagged = self.revision != chain.revision();
         if lagged {
-            self.replay_policy_changes(chain, key, succession);
+            self.replay_policy_changes(chain, key, leader_history);
             self.revision = chain.revision();
         }
-        self.refill_and_pay_debits(chain.spec().counter_rule(key, self.plan()), chain, succession, now);
+        self.refill_and_pay_debits(chain.spec().counter_rule(key, self.plan()), chain, leader_history, now);
         lagged
     }
 
-    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &LeaderChangeHistory) {
+    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, leader_history: &LeaderChangeHistory) {
         let course = chain.rule_history(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
             // The shard may have forgotten which limit applied in this span. Then assume the worst: nothing refilled,
             // and any leader's crash emptied the bucket.
-            let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
-            self.refill_and_pay_debits(before.unwrap_or(EffectiveRule::Deny), chain, succession, stamp);
+            let loses_all = before.is_none() && leader_history.has_debit_within(self.as_of, stamp);
+            self.refill_and_pay_debits(before.unwrap_or(EffectiveRule::Deny), chain, leader_history, stamp);
             if loses_all {
                 self.take(&chain.spec().default_limit(), BURST_MAX);
             }
@@ -278,21 +281,21 @@ impl Bucket {
     /// fall due on the way. Later ones are noted as pending.
     pub(crate) fn refill_and_pay_debits(
         &mut self,
-        allowance: EffectiveRule,
+        rule: EffectiveRule,
         chain: &PolicyChain,
-        succession: &LeaderChangeHistory,
+        leader_history: &LeaderChangeHistory,
         until: ShardTime,
     ) {
         self.pending_debits = None;
-        let debits = succession.debits_after(self.as_of);
-        if let EffectiveRule::Limit(effective_limit) = allowance
+        let debits = leader_history.debits_after(self.as_of);
+        if let EffectiveRule::Limit(effective_limit) = rule
             && !debits.is_empty()
             && let advance @ 1.. = effective_limit.advance_tokens()
         {
-            if let Some(due) = succession.forgotten_debit_after(self.as_of)
+            if let Some(due) = leader_history.forgotten_debit_after(self.as_of)
                 && !chain.had_escrow_off(self.as_of, due)
             {
-                self.refill_and_pay_row_debit(allowance, due.min(until));
+                self.refill_and_pay_row_debit(rule, due.min(until));
                 self.take(&effective_limit, effective_limit.burst());
             }
             for &due in debits.iter().filter(|&&due| !chain.had_escrow_off(ShardTime(due.0.saturating_sub(1)), due)) {
@@ -300,15 +303,15 @@ impl Bucket {
                 if due > until {
                     self.pending_debits = PendingDebit::merge(self.pending_debits, Some(debit));
                 } else {
-                    self.pay_row_debit(allowance, due);
+                    self.pay_row_debit(rule, due);
                     self.pay_debit(&effective_limit, debit);
                 }
             }
         }
-        self.refill_and_pay_row_debit(allowance, until);
+        self.refill_and_pay_row_debit(rule, until);
         self.accounting.listed.expire(until);
-        let is_forgotten = faults::active(Fault::ForgetBan)
-            && allowance.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
+        let is_forgotten =
+            faults::active(Fault::ForgetBan) && rule.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
         self.accounting.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
     }
 
@@ -322,13 +325,14 @@ impl Bucket {
     /// leader's memory count as used.
     pub(crate) fn switch_plan(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         without_row: &Bucket,
-        succession: &LeaderChangeHistory,
+        leader_history: &LeaderChangeHistory,
         format: Format,
     ) {
-        let (from, to) = (of.effective_limit(self.plan()), of.effective_limit(without_row.plan()));
-        let is_alike = of.counter_rule(self.plan()) == of.counter_rule(without_row.plan());
+        let (from, to) =
+            (key_with_policy.effective_limit(self.plan()), key_with_policy.effective_limit(without_row.plan()));
+        let is_alike = key_with_policy.counter_rule(self.plan()) == key_with_policy.counter_rule(without_row.plan());
         (self.accounting.plan, self.accounting.plan_state) = (without_row.accounting.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
         self.charge(&from, held);
@@ -337,7 +341,8 @@ impl Bucket {
         }
         // A crashed leader may have admitted unlogged tokens under either plan, so the key pays the deduction of both.
         // What it has paid is recorded, so that switching back and forth doesn't charge it again.
-        let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_inexact_debits());
+        let debit =
+            leader_history.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_inexact_debits());
         let before =
             self.accounting.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
         let pending_debits = self.pending_debits.map_or(0, |pending_debits| pending_debits.tokens);
@@ -345,12 +350,12 @@ impl Bucket {
         if faults::active(Fault::SwitchRefills) {
             self.fill = FillLevel::Full;
         }
-        self.convert_algorithm_without_debt(&of.chain, &to);
+        self.convert_algorithm_without_debt(&key_with_policy.chain, &to);
         self.fill.switch_plan(&to, self.as_of, self.reserved_tokens());
         paid += self.take_up_to(&to, without_row.deficit(&to).saturating_sub(before));
         self.accounting.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
-        self.refill_and_pay_debits(EffectiveRule::Limit(to), &of.chain, succession, self.as_of);
+        self.refill_and_pay_debits(EffectiveRule::Limit(to), &key_with_policy.chain, leader_history, self.as_of);
     }
 
     /// Returns how many tokens the bucket would have if its limit changed to `effective_limit` now.
@@ -387,11 +392,11 @@ impl Bucket {
 
     /// Refills the bucket until `until`. It stops at each reservation's expiry, because reserved tokens lower the level
     /// that a refill can reach, and count as spent once they expire.
-    pub(crate) fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
+    pub(crate) fn refill(&mut self, rule: EffectiveRule, until: ShardTime) {
         loop {
             let ends = [self.earliest_grant_expiry(), self.accounting.ledger.first_expiry()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
-            if let EffectiveRule::Limit(effective_limit) = allowance {
+            if let EffectiveRule::Limit(effective_limit) = rule {
                 self.fill.refill(&effective_limit, (self.as_of, next), self.reserved_tokens());
             }
             self.as_of = next;
@@ -544,9 +549,9 @@ impl Bucket {
 
     /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because
     /// the state of a key without a row can be rebuilt.
-    pub(crate) fn is_full(&self, allowance: EffectiveRule) -> bool {
+    pub(crate) fn is_full(&self, rule: EffectiveRule) -> bool {
         let is_at_capacity =
-            || allowance.effective_limit().map_or(self.fill == FillLevel::Full, |it| self.full_after_us(&it) == 0);
+            || rule.effective_limit().map_or(self.fill == FillLevel::Full, |it| self.full_after_us(&it) == 0);
         let BucketAccounting { listed, ledger, ban, .. } = &self.accounting;
         self.has_no_reservations_or_row_debit()
             && listed.is_empty()

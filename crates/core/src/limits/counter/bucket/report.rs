@@ -83,7 +83,7 @@ impl Bucket {
             window_us: effective_limit.time_to_fill_us(),
             more_after_us: if has_usage { self.wait_us(effective_limit, remaining + 1) } else { None },
             usage: if has_usage { self.usage(effective_limit, remaining, (!allowed).then_some(cost)) } else { None },
-            mark: BanOrShadowStatus::None,
+            ban_or_shadow: BanOrShadowStatus::None,
         };
         match self.ban_left_us() {
             Some(left_us) => result.with_ban(left_us),

@@ -112,7 +112,7 @@ pub(crate) struct QuotaHistory {
     pub(crate) carried: CarriedDebts,
     /// How often the shard's date had been set back when the row was last brought up to date.
     pub(crate) set_backs: u32,
-    /// For each threshold in `told`, the highest limit under which it was published.
+    /// For each threshold in `published_thresholds`, the highest limit under which it was published.
     pub(crate) published_under_limit: Vec<(u8, u64)>,
 }
 
@@ -210,25 +210,30 @@ impl Quota {
         Some((self.read.date.as_ref()?, self.read.date_ms))
     }
 
-    pub(crate) fn switch_plan(&mut self, of: &KeyWithPolicy<'_>, plan: Option<&str>) {
+    pub(crate) fn switch_plan(&mut self, key_with_policy: &KeyWithPolicy<'_>, plan: Option<&str>) {
         self.plan = plan.map(str::to_owned);
-        self.load_limits(of);
+        self.load_limits(key_with_policy);
     }
 
-    fn load_limits(&mut self, of: &KeyWithPolicy<'_>) {
-        self.read.limit = of.effective_limit(self.plan.as_deref()).limit();
-        self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
+    fn load_limits(&mut self, key_with_policy: &KeyWithPolicy<'_>) {
+        self.read.limit = key_with_policy.effective_limit(self.plan.as_deref()).limit();
+        self.read.overage_cap = self
+            .history
+            .as_ref()
+            .map_or(0, |_| key_with_policy.spec().overage(key_with_policy.key, self.plan.as_deref()));
         if !self.lacks_journal() {
-            self.accounting.prepaid.journal.idle_overage = self.overage_in_unread_periods(of);
+            self.accounting.prepaid.journal.idle_overage = self.overage_in_unread_periods(key_with_policy);
         }
     }
 
     /// Returns how much overage pays off a debt in each period in which the row is never read. It is 0 if the policy
     /// keeps periods, because that overage must appear on the period's own billing line.
-    fn overage_in_unread_periods(&self, of: &KeyWithPolicy<'_>) -> u64 {
-        let (limit, cap) =
-            (of.effective_limit(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
-        if of.spec().keep_periods() == 0 { idle_overage_per_period(limit, cap) } else { 0 }
+    fn overage_in_unread_periods(&self, key_with_policy: &KeyWithPolicy<'_>) -> u64 {
+        let (limit, cap) = (
+            key_with_policy.effective_limit(self.plan.as_deref()).limit(),
+            key_with_policy.spec().overage(key_with_policy.key, self.plan.as_deref()),
+        );
+        if key_with_policy.spec().keep_periods() == 0 { idle_overage_per_period(limit, cap) } else { 0 }
     }
 
     /// Starts a new count with nothing used. Credits stay, and thresholds that were published are not published again.

@@ -17,7 +17,7 @@ use crate::{codec::keys, format::Format, time::ShardTime};
 /// The inputs that determine a quota's periods, besides its own row.
 #[derive(Clone, Copy)]
 pub(crate) struct PeriodContext<'a> {
-    pub(crate) of: &'a KeyWithPolicy<'a>,
+    pub(crate) key_with_policy: &'a KeyWithPolicy<'a>,
     pub(crate) calendar: &'a Calendar,
     pub(crate) anchor: Option<PeriodAnchor>,
     pub(crate) rows: &'a dyn ReadRows,
@@ -28,8 +28,8 @@ pub(crate) struct PeriodContext<'a> {
 impl Quota {
     /// Brings the quota up to the shard's date, as far as that is known. With `has_new_anchor`, it must already have
     /// caught up under the previous anchor.
-    pub(crate) fn catch_up(&mut self, schedule: PeriodContext<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
-        let PeriodContext { calendar, rows, now, .. } = schedule;
+    pub(crate) fn catch_up(&mut self, context: PeriodContext<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
+        let PeriodContext { calendar, rows, now, .. } = context;
         self.ledger.expire(now);
         self.accounting.tallies.iter_mut().for_each(|tally| tally.expire(now));
         let format = Format::load(rows)?;
@@ -41,30 +41,30 @@ impl Quota {
         self.accounting.credits.forget_expired(date_ms);
         let zone = || read::<ZoneOffsets>(rows, &keys::time_zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
-        if self.history.is_none() && !self.catch_up_undated_row(schedule, date_ms, set_back, zone)? {
+        if self.history.is_none() && !self.catch_up_undated_row(context, date_ms, set_back, zone)? {
             return Ok(());
         }
-        let newest = (schedule.of.chain.revision(), set_back.count);
+        let newest = (context.key_with_policy.chain.revision(), set_back.count);
         let has_lagged = self.history.as_ref().is_some_and(|it| (it.revision, it.set_backs) != newest);
         if self.history.is_some() && (has_lagged || has_new_anchor || date_ms >= self.period.end_ms) {
             let Some(zone) = zone()? else { return Ok(()) };
-            let reached_s = self.apply_policy_edits(schedule, set_back, &zone);
+            let reached_s = self.apply_policy_edits(context, set_back, &zone);
             self.read.format = format;
-            self.move_to_date(schedule, &zone, reached_s, has_new_anchor);
+            self.move_to_date(context, &zone, reached_s, has_new_anchor);
         }
         self.read = QuotaReadContext {
-            is_current: date.term == schedule.term,
+            is_current: date.term == context.term,
             date: Some(date),
             date_ms,
             thresholds: calendar.notify_at.iter().fold(0, |bits, &percent| bits | 1 << percent.min(100)),
-            calendar: Some((calendar.unit, schedule.anchor)),
+            calendar: Some((calendar.unit, context.anchor)),
             now,
             format,
             lacks_journals,
             has_lagged,
             ..QuotaReadContext::default()
         };
-        self.load_limits(schedule.of);
+        self.load_limits(context.key_with_policy);
         self.accounting.prepaid.withheld.expire(now);
         self.track_unrecorded_credits();
         if self.read.overage_pays_debts() {
@@ -77,13 +77,13 @@ impl Quota {
     /// If the date was set back, the row and the earlier edits count as no later than the time that it was set back to.
     pub(crate) fn apply_policy_edits(
         &mut self,
-        schedule: PeriodContext<'_>,
+        context: PeriodContext<'_>,
         set_back: DateSetBack,
         zone: &ZoneOffsets,
     ) -> Option<i64> {
-        let (PeriodContext { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
-        let followed = std::mem::replace(&mut history.revision, of.chain.revision());
-        let edits = of.chain.quota_edits();
+        let (PeriodContext { key_with_policy, calendar, anchor, now, .. }, history) = (context, self.history.as_mut()?);
+        let followed = std::mem::replace(&mut history.revision, key_with_policy.chain.revision());
+        let edits = key_with_policy.chain.quota_edits();
         let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
         let back_to_s = next_edit.map_or_else(|| zone.monotonic_local_s(set_back.to_ms), |edit| edit.set_back_s);
         let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.previous_unit);
@@ -102,7 +102,11 @@ impl Quota {
                 if std::mem::replace(&mut has_moved, true) {
                     self.update_tally_bounds(edit.previous_unit, &ZoneOffsets::fixed(edit.previous_offset_s), anchor);
                 }
-                let limit = of.chain.limit_at_revision(of.key, self.plan.as_deref(), edit.revision - 1);
+                let limit = key_with_policy.chain.limit_at_revision(
+                    key_with_policy.key,
+                    self.plan.as_deref(),
+                    edit.revision - 1,
+                );
                 self.begin_period(edit.previous_unit.period_number_at(anchor, local_s), (limit, overage), now);
                 let edited_s = local_s.min(edit.local_s).saturating_sub(edit.previous_offset_s.into());
                 self.read.edited_ms = u64::try_from(edited_s).map_or(0, |s| (s + 1).saturating_mul(1_000));
@@ -118,22 +122,25 @@ impl Quota {
     /// renumbered, and the count is not renewed.
     pub(crate) fn move_to_date(
         &mut self,
-        schedule: PeriodContext<'_>,
+        context: PeriodContext<'_>,
         zone: &ZoneOffsets,
         reached_s: Option<i64>,
         keeps_count: bool,
     ) {
-        let PeriodContext { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
+        let PeriodContext { key_with_policy, calendar: &Calendar { unit, .. }, anchor, now, .. } = context;
         let reached = reached_s.map_or(i64::MIN, |local_s| unit.period_number_at(anchor, local_s));
         let number = unit.period_containing(zone, anchor, self.read.date_ms).number.max(reached);
         if keeps_count {
             self.period.number = number;
         }
         self.update_tally_bounds(unit, zone, anchor);
-        self.pay_in_skipped_periods(schedule, zone, number);
+        self.pay_in_skipped_periods(context, zone, number);
         self.begin_period(
             number,
-            (of.effective_limit(self.plan.as_deref()).limit(), self.overage_in_unread_periods(of)),
+            (
+                key_with_policy.effective_limit(self.plan.as_deref()).limit(),
+                self.overage_in_unread_periods(key_with_policy),
+            ),
             now,
         );
         // Cap the period number. Newer time zone data can put a row one period ahead, but only a damaged row is
@@ -143,14 +150,14 @@ impl Quota {
 
     /// Lets each skipped period before `present` pay off debt with its overage, on its own billing line. The period
     /// closer reads a row in every kept period, so one is skipped only if the date jumped or the cluster was down.
-    fn pay_in_skipped_periods(&mut self, schedule: PeriodContext<'_>, zone: &ZoneOffsets, present: i64) {
-        let PeriodContext { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
-        let limit = of.effective_limit(self.plan.as_deref()).limit();
-        if self.read.skipped_periods_pay_nothing() || of.spec().keep_periods() == 0 {
+    fn pay_in_skipped_periods(&mut self, context: PeriodContext<'_>, zone: &ZoneOffsets, present: i64) {
+        let PeriodContext { key_with_policy, calendar: &Calendar { unit, .. }, anchor, now, .. } = context;
+        let limit = key_with_policy.effective_limit(self.plan.as_deref()).limit();
+        if self.read.skipped_periods_pay_nothing() || key_with_policy.spec().keep_periods() == 0 {
             return;
         }
         for number in (self.period.number.saturating_add(1)..present).take(SKIPPED_PERIODS_MAX) {
-            self.load_limits(of);
+            self.load_limits(key_with_policy);
             if self.debt(limit) == 0 || !self.read.overage_pays_debts() {
                 return;
             }

@@ -25,9 +25,12 @@ impl ShortageState {
 impl Quota {
     /// Returns the remaining credits and the used overage as they would be if all reservations were released.
     fn settled_credits_and_overage(&self) -> (u64, u64) {
-        let of = |quota: &Quota| (quota.credits(), quota.units_paid_by(PaymentSource::is_overage));
-        let (credits, overage) =
-            if self.ledger.is_empty() { of(self) } else { of(&self.with_units_returned(self.ledger.total())) };
+        let amounts = |quota: &Quota| (quota.credits(), quota.units_paid_by(PaymentSource::is_overage));
+        let (credits, overage) = if self.ledger.is_empty() {
+            amounts(self)
+        } else {
+            amounts(&self.with_units_returned(self.ledger.total()))
+        };
         (credits.saturating_add(self.credits_reserved_before_current_count()), overage)
     }
 
@@ -87,14 +90,19 @@ impl Quota {
 
     /// Returns the shortage events that are due, and marks them as published. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn take_shortage_events(&mut self, of: &KeyWithPolicy<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
+    pub(crate) fn take_shortage_events(
+        &mut self,
+        key_with_policy: &KeyWithPolicy<'_>,
+        refused: Option<u64>,
+    ) -> Vec<LimitNotice> {
         let (cap, has_overage) = (self.read.overage_cap, self.units_paid_by(PaymentSource::is_overage) > 0);
         let may_be_short = self.accounting.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
         if !may_be_short || self.read.lacks_shortage_events() {
             return Vec::new();
         }
         let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortage_events_for_denial(cost));
-        let ((credits, overage), threshold) = (self.settled_credits_and_overage(), of.spec().notify_below());
+        let ((credits, overage), threshold) =
+            (self.settled_credits_and_overage(), key_with_policy.spec().notify_below());
         let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
         let (known, mut events) = (&mut self.accounting.prepaid.shortages, Vec::new());
         if known.funded > 0 {
@@ -112,7 +120,8 @@ impl Quota {
             known.published_cap = cap;
             events.push(LimitEvent::OverageCapped { plan: self.plan.clone(), cap, overage, period: self.period });
         }
-        let notice = |event| Some(self.read.date.as_ref()?.build_limit_notice(self.read.date_ms, of, event));
+        let notice =
+            |event| Some(self.read.date.as_ref()?.build_limit_notice(self.read.date_ms, key_with_policy, event));
         events.into_iter().filter_map(notice).collect()
     }
 }

@@ -39,7 +39,7 @@ impl Quota {
     /// Returns an event for each threshold that is newly reached, and marks those as published.
     pub(crate) fn take_threshold_events(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         limit: u64,
         refused: Option<u64>,
     ) -> Vec<LimitNotice> {
@@ -52,7 +52,7 @@ impl Quota {
         let notice = |threshold| {
             let (plan, period) = (self.plan.clone(), self.period);
             let event = LimitEvent::ThresholdReached { plan, threshold, limit, used, period };
-            date.build_limit_notice(self.read.date_ms, of, event)
+            date.build_limit_notice(self.read.date_ms, key_with_policy, event)
         };
         percentages_from_bits(reached).map(notice).collect()
     }
