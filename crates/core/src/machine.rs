@@ -7,8 +7,8 @@
 //! The stamp becomes the *shard clock*, which never goes back. If the clock is at 10.0 s and an entry is stamped 9.8 s,
 //! its commands run at 10.0 s.
 //!
-//! [`ShardStateMachine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps only lists of
-//! what has changed, which its caller collects after each entry.
+//! [`ShardStateMachine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps
+//! only lists of what has changed, which its caller collects after each entry.
 
 use bytes::Bytes;
 
@@ -40,7 +40,8 @@ pub struct ShardStateMachine {
     format: Format,
     limits: LimitsState,
     endpoint_cache: EndpointCache,
-    /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects them.
+    /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects
+    /// them.
     changed_keys: Vec<Bytes>,
     /// It is empty between entries.
     due_records: DueRecords,
@@ -71,8 +72,8 @@ impl ShardStateMachine {
         self.apply_with_expiry_hook(rows, batch, &mut || ())
     }
 
-    /// Works like [`ShardStateMachine::apply`], and calls `around_expire` before and after each `Expire` command. The caller uses
-    /// that to measure the time spent on expiry, because the state machine may not read a clock itself.
+    /// Works like [`ShardStateMachine::apply`], and calls `around_expire` before and after each `Expire` command. The
+    /// caller uses that to measure the time spent on expiry, because the state machine may not read a clock itself.
     pub fn apply_with_expiry_hook(
         &mut self,
         rows: &mut dyn Rows,

@@ -84,7 +84,7 @@ impl Name {
         if has_svix_charset(&self.0) { Format::TWO } else { Capability::AccountsAsUids.format() }
     }
 
-    /// Parses the uid of an endpoint. Before format 3, the uids of applications follow the same rules.
+    /// Parses the uid of an endpoint. When old entries are replayed, the uids of applications follow the same rules.
     pub fn parse_uid(text: &str) -> Result<Name, NameError> {
         let uid = Name::parse_with_max_len(text, APP_UID_BYTES_MAX)?;
         if looks_like_id(text) { Err(NameError::IsId) } else { Ok(uid) }

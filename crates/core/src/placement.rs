@@ -8,8 +8,8 @@ use crate::shard_id::ShardId;
 /// Which parts of a bucket's name are hashed to choose its shard. It is fixed when the policy is created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
-    /// The policy name and the key are hashed. This is used for policies from before format 3, and for rates that are
-    /// given inline instead of a policy.
+    /// The policy name and the key are hashed. This is used for old policies whose rows name no placement, and for
+    /// rates that are given inline instead of a policy.
     #[default]
     PolicyAndKey,
     /// Only the key is hashed, so all limits of one key are on the same shard.

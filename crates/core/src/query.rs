@@ -94,44 +94,44 @@ pub enum Query {
     Unsettled {
         limit: u32,
     },
-    /// Lists the secrets of the endpoints after `after`, on any shard. Requires format 3.
+    /// Lists the secrets of the endpoints after `after`, on any shard.
     #[serde(rename = "Confidential")]
     Secrets {
         after: Option<EndpointKey>,
     },
-    /// Reads the stored layout and the node registry from the system shard. Requires format 3.
+    /// Reads the stored layout and the node registry from the system shard.
     Layout,
-    /// Lists audit events from the system shard. Requires format 3.
+    /// Lists audit events from the system shard.
     Audit(AuditQuery),
-    /// Reads the backup state from the system shard. Requires format 3.
+    /// Reads the backup state from the system shard.
     Backups,
-    /// Reads the record of the latest restore from any shard. Requires format 3.
+    /// Reads the record of the latest restore from any shard.
     #[serde(rename = "Restored")]
     RestoreRecord,
-    /// Lists plan assignments on a data shard. Requires format 3.
+    /// Lists plan assignments on a data shard.
     Assignments(AssignmentsQuery),
-    /// Lists quota periods on a data shard. Requires format 4.
+    /// Lists quota periods on a data shard.
     Periods(PeriodsQuery),
-    /// Lists purchases of credits on a data shard. Requires format 5.
+    /// Lists purchases of credits on a data shard.
     Purchases(PurchasesQuery),
     /// Reads whether a data shard has assignments, credits or quota usage for a policy, and which of its plans are in
-    /// use. Requires format 5.
+    /// use.
     #[serde(rename = "Holdings")]
     PolicyDataSummary {
         policy: PolicyName,
     },
-    /// Lists the system shard's deleted policies of this name that can still be restored. Requires format 5.
+    /// Lists the system shard's deleted policies of this name that can still be restored.
     DeletedPolicies {
         name: PolicyName,
     },
-    /// Reads from the system shard the owner of each item in a section of the configuration. Requires format 5.
+    /// Reads from the system shard the owner of each item in a section of the configuration.
     Owners {
         section: String,
     },
-    /// Lists the generations of a policy name on a data shard. Requires format 6.
+    /// Lists the generations of a policy name on a data shard.
     #[serde(rename = "Namesakes")]
     OtherGenerations(limits::OtherGenerationsQuery),
-    /// Lists banned keys on a data shard. Requires format 8.
+    /// Lists banned keys on a data shard.
     Bans(limits::BansQuery),
 }
 

@@ -33,11 +33,11 @@ pub enum SecretPurpose {
     Signing,
     Header,
     Password,
-    /// A secret that a gate shares with a provider of webhooks. Requires format 4.
+    /// A secret that a gate shares with a provider of webhooks.
     Receiving,
-    /// The secret of an OAuth client. Requires format 7.
+    /// The secret of an OAuth client.
     ClientSecret,
-    /// The secret of an endpoint's second signature. Requires format 8.
+    /// The secret of an endpoint's second signature.
     SecondSignature,
 }
 

@@ -1,8 +1,8 @@
 //! The shard clock: the time since the shard was created. It is never a wall-clock time.
 //!
 //! It may run slow but never fast. A slow clock only delays refills and expiry; a fast one would break guarantees.
-//! Readings of the monotonic clock are passed in as arguments. Only [`utc_from_unix_ms`] deals with wall-clock time: it converts one
-//! to a calendar date.
+//! Readings of the monotonic clock are passed in as arguments. Only [`utc_from_unix_ms`] deals with wall-clock time: it
+//! converts one to a calendar date.
 
 use jiff::{SignedDuration, civil::DateTime};
 use serde::{Deserialize, Serialize};

@@ -102,7 +102,7 @@ pub struct AuditCommand {
     pub is_resent: bool,
 }
 
-/// The number of the stored event, or `None` if the shard's format has no audit log yet.
+/// The number of the stored event, or `None` if an old entry is replayed on a shard without an audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditReply(pub Option<u64>);
 

@@ -40,28 +40,27 @@ pub struct GateSpec {
     pub cors_origins: Vec<String>,
     /// The routes in order. The first one that matches a request applies.
     pub routes: Vec<RouteSpec>,
-    /// Further options, from format 3 on.
+    /// Further options. Old rows lack them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: GateOptions,
 }
 
-/// The options of a gate that were added in format 3 or later.
+/// The options of a gate that its row leaves out while all have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct GateOptions {
     /// More upstream servers, which take turns with [`GateSpec::upstream`].
     pub further_upstreams: Vec<String>,
     pub host_header: HostHeader,
-    /// From format 4 on: how to look up the caller's account. It replaces [`GateSpec::account`].
+    /// How to look up the caller's account. It replaces [`GateSpec::account`].
     #[serde(default)]
     pub identify: Option<IdentifySpec>,
-    /// From format 7 on: whether the gate takes each request literally, without guessing how else the upstream may
-    /// interpret it.
+    /// Whether the gate takes each request literally, without guessing how else the upstream may interpret it.
     #[serde(default)]
     pub never_guesses: bool,
-    /// From format 8 on: the name of the idempotency key header, as the gate's owner spelt it.
+    /// The name of the idempotency key header, as the gate's owner spelt it.
     #[serde(default)]
     pub key_header: Option<String>,
-    /// From format 8 on: the template for the body of the gate's own 429 response.
+    /// The template for the body of the gate's own 429 response.
     #[serde(default)]
     pub refusal: Option<RefusalTemplate>,
 }
@@ -120,13 +119,13 @@ pub struct RouteSpec {
     pub exempt: bool,
     pub limits: Vec<LimitSpec>,
     pub idempotency: Option<IdempotencySpec>,
-    /// The route's own timeouts, from format 3 on.
+    /// The route's own timeouts.
     #[serde(default)]
     pub timeouts: RouteTimeouts,
-    /// From format 4 on: the settings for receiving webhooks, if this route does so.
+    /// The settings for receiving webhooks, if this route does so.
     #[serde(default)]
     pub receive: Option<Box<ReceiveSpec>>,
-    /// From format 9 on: whether callers without credentials may pass, although the route reads the account or a claim.
+    /// Whether callers without credentials may pass, although the route reads the account or a claim.
     #[serde(default)]
     pub anonymous: Option<Anonymous>,
 }
@@ -157,8 +156,7 @@ pub struct RouteTimeouts {
     pub connect_ms: Option<u64>,
     /// How long the upstream may be silent within the body of its response. `None` means no limit.
     pub idle_ms: Option<u64>,
-    /// From format 4 on: how long the gate keeps reading the response to a request with leases after the client has
-    /// disconnected.
+    /// How long the gate keeps reading the response to a request with leases after the client has disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_on_ms: Option<u64>,
 }

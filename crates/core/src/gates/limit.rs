@@ -13,7 +13,7 @@ pub struct LimitSpec {
     pub key: KeyTemplate,
     /// The cost of a request. It is only an estimate if the limit has [`LimitOptions::settle`].
     pub cost: u64,
-    /// Further options, from format 3 on.
+    /// Further options. Old rows lack them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: LimitOptions,
 }
@@ -25,10 +25,10 @@ pub struct LimitOptions {
     pub settle: Option<CostSource>,
     /// The response statuses that are charged; any other status costs nothing. If the list is empty, all are charged.
     pub counts: Vec<u16>,
-    /// The options for metering LLM tokens, from format 4 on.
+    /// The options for metering LLM tokens.
     #[serde(default)]
     pub tokens: TokenOptions,
-    /// From format 5 on: a response with one of these statuses resets the key's counter.
+    /// A response with one of these statuses resets the key's counter.
     #[serde(default)]
     pub resets: Vec<u16>,
 }
@@ -52,8 +52,8 @@ pub struct TokenOptions {
     /// Whether the gate asks the upstream to include the usage in a stream. With `None`, it asks only on the paths of
     /// completions.
     pub include_usage: Option<bool>,
-    /// From format 5 on: whether a request may ask the upstream to work in the background. `None` allows it, and only
-    /// gates that an earlier release has stored have that.
+    /// Whether a request may ask the upstream to work in the background. `None` allows it, and only gates that an
+    /// earlier release has stored have that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub background: Option<bool>,
 }

@@ -19,7 +19,7 @@ pub enum PathMatching {
     Any,
     /// The upstream distinguishes all spellings, so the gate does too, and refuses none.
     Exact,
-    /// From format 7 on: like `Any`, and every suffix such as `.json` counts as a response format, as in Rails.
+    /// Like `Any`, and every suffix such as `.json` counts as a response format, as in Rails.
     Rails,
 }
 

@@ -30,7 +30,7 @@ pub struct ReceiveSpec {
     pub concurrency: u32,
     /// The template of the ordering key. A subscriber's events with the same key are forwarded one at a time.
     pub ordering_key: Option<KeyTemplate>,
-    /// The rotation history of the secrets, from format 6 on.
+    /// The rotation history of the secrets.
     #[serde(default, skip_serializing_if = "SecretSuccession::is_empty")]
     pub succession: SecretSuccession,
 }
@@ -43,10 +43,10 @@ pub struct SecretSuccession {
     pub named: Vec<(usize, usize)>,
     /// The fingerprints of removed secrets, each with the index of its successor, most recently removed first.
     pub retired: Vec<(u32, usize)>,
-    /// Formats 6 to 8 store guesses here at what may sign for a secret without a successor. Nothing reads them.
+    /// Old rows have guesses here at what may sign for a secret without a successor. Nothing reads them.
     pub candidates: Vec<(u32, SuccessorCandidates)>,
     /// The retired secrets whose successor has only replaced them, without being named. It doesn't sign their events,
-    /// because it may be a live secret in place of a test secret. Requires format 9.
+    /// because it may be a live secret in place of a test secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<u32>,
 }

@@ -22,7 +22,7 @@ pub struct SettleRecordCommand {
     /// The wall-clock time of the node that received the call. It becomes the shown time of the completion, and the
     /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
-    /// Webhook messages to publish atomically with the completion. They need storage format 5.
+    /// Webhook messages to publish atomically with the completion.
     #[serde(default, skip_serializing_if = "Outbox::is_empty")]
     pub publishing: Outbox,
 }

@@ -44,8 +44,8 @@ pub enum Compressed {
         bytes: u32,
         block: Bytes,
     },
-    /// An LZ4 block without the response's hash, used from storage format 6 on. Hashing costs more than compressing,
-    /// and the rare retry of a completion can compare the contents instead.
+    /// An LZ4 block without the response's hash. Hashing costs more than compressing, and the rare retry of a
+    /// completion can compare the contents instead.
     Unhashed { bytes: u32, block: Bytes },
 }
 

@@ -146,8 +146,8 @@ pub const CACHED_BUCKETS_MAX: usize = 32_768;
 /// The maximum number of queued bucket levels that one log entry flushes, besides those of the buckets that its
 /// commands use.
 pub const FLUSH_BATCH_MAX: usize = 1_024;
-/// How long a hold in the leader's memory, or a hold of format 3, lasts before it counts as spent. It is longer than
-/// the deadline of any request.
+/// How long a hold in the leader's memory, or a [`LegacyHold`](crate::replay::LegacyHold), lasts before it counts as
+/// spent. It is longer than the deadline of any request.
 pub const HOLD_LEASE_US: u64 = 5_000_000;
 /// The maximum number of holds in a leader's memory, for each shard. Further checks over several shards go through the
 /// log.

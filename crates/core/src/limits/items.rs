@@ -39,7 +39,7 @@ pub struct ItemOptions {
     pub expiry_cost: Option<u64>,
 }
 
-/// Omits trailing fields that have their defaults, because older formats lack them.
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for ItemOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ItemOptions { plan, lease_us, is_guarded, expiry_cost } = self;

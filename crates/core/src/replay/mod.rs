@@ -13,9 +13,9 @@
 //! # Technique
 //!
 //! Each shard stores its [`Format`](crate::format::Format) in a row, which only a log entry changes. Where a rule has
-//! changed, `apply` calls a *switch*, such as `has_inexact_debits`, which compares that row with the format that brought
-//! the new rule. A small difference is a branch at the caller, and a larger one has a file here. Old rows are recognised
-//! by their own fields, and are upgraded when they are next used, or expire.
+//! changed, `apply` calls a *switch*, such as `has_inexact_debits`, which compares that row with the format that
+//! brought the new rule. A small difference is a branch at the caller, and a larger one has a file here. Old rows are
+//! recognised by their own fields, and are upgraded when they are next used, or expire.
 //!
 //! Most functions here are methods of today's types, such as `Bucket` and `Quota`, whose fields they share.
 //!

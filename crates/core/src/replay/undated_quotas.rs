@@ -54,11 +54,8 @@ impl Quota {
             }
             // Newer time zone data may move the end of a period, which must not renew the count.
             if date_ms >= self.period.end_ms {
-                self.begin_period(
-                    period.number,
-                    (key_with_policy.effective_limit(self.plan.as_deref()).limit(), 0),
-                    now,
-                );
+                let limit = key_with_policy.effective_limit(self.plan.as_deref()).limit();
+                self.begin_period(period.number, (limit, 0), now);
             }
             (self.schedule, self.period) = (schedule, period);
         }

@@ -31,7 +31,7 @@ pub enum PolicyDeletionCommand {
     Undo { name: PolicyName, created_revision: u64, wall_ms: u64 },
     /// Permanently removes all deleted policies of this name.
     Finish { name: PolicyName },
-    /// Permanently removes one deleted policy of this name. Requires format 6.
+    /// Permanently removes one deleted policy of this name.
     Purge { name: PolicyName, created_revision: u64 },
 }
 
@@ -41,7 +41,7 @@ pub struct DeletedPolicy {
     pub deleted_wall_ms: u64,
     /// Whether the policy was deleted because another policy of the same name was restored.
     pub was_replaced: bool,
-    /// Whether no later policy of the same name has been deleted since. It is always false before format 6.
+    /// Whether no later policy of the same name has been deleted since. It is always false in old rows.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_last: bool,
 }
@@ -51,7 +51,7 @@ struct DeletedPolicyRow {
     deleted: DeletedPolicy,
     policy: Policy,
     until: ShardTime,
-    /// The policy's owner. It is an empty string if there was none, and `None` before format 6, which didn't record it.
+    /// The policy's owner. It is an empty string if there was none, and `None` in old rows, which don't record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
 }

@@ -93,24 +93,24 @@ pub enum SystemCommand {
     DeleteDomain {
         name: String,
     },
-    /// Replaces the layout, if the stored revision is one less than the new one. Requires format 3.
+    /// Replaces the layout, if the stored revision is one less than the new one.
     PutLayout(Box<Layout>),
-    /// Appends an event to the audit log. Requires format 3.
+    /// Appends an event to the audit log.
     Audit(AuditCommand),
-    /// Schedules or records a backup. Requires format 3.
+    /// Schedules or records a backup.
     Backup(BackupCommand),
-    /// Deletes, restores or purges a policy. Requires format 5.
+    /// Deletes, restores or purges a policy.
     #[serde(rename = "Deletion")]
     PolicyDeletion(PolicyDeletionCommand),
-    /// Records who owns an item of the configuration. Requires format 5.
+    /// Records who owns an item of the configuration.
     SetOwner(SetOwner),
-    /// Writes a policy only if `condition` holds. Requires format 7.
+    /// Writes a policy only if `condition` holds.
     PutPolicyIf {
         name: PolicyName,
         spec: PolicySpec,
         condition: WriteCondition,
     },
-    /// Permits a node to replace its own data directory. Requires format 7.
+    /// Permits a node to replace its own data directory.
     GrantPermit(GrantPermit),
 }
 

@@ -14,7 +14,7 @@ use crate::{
 pub struct NodeRecord {
     pub entry: NodeEntry,
     pub replace: ReplaceState,
-    /// The node's self-healing state. It is stored from format 7 on.
+    /// The node's self-healing state.
     #[serde(default, skip_serializing_if = "HealingState::is_unused")]
     pub healing: HealingState,
 }

@@ -40,7 +40,7 @@ pub enum PolicyReply {
     },
     /// The policy is a quota that keeps closed periods, and the new algorithm would lose them. Nothing was stored.
     KeepsPeriods,
-    /// The [`WriteCondition`] doesn't hold, so nothing was stored. It occurs from format 7 on.
+    /// The [`WriteCondition`] doesn't hold, so nothing was stored.
     Changed,
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct AppRow {
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
     pub endpoints: u32,
-    /// Set if the application stores the events of this inbox, instead of belonging to an account. Requires format 4.
+    /// Set if the application stores the events of this inbox, instead of belonging to an account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbox: Option<QualifiedInboxName>,
 }
@@ -82,7 +82,7 @@ pub(crate) struct EndpointState {
     /// The ranges of sequence numbers that restores have skipped, in ascending order.
     #[serde(default)]
     pub skipped: Vec<SequenceGap>,
-    /// The state for waking retries early. Only inboxes use it, from format 5 on.
+    /// The state for waking retries early. Only inboxes use it.
     #[serde(default)]
     pub waking: WakeState,
 }
@@ -131,10 +131,10 @@ pub(crate) struct MessageRow {
     /// The size of the payload, or `None` once the payload has been removed.
     #[serde(default)]
     pub payload_bytes: Option<u32>,
-    /// How the message was received, if it is an event in an inbox. Requires format 4.
+    /// How the message was received, if it is an event in an inbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<DuplicateArrivals>,
-    /// The subscriber under which an inbox indexed this event. Requires format 6.
+    /// The subscriber under which an inbox indexed this event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscriber_index: Option<SubscriberIndexEntries>,
 }
@@ -166,13 +166,13 @@ pub(crate) struct DeliveryRow {
     /// The trace context of the request that published the message, if it was traced.
     #[serde(default)]
     pub trace: Option<TraceContext>,
-    /// The attempts made outside the retry schedule. They are tracked from format 3 on.
+    /// The attempts made outside the retry schedule.
     #[serde(default)]
     pub resends: ExtraAttempts,
-    /// Set once a 429 has postponed the delivery, until it ends or is resent. Requires format 9.
+    /// Set once a 429 has postponed the delivery, until it ends or is resent.
     #[serde(default)]
     pub postponed: Option<Postponement>,
-    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    /// Whether the status is `Failed` because a person skipped the delivery.
     #[serde(default)]
     pub skipped: bool,
 }
@@ -238,7 +238,7 @@ pub(crate) struct ExtraAttempts {
     pub tries: u16,
     /// The time of the next scheduled attempt, saved while an extra attempt is due.
     pub scheduled: Option<DueTime>,
-    /// When the delivery was last woken, if no scheduled attempt was made since. It is stored from format 5 on.
+    /// When the delivery was last woken, if no scheduled attempt was made since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub woken_at: Option<ShardTime>,
 }

@@ -13,7 +13,7 @@ pub enum Kind {
     Bucket = 4,
     /// A `request_id` that was admitted on a bucket, kept to recognise retries.
     AdmittedId = 5,
-    /// A hold of format 2 or 3, which counts as spent when it expires.
+    /// A [`LegacyHold`](crate::replay::LegacyHold), which counts as spent when it expires.
     LegacyHold = 6,
     /// System shard: totals over all policies, and the newest policy revision.
     PolicyTotals = 7,
@@ -94,22 +94,21 @@ pub enum Kind {
     Task = 47,
     /// The due time of an application's earliest batch of background work.
     NextTask = 48,
-    /// The storage format of the shard. There is no such row at format 2.
+    /// The storage format of the shard. The oldest shards have no such row.
     Format = 49,
-    /// The last row that was converted, while the conversion from format 1 is under way.
+    /// The last row that was converted, while a [conversion](crate::replay::conversion) is under way.
     Conversion = 50,
-    /// From format 3 on: the bucket that a policy's keys start from if they have no row. It is stored only while it
-    /// isn't full.
+    /// The bucket that a policy's keys start from if they have no row. It is stored only while it isn't full.
     DefaultBucket = 51,
-    /// System shard, from format 3 on: the layout, once it has changed.
+    /// System shard: the layout, once it has changed.
     Layout = 52,
-    /// System shard, from format 3 on: the audit log.
+    /// System shard: the audit log.
     Audit = 53,
-    /// System shard, from format 3 on: the backup under way, and the last good one.
+    /// System shard: the backup under way, and the last good one.
     Backups = 54,
-    /// From format 3 on: the record of the restore that created this shard.
+    /// The record of the restore that created this shard.
     RestoreRecord = 55,
-    /// From format 3 on, like the kinds below: the plan and the period anchor that are assigned to a key.
+    /// The plan and the period anchor that are assigned to a key.
     Assignment = 56,
     /// A key's count under a calendar quota.
     Quota = 57,
@@ -121,7 +120,7 @@ pub enum Kind {
     Date = 60,
     /// The UTC offsets of a time zone.
     Zone = 61,
-    /// From format 4 on, like the kinds below: a hold, which is this shard's part of a check over several shards.
+    /// A hold, which is this shard's part of a check over several shards.
     Hold = 62,
     /// A `request_id` that has an undecided hold on a counter.
     HeldId = 63,
@@ -144,7 +143,7 @@ pub enum Kind {
     QuotaRefreshScan = 71,
     /// A purchase of credits for a key, by the purchase's id.
     CreditsId = 72,
-    /// From format 5 on, like the kinds below: a record of the periods whose counts a quota may have lost.
+    /// A record of the periods whose counts a quota may have lost.
     LostPeriods = 73,
     /// System shard: a deleted policy that can be restored.
     DeletedPolicy = 74,
@@ -152,17 +151,17 @@ pub enum Kind {
     DeletedChain = 75,
     /// System shard: the owners of the entries in one section of the configuration.
     Owners = 76,
-    /// From format 6 on: the days on which the purged policies of one name had periods.
+    /// The days on which the purged policies of one name had periods.
     PurgedPeriods = 77,
-    /// From format 7 on, like the kind below: how many deliveries to an endpoint have each status, in one interval.
+    /// How many deliveries to an endpoint have each status, in one interval.
     DeliveryCounts = 78,
     /// The first message whose deliveries are counted.
     FirstCounted = 79,
-    /// From format 8 on, like the kind below: a key whose bucket may have a ban.
+    /// A key whose bucket may have a ban.
     Ban = 80,
-    /// The last bucket that was scanned for a ban of format 7, while the ban index is being backfilled.
+    /// The last bucket that was scanned for a ban, while the ban index is being backfilled.
     BanBackfill = 81,
-    /// From format 9 on, and only in the expiry table: several idempotency records that come due together.
+    /// Only in the expiry table: several idempotency records that come due together.
     RecordGroup = 82,
 }
 

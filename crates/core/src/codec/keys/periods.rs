@@ -15,13 +15,13 @@ pub fn quota_with_revision(policy: &str, created_revision: u64, key: &str) -> By
     quota(&format!("{policy}#{created_revision}"), key)
 }
 
-/// Returns the key of format 5's record of lost periods. The trailing byte sorts it after the policy's prefix, where
-/// the removal of a policy's rows starts scanning.
+/// Returns the key of the old record of lost periods, which has only their last day. The trailing byte sorts it after
+/// the policy's prefix, where the removal of a policy's rows starts scanning.
 pub fn last_lost_day(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
-/// Returns the key of the record of lost periods that replaces [`last_lost_day`] from format 6 on.
+/// Returns the key of the record of lost periods that replaces [`last_lost_day`].
 pub fn period_losses(policy: &str, created_revision: u64) -> Bytes {
     generation_key(Kind::LostPeriods, policy, created_revision, &[&[1]])
 }
@@ -98,7 +98,7 @@ pub fn quota_refresh_scan(policy: &str) -> Bytes {
     name_key(Kind::QuotaRefreshScan, policy)
 }
 
-/// Returns the key of the row that tracks a deleted policy's refresh scan, from format 6 on. It can't collide with
+/// Returns the key of the row that tracks a deleted policy's refresh scan. It can't collide with
 /// [`quota_refresh_scan`], because policy names have no slash.
 pub fn deleted_quota_refresh_scan(policy: &str, created_revision: u64) -> Bytes {
     quota_refresh_scan(&format!("{policy}/{created_revision}"))

@@ -1,5 +1,5 @@
 //! The commands that let a leader answer ahead, which means admitting checks from memory before they are logged. The
-//! leader adds them to its own entries, and no caller waits for their replies. They do nothing before format 3.
+//! leader adds them to its own entries, and no caller waits for their replies.
 
 use serde::{Deserialize, Serialize};
 

@@ -33,7 +33,7 @@ pub enum CreditsReply {
     Revoked {
         credits: u64,
         revoked: u64,
-        /// From format 6 on: whether the amount depends on the order of purchases from format 4, which is not known.
+        /// Whether the amount depends on the order of old purchases, whose rows don't record it.
         #[serde(default, skip_serializing_if = "codec::is_default")]
         is_guessed: bool,
     },

@@ -28,7 +28,7 @@ pub struct PeriodsQuery {
     /// The cursor: the `next` of the previous page.
     pub after: Option<Bytes>,
     pub limit: u32,
-    /// From format 6 on: the revision that created the policy, which can also select a deleted one.
+    /// The revision that created the policy, which can also select a deleted one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_revision: Option<u64>,
 }
@@ -48,7 +48,7 @@ pub struct PeriodsPage {
     /// Whether the list is final: the month or the day is over, no further period will be listed under it, and none is
     /// lost.
     pub is_complete: bool,
-    /// From format 5 on: whether some periods of the month or the day may no longer be stored.
+    /// Whether some periods of the month or the day may no longer be stored.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub has_lost: bool,
 }

@@ -11,8 +11,7 @@ use crate::rows::RowsError;
 pub struct ResetCommand {
     pub policy: String,
     pub key: String,
-    /// From format 5 on: whether a service asked for the reset, which then leaves quotas, slots and a person's ban
-    /// alone.
+    /// Whether a service asked for the reset, which then leaves quotas, slots and a person's ban alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_rates: bool,
 }

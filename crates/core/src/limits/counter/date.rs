@@ -27,7 +27,7 @@ pub struct ShardDate {
     pub(crate) reached_ms: u64,
     pub(crate) nonce: Nonce,
     pub(crate) retention_us: u64,
-    /// The last time that an operator set the date back. It is `None` at format 3, where the date follows any jump.
+    /// The last time that an operator set the date back. Old rows lack it, because their date followed any jump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) set_back: Option<DateSetBack>,
 }

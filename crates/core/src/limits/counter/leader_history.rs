@@ -26,7 +26,8 @@ pub struct LeaderChangeHistory {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Debits {
-    /// The term in which the shard was first opened. Leaders from this term on don't use format 2's advances in rows.
+    /// The term in which the shard was first opened. Leaders from this term on don't use the advances that old rows
+    /// store.
     pub(crate) first_term: u64,
     is_open: bool,
     /// The due times of the most recent debits, in ascending order.

@@ -40,8 +40,8 @@ pub(crate) struct Claim {
     pub(crate) taken_at: ShardTime,
     pub(crate) ends_at: ShardTime,
     pub(crate) cost: u64,
-    /// Whether the claim was made at format 3, where a bucket charges the cost at once and only lists the claim for a
-    /// later correction.
+    /// Whether the claim was made under the old rule that a bucket charges the cost at once, and only lists the claim
+    /// for a later correction.
     pub(crate) is_listed: bool,
 }
 

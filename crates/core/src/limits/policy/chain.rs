@@ -44,8 +44,7 @@ pub(super) struct BucketRules {
     /// The history of each plan's limit. [`NO_PLAN`] has an entry if keys without a plan are or were denied.
     #[serde(default)]
     pub(super) plans: NamedTimelines,
-    /// The recent edits of a quota. It is `None` if the policy has not changed since its shard was upgraded to format
-    /// 4.
+    /// The recent edits of a quota. An old row lacks them until the policy next changes.
     #[serde(default)]
     pub(super) quota_edits: Option<Vec<QuotaEdit>>,
     /// Whether the row keys of its quotas include the creating revision, because a deleted policy of the same name may
@@ -152,8 +151,8 @@ impl PolicyChain {
         self.bucket_rules.quota_edits.is_some()
     }
 
-    /// Records that `revision` is about to replace the current one, from format 4 on. For a quota, `times_s` has the
-    /// local times of the edit and of the date's last set-back, and the zone's UTC offset.
+    /// Records that `revision` is about to replace the current one. For a quota, `times_s` has the local times of the
+    /// edit and of the date's last set-back, and the zone's UTC offset.
     pub(crate) fn record_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
         if let (Some(calendar), Some(([local_s, set_back_s], previous_offset_s))) =

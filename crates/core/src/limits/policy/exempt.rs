@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{parse_range, split_trailing_range};
 
-/// A marker that format 6 stores among the patterns if address ranges are enabled. No key is empty. Without the marker,
+/// A marker that is stored among the patterns if address ranges are enabled. No key is empty. Without the marker,
 /// `10.0.0.0/8` is just a literal key.
 const RANGES_ENABLED_MARKER: &str = "";
 

@@ -112,8 +112,7 @@ impl Policy {
         Some(Policy { name, revision: 0, created_revision: 0, spec, placement: Placement::PolicyAndKey })
     }
 
-    /// Returns the name of the implicit policy for a quota of `amount` per calendar month in UTC. It is valid from
-    /// format 3 on.
+    /// Returns the name of the implicit policy for a quota of `amount` per calendar month in UTC.
     pub fn implicit_name_for_monthly_quota(amount: u64) -> String {
         format!("={amount}{CALENDAR_MONTH}")
     }

@@ -65,7 +65,7 @@ pub enum PlanChoice {
     IfKnown(String),
     /// For a peek: the assigned plan, or else the one that the key was last counted under.
     LastUsed,
-    /// For a peek, from format 7 on: the plan that the key was last counted under, or else the assigned one.
+    /// For a peek: the plan that the key was last counted under, or else the assigned one.
     Counted,
 }
 

@@ -32,7 +32,7 @@ struct StoredOptions {
     enforcement: Enforcement,
 }
 
-/// The settings for shadows and bans, stored from format 7 on.
+/// The settings for shadows and bans.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Enforcement {
     is_shadow: bool,
@@ -104,7 +104,7 @@ impl From<PolicySpec> for StoredSpec {
     }
 }
 
-/// Omits trailing fields that have their defaults, because older formats lack them.
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for BucketRules {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let BucketRules { placement, for_debits, plans, quota_edits, is_apart } = self;

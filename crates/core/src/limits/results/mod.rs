@@ -63,8 +63,8 @@ pub struct ItemResult {
     pub reset_after_us: u64,
     /// How long an empty token bucket takes to fill (burst/rate, rounded up), or the length of a sliding window.
     pub window_us: u64,
-    /// The wait until one more token is available. It is `None` if no token will come back, or if the shard's format
-    /// can't store this field.
+    /// The wait until one more token is available. It is `None` if no token will come back, or if the result is from an
+    /// old entry.
     #[serde(default)]
     pub more_after_us: Option<u64>,
     #[serde(default)]
@@ -73,7 +73,7 @@ pub struct ItemResult {
     pub ban_or_shadow: BanOrShadowStatus,
 }
 
-/// The ban or shadow status of a result, from format 7 on.
+/// The ban or shadow status of a result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BanOrShadowStatus {
     #[default]
@@ -189,10 +189,9 @@ pub enum DenialReason {
     /// The policy denies the key altogether, by its default, a plan or an override.
     NoPlan,
     Banned,
-    /// Only for a shadow, from format 8 on: the check names a plan that the policy lacks.
+    /// Only for a shadow: the check names a plan that the policy lacks.
     UnknownPlan,
-    /// Only for a shadow, from format 8 on: the gate can't read the key, or another part of the request that the limit
-    /// needs.
+    /// Only for a shadow: the gate can't read the key, or another part of the request that the limit needs.
     Unreadable,
 }
 

@@ -91,8 +91,8 @@ impl LimitsTx<'_> {
         self.put_expiring(found, due);
     }
 
-    /// Prepares a bucket for being written: it sets format 2's advance, and adds the bucket's debits to the entry's
-    /// total.
+    /// Prepares a bucket for being written: it sets or clears the advance that old rows store, and adds the bucket's
+    /// debits to the entry's total.
     pub(crate) fn prepare_bucket_write(&mut self, bucket: &mut Bucket, chain: &PolicyChain, rule: EffectiveRule) {
         if let EffectiveRule::Limit(effective_limit) = rule {
             bucket.set_row_advance(&effective_limit, chain.spec().escrow_in_effect(), &self.leader_history);

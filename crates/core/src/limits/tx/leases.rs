@@ -30,7 +30,8 @@ pub(crate) struct Lease {
     pub(crate) result: ItemResult,
     #[serde(default)]
     pub(crate) kind: LeaseKind,
-    /// Whether the tenant that owns the key is barred from changing the lease. A format 3 lease is never guarded.
+    /// Whether the tenant that owns the key is barred from changing the lease. A [listed](LeaseKind::Listed) lease is
+    /// never guarded.
     #[serde(default)]
     pub(crate) is_guarded: bool,
     /// What the lease costs if it expires unsettled, or `None` if the estimate stays charged.
@@ -45,7 +46,7 @@ pub(crate) enum LeaseExpiryCost {
     HasCost(u64),
 }
 
-/// Omits trailing fields that have their defaults, because older formats lack them.
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for Lease {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeTuple;
@@ -68,7 +69,7 @@ impl Serialize for Lease {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaseKind {
-    /// A lease of format 3, whose estimate was charged at once.
+    /// A lease whose estimate was charged at once. Only old rows have such leases.
     #[default]
     Listed,
     #[serde(rename = "SetAside")]

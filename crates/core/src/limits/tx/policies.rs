@@ -99,8 +99,8 @@ impl LimitsTx<'_> {
         self.state.chains.0.insert(policy.to_owned(), chain);
     }
 
-    /// Works like [`LimitsTx::key_with_policy`] for the policy that `created_revision` created. It also finds a deleted quota
-    /// that can be restored, because its holds, leases and periods still have to end.
+    /// Works like [`LimitsTx::key_with_policy`] for the policy that `created_revision` created. It also finds a deleted
+    /// quota that can be restored, because its holds, leases and periods still have to end.
     pub(crate) fn key_with_policy_generation<'s>(
         &mut self,
         (policy, created_revision): (&'s str, u64),

@@ -18,7 +18,7 @@ pub struct Purchase {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurchaseHistory {
-    /// The shard time and the date of the purchase. Format 4 recorded neither.
+    /// The shard time and the date of the purchase. Old rows lack both.
     pub added: Option<(ShardTime, u64)>,
     /// The units that were taken back, if the purchase is revoked.
     pub revoked: Option<u64>,

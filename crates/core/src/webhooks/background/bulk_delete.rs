@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// The work budget of one batch, in the units of [`WebhookTx::work_done`]. A batch of a redelivery job does about as much.
+/// The work budget of one batch, in the units of [`WebhookTx::work_done`]. A batch of a redelivery job does about as
+/// much.
 pub(crate) const BATCH_WORK_MAX: usize = 256;
 /// The number of rows that one scan reads. That is at most half a megabyte, as each attempt contains the receiver's
 /// response.

@@ -71,16 +71,16 @@ pub enum JobSelection {
     Sent,
     /// Messages that the endpoint matches now, but that were never sent to it.
     Missing,
-    /// The messages of `Sent` that meet all the conditions that are set. Requires format 3.
+    /// The messages of `Sent` that meet all the conditions that are set.
     Chosen {
         /// True selects like `Succeeded`, and false like `Failed`.
         succeeded: Option<bool>,
         /// The first digit of the last attempt's status code, or 0 for an attempt without a response.
         status_code_class: Option<u8>,
     },
-    /// Deliveries that are waiting for a retry. Requires format 5.
+    /// Deliveries that are waiting for a retry.
     Waiting(WakeTrigger),
-    /// The messages of `Failed` that were not skipped, and those that wait for a retry. Requires format 9.
+    /// The messages of `Failed` that were not skipped, and those that wait for a retry.
     Undelivered,
 }
 
@@ -122,7 +122,7 @@ pub(crate) struct JobRow {
     /// Whether the job's next batch is in the task queue. A cancelled job's batch stays there until its turn comes.
     #[serde(default)]
     pub has_task: bool,
-    /// The cursor of an unfinished search for the next message's last attempt. It is stored from format 3 on.
+    /// The cursor of an unfinished search for the next message's last attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub searched_to: Option<Bytes>,
 }

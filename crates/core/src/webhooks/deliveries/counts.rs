@@ -1,9 +1,8 @@
 //! Counts an endpoint's deliveries by their status, so that its statistics needn't read each message.
 //!
-//! From format 7 on, an endpoint has a row of counts for each **interval** of 33.5 s in which it got a message. Every
-//! change of a delivery's status updates that row in the same log entry. A query adds up the intervals that lie within
-//! its time range. It reads individual messages only at the two edges, and those that were published in an older
-//! format.
+//! An endpoint has a row of counts for each **interval** of 33.5 s in which it got a message. Every change of a
+//! delivery's status updates that row in the same log entry. A query adds up the intervals that lie within its time
+//! range. It reads individual messages only at the two edges, and those that are older than the shard's counts.
 
 use std::ops::Range;
 
@@ -73,7 +72,7 @@ fn interval_containing(id: Id) -> Range<Id> {
 }
 
 impl WebhookTx<'_> {
-    /// Must be called for each new message. The first message in format 7 is recorded as the start of the counts.
+    /// Must be called for each new message. The first message that is counted is recorded as the start of the counts.
     pub(crate) fn record_first_counted_message(&mut self, message: MessageId) -> Result<(), RowsError> {
         if self.first_counted_message()?.is_none() && !replay::lacks_delivery_counts(self)? {
             self.put(keys::FIRST_COUNTED.clone(), &message);

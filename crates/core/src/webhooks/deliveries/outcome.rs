@@ -81,11 +81,11 @@ pub enum DeliveryVerdict {
     Refused,
     /// The receiver asked to stop, so the endpoint is disabled.
     Gone,
-    /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes. Requires format 6.
+    /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes.
     Probed,
     /// The receiver answered 429, or an early retry after that has failed. The attempt is recorded, but neither
     /// advances the retry schedule nor ends the delivery, which is due no sooner than this long after the log entry's
-    /// time. Requires format 9.
+    /// time.
     Postponed {
         after_us: u64,
     },

@@ -42,8 +42,8 @@ const DELETED_RETENTION_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
 pub struct EndpointSpec {
     /// The URL, with any password masked. It is empty for a polled endpoint.
     pub url: String,
-    /// The URL's password, which the API never shows, or its [secret path](EndpointSpec::sealed_path). A command omits it
-    /// if the URL has none, or to keep the stored one.
+    /// The URL's password, which the API never shows, or its [secret path](EndpointSpec::sealed_path). A command omits
+    /// it if the URL has none, or to keep the stored one.
     pub password: Option<SealedSecret>,
     pub description: String,
     /// The maximum messages per second to this endpoint.

@@ -1,5 +1,4 @@
 //! Options that adapt an endpoint to its receiver: a payload filter, a custom body, OAuth 2, and a second signature.
-//! They require format 7.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -33,7 +32,7 @@ pub struct EndpointOptions {
     pub template: Option<String>,
     pub preset: Option<Preset>,
     pub oauth: Option<Box<OAuth>>,
-    /// A signature in addition to the standard one. Requires format 8.
+    /// A signature in addition to the standard one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub second_signature: Option<Box<SecondSignature>>,
 }
@@ -49,7 +48,7 @@ pub struct OptionsPatch {
     pub preset: Option<Option<Preset>>,
     #[serde(with = "removable")]
     pub oauth: Option<Option<Box<OAuth>>>,
-    /// The new second signature. Requires format 8.
+    /// The new second signature.
     #[serde(default, with = "removable", skip_serializing_if = "Option::is_none")]
     pub second_signature: Option<Option<Box<SecondSignature>>>,
 }
@@ -65,7 +64,7 @@ pub struct OAuth {
     pub authenticates_in_body: bool,
     pub scopes: Vec<String>,
     pub audience: Option<String>,
-    /// The API that the token is for (RFC 8707). Requires format 8.
+    /// The API that the token is for (RFC 8707).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
 }
@@ -92,8 +91,7 @@ pub enum OptionsRefusal {
     OtherCredentials,
     /// The application's filters would have more than [`APP_FILTER_TERMS_MAX`] terms.
     TooManyTerms,
-    /// The secret must be given, because the second signature is new or its scheme has changed. It occurs from format 8
-    /// on.
+    /// The secret must be given, because the second signature is new or its scheme has changed.
     NeedsSignatureSecret,
 }
 

@@ -31,7 +31,7 @@ pub struct SecretsPage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reencrypt {
     pub endpoints: Vec<(EndpointKey, Vec<SecretReplacement>)>,
-    /// The replacements for one gate's secrets. Only the system shard has gates. Requires format 4.
+    /// The replacements for one gate's secrets. Only the system shard has gates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<(GateName, Vec<SecretReplacement>)>,
 }

@@ -20,7 +20,7 @@ impl EndpointSpec {
         if self.has_secret_path() { origin(&self.url) } else { &self.url }
     }
 
-    /// Moves a secret path from the URL to the password. Storing the result requires format 9.
+    /// Moves a secret path from the URL to the password. The caller makes sure that the cluster can store the result.
     pub fn seal_path(&mut self, seal: impl FnOnce(&[u8]) -> SealedSecret) {
         let start = self.public_url().len();
         if start < self.url.len() && !has_credentials(&self.url) {
@@ -28,7 +28,7 @@ impl EndpointSpec {
         }
     }
 
-    /// Like [`EndpointSpec::seal_path`], for an endpoint that was stored before format 9, where no key is at hand.
+    /// Like [`EndpointSpec::seal_path`], for an endpoint that was stored with its whole URL, where no key is at hand.
     pub(crate) fn split_off_path(&mut self) {
         self.seal_path(|path| SealedSecret::Clear(path.to_vec().into()));
     }

@@ -43,7 +43,7 @@ pub struct NewMessage {
     pub payload_retention_us: Option<u64>,
     /// The key within which messages are delivered in order, on endpoints that order by key.
     pub ordering_key: Option<String>,
-    /// The message's hash from before its payload was compressed, if the replicas need it. Requires format 6.
+    /// The message's hash from before its payload was compressed, if the replicas need it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain_digest: Option<ByteArray<32>>,
 }
@@ -115,7 +115,7 @@ pub struct MessageView {
     /// The payload, or `None` if it was not requested or has been removed.
     pub payload: Option<Bytes>,
     pub ordering_key: Option<String>,
-    /// How the message was received, if it is an event in an inbox. Requires format 4.
+    /// How the message was received, if it is an event in an inbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<DuplicateArrivals>,
 }

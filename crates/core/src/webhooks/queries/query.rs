@@ -295,7 +295,7 @@ pub struct DeliveryView {
     pub next_attempt_wall_ms: Option<u64>,
     /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
-    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    /// Whether the status is `Failed` because a person skipped the delivery.
     #[serde(default, skip_serializing_if = "is_default")]
     pub skipped: bool,
 }
@@ -310,7 +310,7 @@ pub struct EndpointMessageView {
     pub next_attempt_wall_ms: Option<u64>,
     /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
-    /// Whether the status is `Failed` because a person skipped the delivery. Requires format 9.
+    /// Whether the status is `Failed` because a person skipped the delivery.
     #[serde(default, skip_serializing_if = "is_default")]
     pub skipped: bool,
 }

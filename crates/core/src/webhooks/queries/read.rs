@@ -487,7 +487,8 @@ impl AttemptRow {
         Ok(self.view(spec.is_some_and(|spec| spec.has_secret_path()), message, id))
     }
 
-    /// An attempt has the whole URL if it is older than format 9, or than its endpoint's preset or template.
+    /// An attempt has the whole URL if it is older than the sealing of paths, or than its endpoint's preset or
+    /// template.
     fn view(self, has_secret_path: bool, message: MessageId, id: Id) -> AttemptView {
         let AttemptRow { endpoint, status, is_resend, response: mut answer } = self;
         if has_secret_path {

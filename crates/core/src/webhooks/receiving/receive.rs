@@ -39,10 +39,10 @@ pub struct ReceiveEvent {
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
     pub retention_us: u64,
-    /// The hash that identifies the event and its subscriber in old rows. See [`replay::legacy_event_id`].
+    /// The hash that identifies the event and its subscriber in old rows. See `replay::legacy_event_id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<ByteArray<32>>,
-    /// The identity of the event and its subscriber. It requires format 6, and is only set together with `digest`.
+    /// The identity of the event and its subscriber. It is only set together with `digest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscriber: Option<Box<InboxSubscriber>>,
 }
@@ -106,7 +106,7 @@ impl ReceiveEvent {
         {
             return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
         }
-        // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
+        // Also look under the id that old entries and rows use.
         let event_id = replay::legacy_event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {

@@ -27,7 +27,7 @@ pub struct ReceivedRequest {
     /// The headers, with their names in lower case.
     pub headers: Vec<(String, Bytes)>,
     pub body: Bytes,
-    /// The route's configuration when the request arrived. It is stored from format 5 on.
+    /// The route's configuration when the request arrived. Old rows lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<RouteAtArrival>,
 }

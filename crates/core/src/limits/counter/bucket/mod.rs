@@ -63,14 +63,14 @@ pub struct Bucket {
     /// The time up to which the refill and all other events have been applied.
     pub(crate) as_of: ShardTime,
     pub(crate) fill: FillLevel,
-    /// The tokens reserved by multi-shard checks in storage formats 2 and 3, ordered by expiry time.
+    /// The tokens that [legacy holds](crate::replay::LegacyHold) have reserved, ordered by expiry time.
     pub(crate) grants: Vec<Grant>,
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) accounting: BucketAccounting,
-    /// A deduction that has yet to be made, for what a previous format 2 leader may have admitted from this row without
-    /// logging it.
+    /// A deduction that has yet to be made, for what a previous leader may have admitted under this row's `advance`
+    /// without logging it.
     #[serde(skip)]
     pub(crate) row_debit: Option<PendingDebit>,
     /// The sum of the deductions for crashed leaders that fall due after `as_of`. These tokens can't be admitted
@@ -92,8 +92,8 @@ pub struct Bucket {
 pub(crate) struct BucketAccounting {
     /// The plan whose limit the level is computed under, or `None` for the policy's default limit.
     pub(crate) plan: Option<String>,
-    /// The unsettled leases that were made under the older storage format 3. It charged a running call's estimated cost
-    /// at once instead of reserving it, and only listed the lease here for the later correction.
+    /// The unsettled leases of old rows. Their estimates were charged at once instead of being reserved, and they are
+    /// only listed here for the later correction.
     pub(crate) listed: Ledger,
     #[serde(default)]
     ledger: Ledger,
@@ -111,7 +111,7 @@ pub(crate) struct BucketAccounting {
     /// their expiry.
     #[serde(default)]
     refilled_late: Option<(ShardTime, ShardTime, u64)>,
-    /// The key's ban, if it is still in force at `as_of`. Stored from format 7 on.
+    /// The key's ban, if it is still in force at `as_of`.
     #[serde(default)]
     pub(crate) ban: Option<Ban>,
 }
@@ -417,7 +417,7 @@ impl Bucket {
         self.granted().saturating_add(self.accounting.ledger.total())
     }
 
-    /// Returns whether the row has no reserved tokens, and no pending deduction for a format 2 leader.
+    /// Returns whether the row has no reserved tokens, and no pending deduction of its own `advance`.
     fn has_no_reservations_or_row_debit(&self) -> bool {
         self.grants.is_empty() && self.accounting.ledger.total() == 0 && self.row_debit.is_none()
     }
@@ -535,8 +535,8 @@ impl Bucket {
         self.fill.refund(self.as_of, taken_at, cost, self.reserved_tokens())
     }
 
-    /// Fills the bucket, and drops its reservations and its ban. The plan stays, and so do the tokens that multi-shard
-    /// checks have reserved as grants in formats 2 and 3.
+    /// Fills the bucket, and drops its reservations and its ban. The plan stays, and so do the tokens that legacy holds
+    /// have reserved as grants.
     pub(crate) fn reset(&mut self, effective_limit: EffectiveLimit) {
         self.epoch = self.epoch.saturating_add(1);
         self.accounting = BucketAccounting {

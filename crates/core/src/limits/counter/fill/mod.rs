@@ -192,8 +192,8 @@ impl FillLevel {
         }
     }
 
-    /// Replaces a level that is at capacity with [`FillLevel::Full`], so that the bucket stays full if its capacity grows.
-    /// The caller has checked that nothing is reserved.
+    /// Replaces a level that is at capacity with [`FillLevel::Full`], so that the bucket stays full if its capacity
+    /// grows. The caller has checked that nothing is reserved.
     pub(crate) fn normalize_if_full(&mut self, at: ShardTime) {
         let full = match self {
             FillLevel::Full => true,
@@ -257,8 +257,8 @@ impl FillLevel {
         }
     }
 
-    /// Replaces [`FillLevel::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens can be
-    /// subtracted from it.
+    /// Replaces [`FillLevel::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens
+    /// can be subtracted from it.
     pub(crate) fn materialize(&mut self, effective_limit: &EffectiveLimit, at: ShardTime) {
         if *self == FillLevel::Full {
             *self = FillLevel::full_minus(effective_limit, at, 0);

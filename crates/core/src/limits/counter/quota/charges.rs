@@ -225,8 +225,8 @@ impl Quota {
         counted.saturating_sub(self.total_charged())
     }
 
-    /// Returns the tally of the current period, and creates it under the key's plan if there is none. Returns `None` at
-    /// format 3, which has no tallies.
+    /// Returns the tally of the current period, and creates it under the key's plan if there is none. Returns `None`
+    /// for an old row that has not been upgraded, which has no tallies.
     pub(crate) fn ensure_tally(&mut self, limit: u64) -> Option<&mut PeriodTally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
         if self.accounting.current_tally().is_none() {

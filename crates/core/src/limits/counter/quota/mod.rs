@@ -85,7 +85,7 @@ pub(crate) struct Quota {
     /// the epoch that was charged.
     pub(crate) epoch: u64,
     pub(crate) plan: Option<String>,
-    /// Used only by format 3: a hash of the period unit, the time zone and the anchor.
+    /// Only for old rows without a `history`: a hash of the period unit, the time zone and the anchor.
     pub(crate) schedule: u64,
     pub(crate) period: Period,
     /// The units that count against this period's allowance, including reservations and debt.
@@ -96,7 +96,7 @@ pub(crate) struct Quota {
     /// A bit set of the thresholds that were published in this period. Bit n stands for n %.
     pub(crate) published_thresholds: u128,
     pub(crate) ledger: Ledger,
-    /// The state that later formats keep across periods and policy edits. It is `None` at format 3.
+    /// The state that is kept across periods and policy edits. An old row lacks it until it is next read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<QuotaHistory>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -116,8 +116,8 @@ pub(crate) struct QuotaHistory {
     pub(crate) published_under_limit: Vec<(u8, u64)>,
 }
 
-/// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in a row of
-/// format 3.
+/// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in an old row
+/// without a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaAccounting {
     pub(crate) credits: Credits,

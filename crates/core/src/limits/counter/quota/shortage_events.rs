@@ -64,7 +64,7 @@ impl Quota {
     }
 
     /// Starts tracking credits that have no recorded purchase, as if they were just bought. They were given back, or
-    /// predate the format that publishes shortages.
+    /// are from an old row that tracked no shortages.
     pub(super) fn track_unrecorded_credits(&mut self) {
         if self.accounting.prepaid.shortages.funded == 0 && self.credits() > 0 {
             self.record_purchase();

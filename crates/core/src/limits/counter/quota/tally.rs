@@ -33,11 +33,11 @@ pub(crate) struct PeriodTally {
     /// The estimates of the leases that can still be settled, by their deadlines.
     pub(super) unsettled: ExpiringAmounts,
     holds: u32,
-    /// The time until which a refund, or the settlement of a format 3 lease, can still arrive.
+    /// The time until which a refund, or the settlement of a [listed](Claim::is_listed) lease, can still arrive.
     open_until: ShardTime,
     /// The day under which the period is indexed, and the date at which the period closer next visits it.
     pub(crate) scheduled: Option<(Day, u64)>,
-    /// Format 5's run boundaries for `sources`, and for `before_reset`.
+    /// The run boundaries for `sources`, and for `before_reset`. Only old rows without a journal have any.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub(crate) runs: (PaymentRunBoundaries, PaymentRunBoundaries),
 }
