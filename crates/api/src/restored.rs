@@ -121,7 +121,11 @@ pub async fn trust_unknown_keys(
 }
 
 async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
-    app.service.query(ShardId::SYSTEM, Query::Restored, deadline).await?.try_into().map_err(|_| ServiceError::Unknown)
+    app.service
+        .query(ShardId::SYSTEM, Query::RestoreRecord, deadline)
+        .await?
+        .try_into()
+        .map_err(|_| ServiceError::Unknown)
 }
 
 /// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard

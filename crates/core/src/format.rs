@@ -171,7 +171,7 @@ impl Capability {
 }
 
 impl Format {
-    /// The format of a shard from its [conversion](crate::format1) until its first upgrade.
+    /// The format of a shard from its [conversion](crate::replay::conversion) until its first upgrade.
     pub const ONE: Format = Format(1);
     /// Data in this format carries no format number, so this is the default wherever the number is missing.
     pub const TWO: Format = Format(2);
@@ -231,7 +231,7 @@ impl RaiseFormat {
         if self.to > before {
             self.to.store(rows);
         }
-        crate::format1::track_unsynced_replicas(rows, before, self);
+        crate::replay::conversion::track_unsynced_replicas(rows, before, self);
         Ok(self.to.max(before))
     }
 }

@@ -7,8 +7,8 @@
 //! The stamp becomes the *shard clock*, which never goes back. If the clock is at 10.0 s and an entry is stamped 9.8 s,
 //! its commands run at 10.0 s.
 //!
-//! [`ShardStateMachine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps only lists of
-//! what has changed, which its caller collects after each entry.
+//! [`ShardStateMachine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps
+//! only lists of what has changed, which its caller collects after each entry.
 
 use bytes::Bytes;
 
@@ -40,7 +40,8 @@ pub struct ShardStateMachine {
     format: Format,
     limits: LimitsState,
     endpoint_cache: EndpointCache,
-    /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects them.
+    /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects
+    /// them.
     changed_keys: Vec<Bytes>,
     /// It is empty between entries.
     due_records: DueRecords,
@@ -62,7 +63,7 @@ impl ShardStateMachine {
     /// Tells the machine how many data shards there are, so that it can refuse rate-limit buckets that hash to another
     /// shard.
     pub fn with_data_shards(mut self, data_shards: u16) -> ShardStateMachine {
-        self.limits.seat = ShardIdAndCount { shard: self.shard, data_shards };
+        self.limits.shard_and_count = ShardIdAndCount { shard: self.shard, data_shards };
         self
     }
 
@@ -71,8 +72,8 @@ impl ShardStateMachine {
         self.apply_with_expiry_hook(rows, batch, &mut || ())
     }
 
-    /// Works like [`ShardStateMachine::apply`], and calls `around_expire` before and after each `Expire` command. The caller uses
-    /// that to measure the time spent on expiry, because the state machine may not read a clock itself.
+    /// Works like [`ShardStateMachine::apply`], and calls `around_expire` before and after each `Expire` command. The
+    /// caller uses that to measure the time spent on expiry, because the state machine may not read a clock itself.
     pub fn apply_with_expiry_hook(
         &mut self,
         rows: &mut dyn Rows,
@@ -121,13 +122,15 @@ impl ShardStateMachine {
         }
         let reply = match command {
             Command::Check(command) => Reply::Check(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::LapsingHold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::EndLapsingHold(command) => Reply::EndLapsingHold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::LegacyHold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::EndLegacyHold(command) => Reply::EndLegacyHold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Hold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Decide(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::EndHold(command) => Reply::EndHold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Fence(command) => Reply::Fence(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::ForgetOutcome(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
+            Command::ForgetOutcome(command) => {
+                command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?
+            }
             Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::GiveBack(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),
@@ -136,9 +139,9 @@ impl ShardStateMachine {
                 command.apply(&mut self.limits_tx(rows, now))?;
                 Reply::Spend
             }
-            Command::Ahead(command) => {
+            Command::AnswerAhead(command) => {
                 command.apply(&mut self.limits_tx(rows, now))?;
-                Reply::Ahead
+                Reply::AnswerAhead
             }
             Command::CopyPolicies(command) => {
                 Reply::CopyPolicies { synced_revision: command.apply(&mut self.limits_tx(rows, now))? }
@@ -149,9 +152,9 @@ impl ShardStateMachine {
                 around_expire();
                 Reply::Expire { removed }
             }
-            Command::RunPieces => {
+            Command::RunBackgroundBatch => {
                 self.webhook_tx(rows, now).run_due_batches()?;
-                Reply::RunPieces
+                Reply::RunBackgroundBatch
             }
             Command::System(command) => Reply::System(command.apply(rows, now)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
@@ -171,18 +174,22 @@ impl ShardStateMachine {
             Command::RecordOutcomes(command) => {
                 Reply::RecordOutcomes { recorded: command.apply(&mut self.webhook_tx(rows, now))? }
             }
-            Command::CopyOperational(command) => {
-                Reply::CopyOperational { revision: command.apply(&mut self.webhook_tx(rows, now))? }
+            Command::CopyOperationalEndpoints(command) => {
+                Reply::CopyOperationalEndpoints { revision: command.apply(&mut self.webhook_tx(rows, now))? }
             }
-            Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.changed_keys)?.map(Box::new)),
+            Command::ResumeAfterRestore(command) => {
+                Reply::ResumeAfterRestore(command.apply(rows, &mut self.changed_keys)?.map(Box::new))
+            }
             Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).upgrade_format(command)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),
             Command::AddCredits(command) => Reply::AddCredits(command.apply(&mut self.limits_tx(rows, now))?),
             Command::RevokeCredits(command) => Reply::AddCredits(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
-            Command::NoteRefusal(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
+            Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?,
+            Command::RecordRefusal(command) => {
+                command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Recorded)?
+            }
         };
         for notice in std::mem::take(&mut self.limits.notices) {
             notice.publish(&mut self.webhook_tx(rows, now))?;
@@ -210,7 +217,12 @@ impl ShardStateMachine {
                 Ok((ExpiryAction::Leave, 0))
             }
             Some(
-                Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
+                Kind::Message
+                | Kind::Request
+                | Kind::BulkDeletion
+                | Kind::Job
+                | Kind::PortalToken
+                | Kind::DeletedEndpoint,
             ) => {
                 let mut tx = WebhookTx::new(rows, now, *shard, changed_keys, endpoint_cache);
                 Ok((tx.process_due_row(row)?, tx.work_done()))

@@ -102,7 +102,7 @@ pub struct AuditCommand {
     pub is_resent: bool,
 }
 
-/// The number of the stored event, or `None` if the shard's format has no audit log yet.
+/// The number of the stored event, or `None` if an old entry is replayed on a shard without an audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditReply(pub Option<u64>);
 
@@ -201,7 +201,7 @@ impl AuditQuery {
         let limit = self.limit.min(PAGE_MAX) as usize;
         let mut entries = Vec::new();
         for section in
-            AuditSection::ALL.into_iter().filter(|section| self.section.is_none_or(|asked| asked == *section))
+            AuditSection::ALL.into_iter().filter(|section| self.section.is_none_or(|wanted| wanted == *section))
         {
             for (key, value) in section.scan(rows, self.from, limit)? {
                 entries.push(AuditEntry {

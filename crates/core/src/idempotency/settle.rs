@@ -22,7 +22,7 @@ pub struct SettleRecordCommand {
     /// The wall-clock time of the node that received the call. It becomes the shown time of the completion, and the
     /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
-    /// Webhook messages to publish atomically with the completion. They need storage format 5.
+    /// Webhook messages to publish atomically with the completion.
     #[serde(default, skip_serializing_if = "Outbox::is_empty")]
     pub publishing: Outbox,
 }
@@ -78,11 +78,12 @@ impl SettleRecordCommand {
         } else if !tx.unknown_keys_are_indeterminate()? {
             return Ok(SettleRecordReply::NotFound);
         }
-        let stamp = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
-        let messages = match self.publishing.publish(&mut tx.webhook_tx(shard, endpoint_cache), &self.account, stamp) {
+        let creation = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
+        let messages = match self.publishing.publish(&mut tx.webhook_tx(shard, endpoint_cache), &self.account, creation)
+        {
             Ok(messages) => messages,
-            Err(stop) => {
-                return stop
+            Err(exit) => {
+                return exit
                     .into_refusal()
                     .map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{PolicyReply, SetOwner, format5, policies, read_owners};
+use super::{PolicyReply, SetOwner, policies, read_owners};
 use crate::{
     codec::{
         self,
@@ -17,6 +17,7 @@ use crate::{
         Policy, PolicyName,
         bounds::{RESTORABLE_MAX, RESTORABLE_US},
     },
+    replay,
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
     time::ShardTime,
 };
@@ -30,7 +31,7 @@ pub enum PolicyDeletionCommand {
     Undo { name: PolicyName, created_revision: u64, wall_ms: u64 },
     /// Permanently removes all deleted policies of this name.
     Finish { name: PolicyName },
-    /// Permanently removes one deleted policy of this name. Requires format 6.
+    /// Permanently removes one deleted policy of this name.
     Purge { name: PolicyName, created_revision: u64 },
 }
 
@@ -40,7 +41,7 @@ pub struct DeletedPolicy {
     pub deleted_wall_ms: u64,
     /// Whether the policy was deleted because another policy of the same name was restored.
     pub was_replaced: bool,
-    /// Whether no later policy of the same name has been deleted since. It is always false before format 6.
+    /// Whether no later policy of the same name has been deleted since. It is always false in old rows.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_last: bool,
 }
@@ -50,7 +51,7 @@ struct DeletedPolicyRow {
     deleted: DeletedPolicy,
     policy: Policy,
     until: ShardTime,
-    /// The policy's owner. It is an empty string if there was none, and `None` before format 6, which didn't record it.
+    /// The policy's owner. It is an empty string if there was none, and `None` in old rows, which don't record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
 }
@@ -130,7 +131,7 @@ fn store_as_restorable(
     let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
     let owner = read_owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
     let (is_last, owner) =
-        if format5::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
+        if replay::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
     let deleted = DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last };
     let row = DeletedPolicyRow { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
     rows.put(Table::Expiry, keys::expiry_entry(row.until, &row.key()), Bytes::new());

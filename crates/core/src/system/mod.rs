@@ -3,7 +3,6 @@
 
 mod deleted_policies;
 mod domains;
-mod format5;
 mod gate_set;
 mod gates;
 mod healing;
@@ -19,7 +18,7 @@ pub use domains::EnvoyDomain;
 pub use gate_set::{GateSet, gate_set_if_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
 pub use gates::{Gate, GateConfigHeader, GatePage, GateReply};
-pub(crate) use gates::{gates, read_header as gates_head};
+pub(crate) use gates::{gates, read_header as gate_config_header};
 pub use healing::{GrantPermit, HealingPermit, HealingState, PERMIT_US, PermitRefusal};
 pub(crate) use layout::read_layout;
 pub(crate) use nodes::nodes;
@@ -94,23 +93,24 @@ pub enum SystemCommand {
     DeleteDomain {
         name: String,
     },
-    /// Replaces the layout, if the stored revision is one less than the new one. Requires format 3.
+    /// Replaces the layout, if the stored revision is one less than the new one.
     PutLayout(Box<Layout>),
-    /// Appends an event to the audit log. Requires format 3.
+    /// Appends an event to the audit log.
     Audit(AuditCommand),
-    /// Schedules or records a backup. Requires format 3.
+    /// Schedules or records a backup.
     Backup(BackupCommand),
-    /// Deletes, restores or purges a policy. Requires format 5.
-    Deletion(PolicyDeletionCommand),
-    /// Records who owns an item of the configuration. Requires format 5.
+    /// Deletes, restores or purges a policy.
+    #[serde(rename = "Deletion")]
+    PolicyDeletion(PolicyDeletionCommand),
+    /// Records who owns an item of the configuration.
     SetOwner(SetOwner),
-    /// Writes a policy only if `condition` holds. Requires format 7.
+    /// Writes a policy only if `condition` holds.
     PutPolicyIf {
         name: PolicyName,
         spec: PolicySpec,
         condition: WriteCondition,
     },
-    /// Permits a node to replace its own data directory. Requires format 7.
+    /// Permits a node to replace its own data directory.
     GrantPermit(GrantPermit),
 }
 
@@ -168,7 +168,7 @@ impl SystemCommand {
             }
             SystemCommand::DeleteDomain { name } => SystemReply::Gate(domains::delete(rows, name)?),
             SystemCommand::PutLayout(next) => SystemReply::LayoutPut(layout::put_if_next_revision(rows, next)?),
-            SystemCommand::Deletion(command) => SystemReply::Policy(command.apply(rows, now)?),
+            SystemCommand::PolicyDeletion(command) => SystemReply::Policy(command.apply(rows, now)?),
             SystemCommand::SetOwner(command) => command.apply(rows)?,
             SystemCommand::Audit(command) => SystemReply::Audit(command.apply(rows)?),
             SystemCommand::Backup(command) => SystemReply::Backup(command.apply(rows, now)?),

@@ -83,9 +83,11 @@ pub enum WebhookAction {
     ExpungeAttempt(ExpungeAttempt),
     Resend(Resend),
     Skip(SkipDelivery),
-    MoveConsumer(SetConsumerPosition),
+    #[serde(rename = "MoveConsumer")]
+    SetConsumerPosition(SetConsumerPosition),
     StartJob(StartJob),
-    ChangeJob(CancelOrResumeJob),
+    #[serde(rename = "ChangeJob")]
+    CancelOrResumeJob(CancelOrResumeJob),
     CreatePortalToken(CreatePortalToken),
     DeletePortalToken {
         token: PortalTokenId,
@@ -177,9 +179,11 @@ pub enum WebhookRefusal {
     /// them.
     TwoCredentials,
     /// The request needs a storage format to which the shard has not been upgraded yet.
-    NotRisen,
+    #[serde(rename = "NotRisen")]
+    FormatTooOld,
     /// The application belongs to an inbox, so only the inbox's gate may configure it.
-    OfInbox,
+    #[serde(rename = "OfInbox")]
+    BelongsToInbox,
     Options(OptionsRefusal),
 }
 
@@ -187,7 +191,7 @@ impl WebhookCommand {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
         let needed = self.action.required_format();
         if needed > Format::TWO && needed > tx.format()? {
-            return Ok(WebhookReply::Refused(WebhookRefusal::NotRisen));
+            return Ok(WebhookReply::Refused(WebhookRefusal::FormatTooOld));
         }
         let Some(request) = &self.request else { return self.apply_action(tx) };
         let row = keys::stored_reply(&self.scope(tx, request)?, request.key.as_str());
@@ -216,7 +220,7 @@ impl WebhookCommand {
             | WebhookAction::RotateSecret(RotateSecret { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
+            | WebhookAction::SetConsumerPosition(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
@@ -225,32 +229,32 @@ impl WebhookCommand {
     }
 
     fn apply_action(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
-        let stamp = CreationContext { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
+        let creation = CreationContext { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
         let done = inbox::check_action_allowed(tx, &self.action).and_then(|()| match &self.action {
-            WebhookAction::CreateApp(create) => create.apply(tx, stamp),
-            WebhookAction::PutApp(put) => put.apply(tx, stamp),
-            WebhookAction::PatchApp(patch) => patch.apply(tx, stamp),
+            WebhookAction::CreateApp(create) => create.apply(tx, creation),
+            WebhookAction::PutApp(put) => put.apply(tx, creation),
+            WebhookAction::PatchApp(patch) => patch.apply(tx, creation),
             WebhookAction::DeleteApp { app } => app::delete(tx, app),
-            WebhookAction::CreateEndpoint(create) => create.apply(tx, stamp),
-            WebhookAction::PutEndpoint(put) => put.apply(tx, stamp),
-            WebhookAction::PatchEndpoint(patch) => patch.apply(tx, stamp),
-            WebhookAction::DeleteEndpoint(delete) => delete.apply(tx, stamp),
-            WebhookAction::SetHeaders(set) => set.apply(tx, stamp),
-            WebhookAction::RotateSecret(rotate) => rotate.apply(tx, stamp),
-            WebhookAction::Publish(publish) => publish.apply(tx, stamp),
+            WebhookAction::CreateEndpoint(create) => create.apply(tx, creation),
+            WebhookAction::PutEndpoint(put) => put.apply(tx, creation),
+            WebhookAction::PatchEndpoint(patch) => patch.apply(tx, creation),
+            WebhookAction::DeleteEndpoint(delete) => delete.apply(tx, creation),
+            WebhookAction::SetHeaders(set) => set.apply(tx, creation),
+            WebhookAction::RotateSecret(rotate) => rotate.apply(tx, creation),
+            WebhookAction::Publish(publish) => publish.apply(tx, creation),
             WebhookAction::ExpungeMessage(expunge) => expunge.apply(tx),
             WebhookAction::ExpungeAttempt(expunge) => expunge.apply(tx),
-            WebhookAction::Resend(resend) => resend.apply(tx, stamp),
+            WebhookAction::Resend(resend) => resend.apply(tx, creation),
             WebhookAction::Skip(skip) => skip.apply(tx),
-            WebhookAction::MoveConsumer(change) => change.apply(tx),
-            WebhookAction::StartJob(start) => start.apply(tx, stamp),
-            WebhookAction::ChangeJob(change) => change.apply(tx),
-            WebhookAction::CreatePortalToken(create) => create.apply(tx, stamp),
+            WebhookAction::SetConsumerPosition(change) => change.apply(tx),
+            WebhookAction::StartJob(start) => start.apply(tx, creation),
+            WebhookAction::CancelOrResumeJob(change) => change.apply(tx),
+            WebhookAction::CreatePortalToken(create) => create.apply(tx, creation),
             WebhookAction::DeletePortalToken { token } => portal::delete(tx, *token),
-            WebhookAction::EventType(change) => change.apply(tx, stamp),
-            WebhookAction::Receive(receive) => receive.apply(tx, stamp),
+            WebhookAction::EventType(change) => change.apply(tx, creation),
+            WebhookAction::Receive(receive) => receive.apply(tx, creation),
         });
-        done.or_else(|stop| Ok(WebhookReply::Refused(stop.into_refusal()?)))
+        done.or_else(|exit| Ok(WebhookReply::Refused(exit.into_refusal()?)))
     }
 }
 
@@ -262,7 +266,7 @@ impl WebhookAction {
             WebhookAction::CreateApp(_)
             | WebhookAction::Receive(_)
             | WebhookAction::EventType(_)
-            | WebhookAction::ChangeJob(_)
+            | WebhookAction::CancelOrResumeJob(_)
             | WebhookAction::DeletePortalToken { .. } => {
                 return None;
             }
@@ -280,7 +284,7 @@ impl WebhookAction {
             | WebhookAction::ExpungeAttempt(ExpungeAttempt { app, .. })
             | WebhookAction::Resend(Resend { app, .. })
             | WebhookAction::Skip(SkipDelivery { app, .. })
-            | WebhookAction::MoveConsumer(SetConsumerPosition { app, .. })
+            | WebhookAction::SetConsumerPosition(SetConsumerPosition { app, .. })
             | WebhookAction::StartJob(StartJob { app, .. })
             | WebhookAction::CreatePortalToken(CreatePortalToken { app, .. }) => app,
         })
@@ -329,9 +333,9 @@ impl WebhookAction {
             | WebhookAction::ExpungeAttempt(_)
             | WebhookAction::Resend(_)
             | WebhookAction::Skip(_)
-            | WebhookAction::MoveConsumer(_)
+            | WebhookAction::SetConsumerPosition(_)
             | WebhookAction::StartJob(_)
-            | WebhookAction::ChangeJob(_)
+            | WebhookAction::CancelOrResumeJob(_)
             | WebhookAction::CreatePortalToken(_)
             | WebhookAction::EventType(_) => None,
         };
@@ -385,7 +389,7 @@ impl WebhookAction {
     /// Returns how many subscriber marker rows the action stores for an incoming webhook.
     pub(crate) fn marker_row_count(&self) -> usize {
         match self {
-            WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marks(),
+            WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marker_count(),
             _ => 0,
         }
     }

@@ -89,7 +89,7 @@ fn an_unseen_key_is_started_with_a_token_and_a_lease() {
 #[test]
 fn attempt_id_distinguishes_a_retried_begin_from_a_competing_attempt() {
     let mut shard = Shard::data();
-    let drawn = |shard: &Shard, nonce| BeginCommand { attempt: AttemptId::Drawn(nonce), ..shard.begin_command("") };
+    let drawn = |shard: &Shard, nonce| BeginCommand { attempt: AttemptId::Random(nonce), ..shard.begin_command("") };
     let token = shard.start(drawn(&shard, 7));
     let lease_end_wall_ms = shard.wall_ms() + 30_000;
     shard.now += SECOND_US;
@@ -473,8 +473,8 @@ fn expire_respects_its_row_limit_and_its_cutoff_time() {
 #[test]
 fn indeterminate_records_are_listed_across_accounts_until_settled() {
     let mut shard = Shard::data();
-    for (of, name) in [("b", "1"), ("acme", "k"), ("a", "2")] {
-        shard.start(BeginCommand { account: account(of), key: key(name), ..shard.holding("1") });
+    for (owner, name) in [("b", "1"), ("acme", "k"), ("a", "2")] {
+        shard.start(BeginCommand { account: account(owner), key: key(name), ..shard.holding("1") });
     }
     shard.start(BeginCommand { key: key("taken over"), ..shard.begin_command("1") });
     let unsettled = |shard: &Shard, limit| match shard.run_query(Query::Unsettled { limit }) {
@@ -519,10 +519,10 @@ fn similar_accounts_and_keys_do_not_collide() {
         ("A", "ü"),
         ("a", "/%2F"),
     ];
-    for (of, text) in names {
-        let begin = BeginCommand { account: account(of), key: key(text), ..shard.begin_command("1") };
+    for (owner, text) in names {
+        let begin = BeginCommand { account: account(owner), key: key(text), ..shard.begin_command("1") };
         let token = shard.start(begin.clone());
-        for (other, text) in names.iter().filter(|name| **name != (of, text)) {
+        for (other, text) in names.iter().filter(|name| **name != (owner, text)) {
             let (account, key, lease_us) = (account(other), key(text), LEASE_US);
             let extend = ExtendCommand { account, key, token, lease_us, wall_ms: 0 };
             assert_eq!(shard.apply(Command::Extend(extend)), Reply::Extend(ExtendReply::Fenced));
@@ -536,11 +536,11 @@ fn similar_accounts_and_keys_do_not_collide() {
 #[test]
 fn listing_pages_through_one_accounts_records_in_key_order() {
     let mut shard = Shard::data();
-    for of in ["a", "aa", "ab", "b"] {
+    for owner in ["a", "aa", "ab", "b"] {
         for n in 0..70 {
             // The keys are also prefixes of each other.
             let text = format!("k{}", "x".repeat(n));
-            shard.start(BeginCommand { account: account(of), key: key(&text), ..shard.holding("1") });
+            shard.start(BeginCommand { account: account(owner), key: key(&text), ..shard.holding("1") });
         }
     }
     shard.start(BeginCommand { account: account("a"), key: key(r#""\"quoted""#), ..shard.begin_command("1") });
@@ -647,8 +647,8 @@ fn lagging_replica_does_not_report_an_unknown_attempt_as_ended() {
     assert!(!shard.has_moved_on(token));
     assert!(!behind.has_moved_on(token));
     assert_eq!(
-        shard.run_query(Query::HasMovedOn { account: account("acme"), key: key("k"), token }),
-        Answer::HasMovedOn(false)
+        shard.run_query(Query::HasAttemptEnded { account: account("acme"), key: key("k"), token }),
+        Answer::HasAttemptEnded(false)
     );
 
     let mut lapsed = shard.reopened();
@@ -770,7 +770,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
     commands.extend(settling.collect::<Vec<_>>());
     for bytes in [1, KEY_BYTES_MAX] {
         let (account, key) = (account(&name(bytes)), key(&name(bytes)));
-        for attempt in [given(""), given(&name(ATTEMPT_ID_BYTES_MAX)), AttemptId::Drawn(u128::MAX)] {
+        for attempt in [given(""), given(&name(ATTEMPT_ID_BYTES_MAX)), AttemptId::Random(u128::MAX)] {
             commands.push(Command::Begin(BeginCommand {
                 account: account.clone(),
                 key: key.clone(),

@@ -7,6 +7,7 @@ use onceward_core::{
     codec,
     command::{Command, EntryBatch, Reply},
     limits::{bounds::ADMITTED_ID_US, *},
+    replay::LegacyHold,
     time::ShardTime,
 };
 
@@ -95,7 +96,7 @@ impl Log {
                 self.record_check(check, decision, made, story)
             }
             (
-                Command::LapsingHold(LegacyHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
+                Command::LegacyHold(LegacyHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
                 Reply::Hold(HoldReply::Decided(decision)),
             ) => {
                 if !decision.allowed || is_admitted_elsewhere(*id) {
@@ -137,7 +138,7 @@ impl Log {
                 copy.changes.iter().filter(is_new).for_each(|change| self.record_policy_change(change, made, story));
             }
             (_, &Reply::Expire { removed }) => story.tally.add(CoverageCase::Expiry, removed.into()),
-            (Command::Ahead(AnswerAheadCommand::Close), _) => story.count(CoverageCase::Close),
+            (Command::AnswerAhead(AnswerAheadCommand::Close), _) => story.count(CoverageCase::Close),
             _ => {}
         }
     }

@@ -27,7 +27,7 @@ pub struct ShardDate {
     pub(crate) reached_ms: u64,
     pub(crate) nonce: Nonce,
     pub(crate) retention_us: u64,
-    /// The last time that an operator set the date back. It is `None` at format 3, where the date follows any jump.
+    /// The last time that an operator set the date back. Old rows lack it, because their date followed any jump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) set_back: Option<DateSetBack>,
 }
@@ -75,9 +75,20 @@ impl ShardDate {
     }
 
     /// Builds an event for the operational endpoints, dated `wall_ms`.
-    pub(crate) fn build_limit_notice(&self, wall_ms: u64, of: &KeyWithPolicy<'_>, event: LimitEvent) -> LimitNotice {
-        let (stamp, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
-        LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }
+    pub(crate) fn build_limit_notice(
+        &self,
+        wall_ms: u64,
+        key_with_policy: &KeyWithPolicy<'_>,
+        event: LimitEvent,
+    ) -> LimitNotice {
+        let (creation, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
+        LimitNotice {
+            policy: key_with_policy.policy.to_owned(),
+            key: key_with_policy.key.to_owned(),
+            event,
+            creation,
+            retention_us,
+        }
     }
 
     fn is_excessive_jump(&self, ms: u64) -> bool {

@@ -32,9 +32,10 @@ pub enum MemoryHoldReply {
     },
     Denied(Decision),
     /// The leader can't reserve the cost in memory, so the check must go through the log.
-    AskTheLog,
+    #[serde(rename = "AskTheLog")]
+    NeedsLog,
     /// The cost would fit if other checks released their reservations, so the caller should wait and retry. Only
-    /// callers that pass [`OtherShardsStatus::HadRoom`] get this reply.
+    /// callers that pass [`OtherShardsStatus::HadCapacity`] get this reply.
     AwaitsHolds(Decision),
 }
 
@@ -44,7 +45,7 @@ pub enum OtherShardsStatus {
     Unknown,
     /// A read has just shown enough tokens on all shards. The check will probably be admitted, so it may reserve tokens
     /// even in a bucket that has paused new reservations for a waiting check.
-    HadRoom,
+    HadCapacity,
 }
 
 impl LeaderBuckets {
@@ -54,25 +55,25 @@ impl LeaderBuckets {
         id: HoldId,
         items: &[CheckItem],
         others: OtherShardsStatus,
-        leading: LeadershipProof,
+        leadership: LeadershipProof,
         rows: &dyn AppliedRowsReader,
     ) -> MemoryHoldReply {
-        match self.assess(items, CheckMode::Enforce, leading, rows) {
+        match self.assess(items, CheckMode::Enforce, leadership, rows) {
             Some(CheckVerdict::Fits) => {}
             Some(CheckVerdict::Denied) => {
                 return MemoryHoldReply::Denied(Decision { allowed: false, results: self.assessed_results() });
             }
-            Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadRoom => {
+            Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadCapacity => {
                 return MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: self.assessed_results() });
             }
-            Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::AskTheLog,
+            Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::NeedsLog,
         }
         let is_paused = self.assessed.iter().flatten().any(|item| !self.buckets[item.index].accepts_holds());
         if (is_paused && others == OtherShardsStatus::Unknown)
             || self.holds.len() >= CACHED_HOLDS_MAX
             || self.holds.contains_key(&id)
         {
-            return MemoryHoldReply::AskTheLog;
+            return MemoryHoldReply::NeedsLog;
         }
         let (untaken, mut costs) = (self.assessed_results(), Vec::with_capacity(items.len()));
         self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| {
@@ -106,7 +107,7 @@ impl LeaderBuckets {
             let Some((index, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
             cached.bucket.held = cached.bucket.held.saturating_sub(cost);
             if spent {
-                cached.refresh(&self.succession, self.renewed, self.now);
+                cached.refresh(&self.leader_history, self.renewed, self.now);
                 self.take_cost(index, cost);
             } else if faults::active(Fault::GiveBackAdds) {
                 cached.bucket.refund(cached.bucket.epoch, self.now, cost);

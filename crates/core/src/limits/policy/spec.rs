@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Algorithm, Calendar, EffectiveLimit, EffectiveRule, Escrow, Exemptions, Rate, format3::StoredSpec};
+use super::{Algorithm, Calendar, EffectiveLimit, EffectiveRule, Escrow, Exemptions, Rate, stored::StoredSpec};
 
 /// A validated policy specification. See [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub enum PlanChoice {
     IfKnown(String),
     /// For a peek: the assigned plan, or else the one that the key was last counted under.
     LastUsed,
-    /// For a peek, from format 7 on: the plan that the key was last counted under, or else the assigned one.
+    /// For a peek: the plan that the key was last counted under, or else the assigned one.
     Counted,
 }
 
@@ -136,8 +136,8 @@ impl PolicySpec {
 
     /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
     /// billing, where a cost that is too high for one key is normal for another.
-    pub fn cost_exceeds_capacity(&self, terms: &EffectiveLimit, cost: u64) -> bool {
-        cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
+    pub fn cost_exceeds_capacity(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
+        cost > effective_limit.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 
     /// Returns whether the policy is a token bucket or a sliding window without plans.

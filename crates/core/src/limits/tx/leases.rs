@@ -30,7 +30,8 @@ pub(crate) struct Lease {
     pub(crate) result: ItemResult,
     #[serde(default)]
     pub(crate) kind: LeaseKind,
-    /// Whether the tenant that owns the key is barred from changing the lease. A format 3 lease is never guarded.
+    /// Whether the tenant that owns the key is barred from changing the lease. A [listed](LeaseKind::Listed) lease is
+    /// never guarded.
     #[serde(default)]
     pub(crate) is_guarded: bool,
     /// What the lease costs if it expires unsettled, or `None` if the estimate stays charged.
@@ -45,7 +46,7 @@ pub(crate) enum LeaseExpiryCost {
     HasCost(u64),
 }
 
-/// Omits trailing fields that have their defaults, because older formats lack them.
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for Lease {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeTuple;
@@ -68,25 +69,26 @@ impl Serialize for Lease {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaseKind {
-    /// A lease of format 3, whose estimate was charged at once.
+    /// A lease whose estimate was charged at once. Only old rows have such leases.
     #[default]
     Listed,
-    SetAside,
+    #[serde(rename = "SetAside")]
+    Reserved,
     /// A lease of a check over several shards that may still be aborted. It is kept until that check is decided.
     Held,
 }
 
 impl Lease {
     pub(crate) fn new(
-        (of, item): (&KeyWithPolicy<'_>, &CheckItem),
+        (key_with_policy, item): (&KeyWithPolicy<'_>, &CheckItem),
         claim: Claim,
         is_held: bool,
         check_result: &ItemResult,
     ) -> Lease {
         let Claim { epoch, taken_at, ends_at, cost, is_listed, .. } = claim;
         let (policy, created_revision, result) =
-            (of.policy.to_owned(), of.chain.created_revision, check_result.clone());
-        let kind = if is_held { LeaseKind::Held } else { LeaseKind::SetAside };
+            (key_with_policy.policy.to_owned(), key_with_policy.chain.created_revision, check_result.clone());
+        let kind = if is_held { LeaseKind::Held } else { LeaseKind::Reserved };
         let (kind, is_guarded) = if is_listed { (LeaseKind::Listed, false) } else { (kind, item.options.is_guarded) };
         let (settled, expiry) = (None, None);
         Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled, result, kind, is_guarded, expiry }
@@ -127,8 +129,10 @@ impl Lease {
 }
 
 impl Leases {
-    pub(crate) fn index_for_policy(&self, of: &KeyWithPolicy<'_>) -> Option<usize> {
-        self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
+    pub(crate) fn index_for_policy(&self, key_with_policy: &KeyWithPolicy<'_>) -> Option<usize> {
+        self.0.iter().position(|it| {
+            it.policy == key_with_policy.policy && it.created_revision == key_with_policy.chain.created_revision
+        })
     }
 
     /// Returns when expiry should next check the row, or `None` if it can be deleted. It checks early, because most
@@ -166,15 +170,17 @@ impl LimitsTx<'_> {
                 keys::parse_leases(row).ok_or_else(|| corruption_error(Table::State, row, "not a key of leases"))?;
             let estimate = lease.claim();
             (lease.expiry, has_changed) = (Some(LeaseExpiryCost::HasCost(cost)), true);
-            let Some(of) = self.key_with_policy_generation((&lease.policy, lease.created_revision), key)? else {
+            let Some(key_with_policy) =
+                self.key_with_policy_generation((&lease.policy, lease.created_revision), key)?
+            else {
                 continue;
             };
-            let mut found = self.view().counter(&of)?;
+            let mut found = self.view().counter(&key_with_policy)?;
             let Some(quota) = found.value.as_quota_mut() else { continue };
             quota.end_claim(&estimate);
             quota.refund((estimate.epoch, estimate.taken_at), estimate.cost.saturating_sub(cost));
             quota.keep_open_for_claim(&lease.claim());
-            self.put_counter(&of, found)?;
+            self.put_counter(&key_with_policy, found)?;
         }
         if has_changed {
             self.put(row.clone(), &leases);
@@ -189,11 +195,11 @@ impl LimitsTx<'_> {
     /// whether the lease has changed.
     pub(crate) fn protect_lease_from_tenant(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         request_id: &str,
     ) -> Result<bool, RowsError> {
-        let mut leases = self.view().leases(of.key, request_id)?;
-        let lease = leases.value.index_for_policy(of).map(|at| &mut leases.value.0[at]);
+        let mut leases = self.view().leases(key_with_policy.key, request_id)?;
+        let lease = leases.value.index_for_policy(key_with_policy).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|it| !it.is_guarded && it.kind != LeaseKind::Listed) else { return Ok(false) };
         (lease.is_guarded, lease.expiry) = (true, None);
         self.put_leases(leases);
@@ -215,10 +221,10 @@ impl LimitsTx<'_> {
         let cancelled = match lease.kind {
             _ if !is_admitted && lease.settled.is_none() => Some(leases.value.0.remove(at)),
             LeaseKind::Held => {
-                lease.kind = LeaseKind::SetAside;
+                lease.kind = LeaseKind::Reserved;
                 None
             }
-            LeaseKind::Listed | LeaseKind::SetAside => return Ok(None),
+            LeaseKind::Listed | LeaseKind::Reserved => return Ok(None),
         };
         self.put_leases(leases);
         Ok(cancelled)

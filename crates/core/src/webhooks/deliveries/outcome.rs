@@ -8,16 +8,16 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format1,
     id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId, Nonce},
+    replay::{self, conversion},
     rows::{RowsError, Table, corruption_error, decode, read},
     webhooks::{
         bounds::OPERATIONAL_ENDPOINTS_MAX,
         endpoints::operational::{
             self, AttemptDetails, DisableTrigger, EndpointDetails, LastAttempt, OperationalEvent,
         },
+        format8,
         messages::endpoint_cache::CachedEndpoint,
-        old_formats::{format2, format4, format8},
         rows::{
             AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, Postponement, QueuePosition,
         },
@@ -81,11 +81,11 @@ pub enum DeliveryVerdict {
     Refused,
     /// The receiver asked to stop, so the endpoint is disabled.
     Gone,
-    /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes. Requires format 6.
+    /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes.
     Probed,
     /// The receiver answered 429, or an early retry after that has failed. The attempt is recorded, but neither
     /// advances the retry schedule nor ends the delivery, which is due no sooner than this long after the log entry's
-    /// time. Requires format 9.
+    /// time.
     Postponed {
         after_us: u64,
     },
@@ -135,7 +135,7 @@ pub struct AttemptView {
     pub message: MessageId,
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually, rather than made by the retry schedule.
-    pub is_asked: bool,
+    pub is_resend: bool,
     pub response: ReceiverResponse,
 }
 
@@ -193,14 +193,14 @@ impl RecordOutcomes {
         }
         let had_blocked = delivery.blocks();
         let leaves = delivery.queue_position.filter(|_| delivery.due.is_none());
-        if let Some(place) = leaves {
+        if let Some(position) = leaves {
             let is_exhausted = settled.is_none() && outcome.verdict == DeliveryVerdict::Exhausted;
             let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_exhausted);
-            delivery.queue_position = blocks.then_some(QueuePosition { blocks, ..place });
+            delivery.queue_position = blocks.then_some(QueuePosition { blocks, ..position });
         }
         tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
-        if let Some(place) = leaves.filter(|_| delivery.queue_position.is_none()) {
-            tx.leave_queue(endpoint, place)?;
+        if let Some(position) = leaves.filter(|_| delivery.queue_position.is_none()) {
+            tx.leave_queue(endpoint, position)?;
         }
         if delivery.blocks() && !had_blocked {
             self.report_blocked_queue(tx, endpoint, cached, outcome)?;
@@ -208,14 +208,14 @@ impl RecordOutcomes {
         if settled.is_some() && outcome.verdict != DeliveryVerdict::Gone {
             return Ok(true);
         }
-        if cached.row.spec.is_inbox() && !format4::lacks_wake_jobs(tx)? {
+        if cached.row.spec.is_inbox() && !replay::lacks_wake_jobs(tx)? {
             match outcome.verdict {
                 DeliveryVerdict::Succeeded => tx.wake_after_success(endpoint, due, self.creation_context(outcome))?,
                 DeliveryVerdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
                 _ => {}
             }
         }
-        let verdict = format1::endpoint_health_verdict(tx.rows, outcome.verdict)?;
+        let verdict = conversion::endpoint_health_verdict(tx.rows, outcome.verdict)?;
         let failing = self.update_failing_since(tx, endpoint, verdict)?;
         // Operational endpoints cause no operational events themselves, and are never disabled automatically.
         if outcome.app != AppId::OPERATIONAL {
@@ -272,7 +272,7 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let scheduled = delivery.resends.scheduled.take();
         match verdict {
-            DeliveryVerdict::Retry { after_us } if settled.is_none() && !format2::counts_resends_as_retries(tx)? => {
+            DeliveryVerdict::Retry { after_us } if settled.is_none() && !replay::counts_resends_as_retries(tx)? => {
                 delivery.resends.scheduled = Some(self.next_retry_time(tx, after_us, scheduled));
             }
             DeliveryVerdict::Retry { .. } => {}
@@ -390,8 +390,8 @@ impl RecordOutcomes {
             verdict if verdict.status() == DeliveryStatus::Pending && !is_last => AttemptStatus::Retrying,
             _ => AttemptStatus::Failed,
         };
-        let (is_asked, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
-        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, response };
+        let (is_resend, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
+        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_resend, response };
         tx.put(keys::attempt(outcome.app, outcome.message, id), &attempt);
         tx.put(keys::attempt_of_endpoint(endpoint, id), &outcome.message);
         Ok(id)
@@ -454,14 +454,14 @@ impl RecordOutcomes {
         attempt: DeliveryAttemptId,
         failing: Option<FailingSince>,
     ) -> Result<(), RowsError> {
-        let stamp = self.creation_context(outcome);
+        let creation = self.creation_context(outcome);
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         let is_of_inbox = cached.row.spec.is_inbox();
         if let Some(notice) =
             outcome.operational_event_constructor(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER })
         {
             let about = EndpointDetails::read(tx.rows, endpoint, cached.row.uid.as_ref())?;
-            notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
+            notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, creation, self.retention_us)?;
         }
         // An inbox's endpoint is never disabled, because its events would then be withheld.
         let Some(failing) = failing.filter(|_| !cached.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
@@ -474,7 +474,7 @@ impl RecordOutcomes {
             let about = EndpointDetails::read(tx.rows, endpoint, row.uid.as_ref())?;
             let fail_since = Some(operational::rfc3339(failing.since_wall_ms));
             let notice = OperationalEvent::EndpointDisabled { about, fail_since, trigger: DisableTrigger::Automatic };
-            notice.publish(tx, stamp, self.retention_us)?;
+            notice.publish(tx, creation, self.retention_us)?;
         }
         Ok(())
     }

@@ -13,17 +13,16 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format1,
     gates::GateName,
     id::{AppId, CreationContext, EndpointId},
     limits::{LimitEvent, LimitNotice, PeriodCharges},
     names::Name,
+    replay::{self, conversion},
     rows::{ReadRows, RowsError, read, read_clock},
     time::ShardTime,
     webhooks::{
         deliveries::dispatch::EndpointKey,
         messages::{endpoint_cache::EndpointCache, message::NewMessage},
-        old_formats::format4,
         rows::{AppRow, EndpointRow, PreviousSecret},
         transaction::WebhookTx,
     },
@@ -316,13 +315,13 @@ impl OperationalEvent {
     pub(crate) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,
-        stamp: CreationContext,
+        creation: CreationContext,
         retention_us: u64,
     ) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
         let subscribers = tx.endpoint_cache.get_or_load(tx.rows, AppId::OPERATIONAL)?;
-        let has_recipient = match format1::is_applying_converted_entry(tx.rows)? {
-            true => format1::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
+        let has_recipient = match conversion::is_applying_converted_entry(tx.rows)? {
+            true => conversion::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
             false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
         };
         if !has_recipient {
@@ -338,13 +337,13 @@ impl OperationalEvent {
             ordering_key: None,
             plain_digest: None,
         };
-        message.store_and_fan_out(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
+        message.store_and_fan_out(tx, AppId::OPERATIONAL, creation, retention_us, None).map(drop)
     }
 }
 
 impl LimitNotice {
     pub(crate) fn publish(self, tx: &mut WebhookTx<'_>) -> Result<(), RowsError> {
-        let LimitNotice { policy, key, event, stamp, retention_us } = self;
+        let LimitNotice { policy, key, event, creation, retention_us } = self;
         let notice = match event {
             LimitEvent::ThresholdReached { plan, threshold, limit, used, period } => {
                 let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
@@ -364,7 +363,7 @@ impl LimitNotice {
                 policy_id,
             ) => {
                 let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
-                let carried_debt = (!format4::omits_carried_debt(tx)?).then_some(carried_debt);
+                let carried_debt = (!replay::omits_carried_debt(tx)?).then_some(carried_debt);
                 OperationalEvent::PeriodClosed {
                     policy,
                     policy_id,
@@ -388,7 +387,7 @@ impl LimitNotice {
                 OperationalEvent::OverageCapped { policy, key, plan, cap, overage, period_start, period_end }
             }
         };
-        notice.publish(tx, stamp, retention_us)
+        notice.publish(tx, creation, retention_us)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     faults::{self, Fault},
     id::{AppId, CreationContext, MessageId},
     names::{EndpointRef, MessageRef, Name},
+    replay,
     rows::{RowsError, Table, read},
     webhooks::{
         bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
@@ -24,7 +25,6 @@ use crate::{
             outcome::DeliveryStatus,
         },
         messages::{message::NewMessage, payload},
-        old_formats::{format4, format5},
         rows::MessageRow,
         transaction::{WebhookTx, find_message},
     },
@@ -39,10 +39,10 @@ pub struct ReceiveEvent {
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
     pub retention_us: u64,
-    /// The hash by which [format 5](format5) identifies the event and its subscriber. Requires format 5.
+    /// The hash that identifies the event and its subscriber in old rows. See `replay::legacy_event_id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<ByteArray<32>>,
-    /// The identity of the event and its subscriber. It requires format 6, and is only set together with `digest`.
+    /// The identity of the event and its subscriber. It is only set together with `digest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscriber: Option<Box<InboxSubscriber>>,
 }
@@ -58,33 +58,37 @@ enum DuplicateCheck {
 }
 
 impl ReceiveEvent {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, creation: CreationContext) -> ActionResult {
         let endpoint = match read(tx.rows, &keys::inbox(self.inbox.as_str()))? {
             Some(endpoint) => endpoint,
-            None => inbox::create(tx, &self.inbox, stamp)?,
+            None => inbox::create(tx, &self.inbox, creation)?,
         };
-        let (app, first) =
-            (endpoint.app, DuplicateArrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
+        let (app, first) = (
+            endpoint.app,
+            DuplicateArrivals { duplicates: 0, last_wall_ms: creation.wall_ms, last_nonce: creation.nonce },
+        );
         let (id, mut row) = match self.check_duplicate(tx, app)? {
             DuplicateCheck::Duplicate(stored) => *stored,
             DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
-                let filing = self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
-                if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
-                    event_id = self.message.event_id.as_ref().map(|plain| event_id_with_hash_suffix(plain, &mark[..]));
+                let index_entries =
+                    self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
+                if let Some(marker) = index_entries.as_ref().and_then(|it| it.markers.first()).filter(|_| is_taken) {
+                    event_id =
+                        self.message.event_id.as_ref().map(|plain| event_id_with_hash_suffix(plain, &marker[..]));
                 }
                 let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
-                let received = (first, self.digest.unwrap_or_default().into_array(), filing);
+                let received = (first, self.digest.unwrap_or_default().into_array(), index_entries);
                 let event = NewMessage { event_id, ..self.message.clone() };
-                let message = event.store(tx, app, stamp, retention_us, None, Some(received))?;
+                let message = event.store(tx, app, creation, retention_us, None, Some(received))?;
                 return Ok(WebhookReply::Published { message, repeated: false });
             }
         };
         let arrivals = *row.arrivals.get_or_insert(first);
-        if arrivals.last_nonce != stamp.nonce {
+        if arrivals.last_nonce != creation.nonce {
             row.arrivals = Some(DuplicateArrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
-            if !format4::lacks_wake_jobs(tx)? {
-                self.retry_undelivered_original(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
+            if !replay::lacks_wake_jobs(tx)? {
+                self.retry_undelivered_original(tx, endpoint, (id, &mut row), creation.wall_ms)?;
             }
         }
         tx.put(keys::message(app, id), &row);
@@ -102,12 +106,12 @@ impl ReceiveEvent {
         {
             return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
         }
-        // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
-        let event_id = format5::legacy_event_id(tx, app, self)?;
+        // Also look under the id that old entries and rows use.
+        let event_id = replay::legacy_event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
             (None, _) => DuplicateCheck::New { event_id, is_taken: false },
-            (Some(stored), Some(subscriber)) if !format5::is_legacy_duplicate(tx, app, &stored, subscriber)? => {
+            (Some(stored), Some(subscriber)) if !replay::is_legacy_duplicate(tx, app, &stored, subscriber)? => {
                 DuplicateCheck::New { event_id, is_taken: true }
             }
             (Some(stored), _) => DuplicateCheck::Duplicate(Box::new(stored)),

@@ -9,6 +9,7 @@ use onceward_core::{
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
     limits::*,
+    replay::{EndLegacyHold, LegacyHold, SpendCommand},
     time::ShardTime,
 };
 use xxhash_rust::xxh3::Xxh3;
@@ -244,7 +245,7 @@ impl History {
                     AnswerAheadCommand::Close,
                     AnswerAheadCommand::SetFills(fills),
                 ];
-                Command::Ahead(commands[self.dice.index(4)].clone())
+                Command::AnswerAhead(commands[self.dice.index(4)].clone())
             }
         }
     }

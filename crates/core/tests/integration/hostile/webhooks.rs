@@ -177,7 +177,7 @@ fn action() -> impl Strategy<Value = WebhookAction> {
         }),
         1 => (at(), any_name(), number(), 0..3_u8).prop_map(|((app, endpoint), consumer, number, to)| {
             let to = [ConsumerPosition::Committed(number), ConsumerPosition::Number(number), ConsumerPosition::Time(number)][usize::from(to)];
-            WebhookAction::MoveConsumer(SetConsumerPosition { app, endpoint, consumer, to })
+            WebhookAction::SetConsumerPosition(SetConsumerPosition { app, endpoint, consumer, to })
         }),
         1 => event_type_change().prop_map(WebhookAction::EventType),
     ]
@@ -250,7 +250,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (number(), vec(copied, 0..3))
-            .prop_map(|(revision, endpoints)| Command::CopyOperational(CopyOperationalEndpoints { revision, endpoints })),
+            .prop_map(|(revision, endpoints)| Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision, endpoints })),
     ]
 }
 
@@ -282,7 +282,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         )
     };
     let at = || (any_app(), any_endpoint());
-    let of = || (any_app(), any_message());
+    let app_and_message = || (any_app(), any_message());
     prop_oneof![
         any_app().prop_map(|app| WebhookQuery::App { app }),
         page().prop_map(|page| WebhookQuery::Apps { page }),
@@ -290,7 +290,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         (any_app(), page()).prop_map(|(app, page)| WebhookQuery::Endpoints { app, page }),
         at().prop_map(|(app, endpoint)| WebhookQuery::Secret { app, endpoint }),
         at().prop_map(|(app, endpoint)| WebhookQuery::Headers { app, endpoint }),
-        (of(), any::<bool>()).prop_map(|((app, message), with_payload)| WebhookQuery::Message {
+        (app_and_message(), any::<bool>()).prop_map(|((app, message), with_payload)| WebhookQuery::Message {
             app,
             message,
             with_payload
@@ -298,24 +298,17 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
         (any_app(), filter(), any::<bool>(), page()).prop_map(|(app, filter, with_payload, page)| {
             WebhookQuery::Messages { app, filter, with_payload, page }
         }),
-        (of(), attempts(), page()).prop_map(|((app, message), filter, page)| WebhookQuery::AttemptsOfMessage {
-            app,
-            message,
-            filter,
-            page
-        }),
+        (app_and_message(), attempts(), page())
+            .prop_map(|((app, message), filter, page)| WebhookQuery::AttemptsOfMessage { app, message, filter, page }),
         (at(), attempts(), page()).prop_map(|((app, endpoint), filter, page)| WebhookQuery::AttemptsOfEndpoint {
             app,
             endpoint,
             filter,
             page
         }),
-        (of(), select(FIXTURE_IDS.attempts.clone())).prop_map(|((app, message), attempt)| WebhookQuery::Attempt {
-            app,
-            message,
-            attempt
-        }),
-        (of(), page()).prop_map(|((app, message), page)| WebhookQuery::Deliveries { app, message, page }),
+        (app_and_message(), select(FIXTURE_IDS.attempts.clone()))
+            .prop_map(|((app, message), attempt)| WebhookQuery::Attempt { app, message, attempt }),
+        (app_and_message(), page()).prop_map(|((app, message), page)| WebhookQuery::Deliveries { app, message, page }),
         any_name().prop_map(|name| WebhookQuery::EventType { name }),
         (prop::option::of(any_name()), any::<bool>(), any::<bool>(), any::<u32>()).prop_map(
             |(cursor, backwards, descending, limit)| WebhookQuery::EventTypes {
@@ -326,7 +319,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
                 limit
             }
         ),
-        Just(WebhookQuery::Operational),
+        Just(WebhookQuery::OperationalEndpoints),
         Just(WebhookQuery::OperationalRevision),
     ]
 }
@@ -364,7 +357,7 @@ proptest! {
             damage.assert_query(&Query::Webhook(query));
         }
         let expire = Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 };
-        for command in commands.into_iter().chain([expire, Command::RunPieces]) {
+        for command in commands.into_iter().chain([expire, Command::RunBackgroundBatch]) {
             damage.assert_command(command);
         }
     }
@@ -563,7 +556,7 @@ fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entr
         outcomes(20),
         Command::RecordOutcomes(many_small),
         Command::Complete(longest_completion()),
-        Command::CopyOperational(CopyOperationalEndpoints { revision: u64::MAX, endpoints }),
+        Command::CopyOperationalEndpoints(CopyOperationalEndpoints { revision: u64::MAX, endpoints }),
         Command::Webhook(Box::new(WebhookCommand {
             action: create,
             request: Some(request),

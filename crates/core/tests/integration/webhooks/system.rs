@@ -43,7 +43,7 @@ fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
     assert_eq!(shard.target_of(told), None);
     expire_all(&mut shard);
     assert!(shard.pending(told).is_empty());
-    let kinds = [Kind::Clearing, Kind::EndpointState].map(|kind| shard.rows_of(kind));
+    let kinds = [Kind::BulkDeletion, Kind::EndpointState].map(|kind| shard.rows_of(kind));
     assert_eq!(kinds, [0, 1], "only that of acme's endpoint is left");
     shard.now += RETENTION_US;
     expire_all(&mut shard);
@@ -53,8 +53,8 @@ fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
 #[test]
 fn each_change_of_an_operational_endpoint_increments_the_revision() {
     let mut shard = Shard::system();
-    let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::Operational) {
-        WebhookAnswer::Operational(copy) => copy,
+    let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::OperationalEndpoints) {
+        WebhookAnswer::OperationalEndpoints(copy) => copy,
         other => panic!("{other:?}"),
     };
     let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), catch_all_endpoint()).endpoint;
@@ -74,8 +74,13 @@ fn each_change_of_an_operational_endpoint_increments_the_revision() {
     assert_eq!(copied.previous_secrets, [(secret(1), HOUR_US / 2)], "with the time that is left");
     let app = AppRef::Operational;
     let patch = EndpointPatch { uid: Some(None), disabled: Some(true), ..EndpointPatch::default() };
-    let of = EndpointRef::Id(endpoint);
-    shard.act(WebhookAction::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint: of, patch, retention_us: 1 }));
+    let endpoint_ref = EndpointRef::Id(endpoint);
+    shard.act(WebhookAction::PatchEndpoint(PatchEndpoint {
+        app: app.clone(),
+        endpoint: endpoint_ref,
+        patch,
+        retention_us: 1,
+    }));
     shard.act(WebhookAction::SetHeaders(SetHeaders {
         app: app.clone(),
         endpoint: EndpointRef::Id(endpoint),
@@ -110,10 +115,10 @@ fn event_types_can_be_archived_restored_and_expunged() {
     let mut shard = Shard::system();
     let change = |change| WebhookAction::EventType(change);
     let (create, put) = (
-        |of: &str| change(EventTypeChange::Create { name: name(of), spec: event_type_spec("first") }),
-        |of: &str| change(EventTypeChange::Put { name: name(of), spec: event_type_spec("put") }),
+        |type_name: &str| change(EventTypeChange::Create { name: name(type_name), spec: event_type_spec("first") }),
+        |type_name: &str| change(EventTypeChange::Put { name: name(type_name), spec: event_type_spec("put") }),
     );
-    let delete = |of: &str, expunge| change(EventTypeChange::Delete { name: name(of), expunge });
+    let delete = |type_name: &str, expunge| change(EventTypeChange::Delete { name: name(type_name), expunge });
     let stored = |reply: WebhookReply| match reply {
         WebhookReply::EventType { event_type, created } => (event_type, created),
         other => panic!("{other:?}"),
@@ -131,7 +136,7 @@ fn event_types_can_be_archived_restored_and_expunged() {
     assert_eq!((patched.spec.description.as_str(), patched.spec.deprecated), ("put", true));
 
     assert_eq!(shard.act(delete("user.created", true)), WebhookReply::Done);
-    let get = |of: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(of) });
+    let get = |type_name: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(type_name) });
     assert_eq!(get("user.created"), WebhookAnswer::NotFound(MissingObject::EventType));
     assert_eq!(get("user.deleted"), WebhookAnswer::EventType(patched));
     assert_eq!(shard.refused(delete("user.created", true)), WebhookRefusal::NoEventType);

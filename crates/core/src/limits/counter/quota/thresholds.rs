@@ -14,7 +14,7 @@ impl Quota {
     }
 
     /// Marks these thresholds as published under this limit.
-    pub(super) fn mark_published(&mut self, thresholds: u128, limit: u64) {
+    pub(crate) fn mark_published(&mut self, thresholds: u128, limit: u64) {
         self.published_thresholds |= thresholds;
         if let Some(history) = &mut self.history {
             history.published_under_limit.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
@@ -39,7 +39,7 @@ impl Quota {
     /// Returns an event for each threshold that is newly reached, and marks those as published.
     pub(crate) fn take_threshold_events(
         &mut self,
-        of: &KeyWithPolicy<'_>,
+        key_with_policy: &KeyWithPolicy<'_>,
         limit: u64,
         refused: Option<u64>,
     ) -> Vec<LimitNotice> {
@@ -52,7 +52,7 @@ impl Quota {
         let notice = |threshold| {
             let (plan, period) = (self.plan.clone(), self.period);
             let event = LimitEvent::ThresholdReached { plan, threshold, limit, used, period };
-            date.build_limit_notice(self.read.date_ms, of, event)
+            date.build_limit_notice(self.read.date_ms, key_with_policy, event)
         };
         percentages_from_bits(reached).map(notice).collect()
     }

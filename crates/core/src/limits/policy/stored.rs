@@ -1,11 +1,11 @@
-//! The stored layout of a policy specification, as formats 2 and 3 defined it: the fields of a rate, followed by
-//! options that can make it a quota or slots.
+//! The stored layout of a policy specification: the fields of a rate, followed by options that can make it a quota or
+//! slots.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::chain::{BucketRules, PolicyChain};
+use super::chain::BucketRules;
 use super::{Algorithm, Calendar, Escrow, Exemptions, OnUnavailable, Override, PolicyKind, PolicySpec, Rate};
 use crate::codec;
 
@@ -25,14 +25,14 @@ pub(super) struct StoredSpec {
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct StoredOptions {
-    meter: StoredKind,
+    stored_kind: StoredKind,
     plans: BTreeMap<String, Override>,
     denies_default: bool,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     enforcement: Enforcement,
 }
 
-/// The settings for shadows and bans, stored from format 7 on.
+/// The settings for shadows and bans.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Enforcement {
     is_shadow: bool,
@@ -51,8 +51,9 @@ impl From<StoredSpec> for PolicySpec {
     fn from(stored: StoredSpec) -> PolicySpec {
         let StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options } =
             stored;
-        let StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } = options;
-        let kind = match (meter, algorithm) {
+        let StoredOptions { stored_kind, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } =
+            options;
+        let kind = match (stored_kind, algorithm) {
             (StoredKind::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
             (StoredKind::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
             (StoredKind::Quota(calendar), _) => PolicyKind::Quota(calendar),
@@ -92,24 +93,18 @@ impl From<PolicySpec> for StoredSpec {
             ban_ms,
         } = spec;
         let algorithm = kind.algorithm();
-        let meter = match kind {
+        let stored_kind = match kind {
             PolicyKind::TokenBucket | PolicyKind::SlidingWindow => StoredKind::Rate,
             PolicyKind::Quota(calendar) => StoredKind::Quota(calendar),
             PolicyKind::Slots => StoredKind::Slots,
         };
-        let options = StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
+        let options =
+            StoredOptions { stored_kind, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
     }
 }
 
-impl PolicyChain {
-    /// Returns whether a bucket keeps its debt when its algorithm or its window changes. Before format 4, it doesn't.
-    pub(crate) fn keeps_debt_on_limit_change(&self) -> bool {
-        self.bucket_rules.quota_edits.is_some()
-    }
-}
-
-/// Omits trailing fields that have their defaults, because older formats lack them.
+/// Omits trailing fields that have their defaults, so that the bytes stay those that older releases wrote.
 impl Serialize for BucketRules {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let BucketRules { placement, for_debits, plans, quota_edits, is_apart } = self;
