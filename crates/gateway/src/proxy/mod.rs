@@ -43,6 +43,7 @@
 //!
 //! - [`request_context`]: steps 1 and 2, and the result of the check
 //! - [`request_parts`], [`fields`], [`multipart`], [`long_bodies`]: the values for keys
+//! - [`json`]: the scanner for JSON that streams
 //! - [`callers`], [`jwt`], [`identify`]: the caller's account
 //! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
 //! - [`idempotency`]: steps 4 and 5 for requests with a key
@@ -59,6 +60,7 @@ pub(crate) mod headers;
 pub(crate) mod idempotency;
 pub(crate) mod identify;
 mod idle_timeout;
+mod json;
 pub(crate) mod jwt;
 mod leases;
 mod limit_headers;

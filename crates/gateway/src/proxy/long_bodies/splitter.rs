@@ -3,10 +3,11 @@
 use std::mem::take;
 
 use axum::http::HeaderMap;
-use memchr::{memchr2, memmem};
+use memchr::memmem;
 
 use crate::proxy::{
     fields::{content_type_of, may_have_part_named, may_mention, media_type_of},
+    json::{JsonScanner, TokenKind},
     multipart::unambiguous_boundary,
 };
 
@@ -27,46 +28,13 @@ pub struct FieldSplitter {
     delimiter: Vec<u8>,
     /// The last bytes read, which may be the start of a delimiter.
     tail: Vec<u8>,
-    json: JsonPosition,
+    /// The scanner of a JSON body, until its object ends or can't be followed.
+    json: Option<JsonScanner>,
     /// Whether a multipart part has begun with CRLF. If so, a parser may treat a bare LF as part of a header.
     has_crlf: bool,
     field: Vec<u8>,
     names: Vec<String>,
     found: Vec<FieldExcerpt>,
-}
-
-#[derive(Default)]
-struct JsonPosition {
-    depth: usize,
-    is_in_string: bool,
-    is_escaped: bool,
-    is_over: bool,
-}
-
-impl JsonPosition {
-    /// Skips ahead to the first byte that may end a top-level member, and returns the rest from there.
-    fn skip_to_member_end<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
-        let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
-        while let Some(byte) = bytes.get(at) {
-            if self.is_in_string {
-                let Some(length) = memchr2(b'"', b'\\', &bytes[at..]) else { return &[] };
-                self.is_in_string = bytes[at + length] == b'\\';
-                at += length + usize::from(self.is_in_string);
-                self.is_escaped = at == bytes.len();
-            } else {
-                match byte {
-                    b'"' => self.is_in_string = true,
-                    b'/' => break,
-                    b',' | b'}' | b']' if self.depth == 1 => break,
-                    b'{' | b'[' => self.depth += 1,
-                    b'}' | b']' => self.depth -= 1,
-                    _ => {}
-                }
-            }
-            at += 1;
-        }
-        bytes.get(at..).unwrap_or_default()
-    }
 }
 
 impl FieldSplitter {
@@ -84,7 +52,7 @@ impl FieldSplitter {
             delimiter,
             names,
             tail: Vec::new(),
-            json: JsonPosition::default(),
+            json: Some(JsonScanner::default()),
             has_crlf: false,
             field: Vec::new(),
             found: Vec::new(),
@@ -120,39 +88,22 @@ impl FieldSplitter {
     }
 
     fn read_json(&mut self, mut bytes: &[u8]) {
-        while !self.json.is_over {
-            if self.field.len() == FIELD_BYTES_MAX {
-                bytes = self.json.skip_to_member_end(bytes);
+        let Some(mut json) = self.json.take() else { return };
+        while let Some(token) = match self.field.len() {
+            FIELD_BYTES_MAX => json.skip_member(&mut bytes),
+            _ => json.next_token(&mut bytes),
+        } {
+            match (token.kind, token.depth) {
+                (TokenKind::Space, _) | (TokenKind::Open, 0) => {}
+                // Ruby's JSON parser accepts comments, which the scanner can't follow.
+                _ if token.begins_comment() => return self.found.push(FieldExcerpt::Unreadable),
+                (TokenKind::Comma, 1) => self.end_field(),
+                (TokenKind::Close, 0) => return self.end_field(),
+                (_, 0) => return,
+                _ => self.append_to_field(token.bytes),
             }
-            let Some((byte, rest)) = bytes.split_first() else { return };
-            self.read_json_byte(*byte);
-            bytes = rest;
         }
-    }
-
-    fn read_json_byte(&mut self, byte: u8) {
-        let at = &mut self.json;
-        match byte {
-            _ if at.is_escaped => at.is_escaped = false,
-            b'\\' if at.is_in_string => at.is_escaped = true,
-            b'"' => at.is_in_string = !at.is_in_string,
-            _ if at.is_in_string => {}
-            _ if byte.is_ascii_whitespace() => return,
-            // Ruby's JSON parser accepts comments, which this one can't follow.
-            b'/' => {
-                at.is_over = true;
-                self.found.push(FieldExcerpt::Unreadable);
-            }
-            _ if at.depth == 0 => return (at.depth, at.is_over) = (1, byte != b'{'),
-            b',' | b'}' | b']' if at.depth == 1 => {
-                at.is_over = byte != b',';
-                return self.end_field();
-            }
-            b'{' | b'[' => at.depth += 1,
-            b'}' | b']' => at.depth -= 1,
-            _ => {}
-        }
-        self.append_to_field(&[byte]);
+        self.json = Some(json);
     }
 
     fn append_to_field(&mut self, bytes: &[u8]) {

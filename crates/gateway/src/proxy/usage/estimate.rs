@@ -1,10 +1,10 @@
 //! Finds the fields for an estimate in a JSON request that is too long to buffer.
 
-use super::scanner::{JsonScanner, ScanEvent, ScannedValue};
+use super::members::{MemberReader, ScanEvent, ScannedValue};
 
 #[derive(Default)]
 pub struct FieldFinder {
-    scanner: JsonScanner,
+    members: MemberReader,
     names: Vec<String>,
     /// Whether the body is a JSON object, once its first letter has come.
     is_object: Option<bool>,
@@ -19,7 +19,7 @@ impl FieldFinder {
     }
 
     pub fn push(&mut self, chunk: &[u8]) {
-        let FieldFinder { scanner, names, is_object, found } = self;
+        let FieldFinder { members, names, is_object, found } = self;
         *is_object = is_object.or_else(|| chunk.trim_ascii_start().first().map(|letter| *letter == b'{'));
         if names.is_empty() || *is_object != Some(true) {
             return;
@@ -34,6 +34,6 @@ impl FieldFinder {
                 found.push((name.clone(), String::from_utf8_lossy(value).into_owned()));
             }
         };
-        chunk.iter().for_each(|byte| scanner.push_byte(*byte, &mut record));
+        members.read(chunk, &mut record);
     }
 }

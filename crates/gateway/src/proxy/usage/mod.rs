@@ -1,6 +1,6 @@
 //! Measures how many LLM tokens a call to a language model has used.
 //!
-//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response reports usage
+//! The [`reader`] finds the usage in a response, among the [`members`] of its JSON. A streamed response reports usage
 //! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
 //! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
 //! [`estimate`] reads the estimate of a long request.
@@ -8,9 +8,9 @@
 mod edited_body;
 mod estimate;
 mod events;
+mod members;
 pub(super) mod reader;
 mod request;
-mod scanner;
 
 use std::sync::{Arc, OnceLock};
 
@@ -80,16 +80,16 @@ mod tests {
     /// Returns the JSON that the upstream gets, and whether the option was added. Asserts that both are the same for
     /// any chunking.
     async fn edit(text: &str) -> (Value, Option<bool>) {
-        let asked = IncludeUsageInjector::default();
+        let injector = IncludeUsageInjector::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
-        let whole = (read(&asked.edit_buffered(text.to_owned().into())), asked.0.get().copied());
+        let whole = (read(&injector.edit_buffered(text.to_owned().into())), injector.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
-            let asked = IncludeUsageInjector::default();
+            let injector = IncludeUsageInjector::default();
             let length = body.size_hint().exact();
-            let body = asked.edit_streaming(body, length);
+            let body = injector.edit_streaming(body, length);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
             assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
-            assert_eq!((read(sent.as_bytes()), asked.0.get().copied()), whole, "{text}");
+            assert_eq!((read(sent.as_bytes()), injector.0.get().copied()), whole, "{text}");
         }
         whole
     }
@@ -171,8 +171,8 @@ mod tests {
         for usage in ["data: {\"choices\":[],\"usage\":{}}\n\n", "id: 1\ndata:{\"usage\":\ndata:{}}\n\n"] {
             for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
                 let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
-                let asked = IncludeUsageInjector(Arc::new(true.into()));
-                let answer = asked.filter_response(Response::new(in_chunks(&text(usage), size))).expect("a stream");
+                let injector = IncludeUsageInjector(Arc::new(true.into()));
+                let answer = injector.filter_response(Response::new(in_chunks(&text(usage), size))).expect("a stream");
                 assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
             }
         }

@@ -5,9 +5,10 @@
 //! `input_tokens` when they report their cache. Anthropic lists steps like a compaction only in `iterations`, so their
 //! sum counts if it is more.
 
+use memchr::memchr2;
 use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 
-use super::scanner::{JsonScanner, ScanEvent, ScannedValue};
+use super::members::{MemberReader, ScanEvent, ScannedValue};
 use crate::bounds::BYTES_PER_LLM_TOKEN;
 
 /// The usage fields of each provider. A call's cost is the sum of its provider's fields.
@@ -59,13 +60,11 @@ impl ReportedCost {
 pub struct UsageReader {
     state: ReaderState,
     is_after_cr: bool,
-    scanner: JsonScanner,
+    members: MemberReader,
     /// The usage from the JSON objects that are complete.
     complete: ParsedUsage,
     /// Like `complete`, but including the object that is being read.
     latest: ParsedUsage,
-    /// The scanner's counts of output bytes before the current object.
-    written_before: [u64; 2],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -76,6 +75,8 @@ struct ParsedUsage {
     /// Whether a usage was just read, which covers all text so far.
     has_usage: bool,
     is_error: bool,
+    /// The bytes of output since the last usage, for each counter of [`ScanEvent::Output`].
+    written: [u64; 2],
 }
 
 /// The parser's position in the response. The first byte distinguishes JSON from server-sent events, because not every
@@ -93,25 +94,27 @@ enum ReaderState {
 
 impl UsageReader {
     /// Consumes the next chunk. Returns whether the last event of a stream has arrived.
-    pub fn read(&mut self, chunk: &[u8]) -> bool {
-        chunk.iter().for_each(|byte| self.read_byte(*byte));
-        self.complete.is_last_event && self.state != ReaderState::Json
+    pub fn read(&mut self, mut chunk: &[u8]) -> bool {
+        while !chunk.is_empty() {
+            chunk = &chunk[self.read_prefix(chunk)..];
+        }
+        self.has_last_event() && self.state != ReaderState::Json
     }
 
     pub fn total_cost(&self, source: CostSource) -> ReportedCost {
-        let fields = FIELDS.iter().zip(self.complete.fields).filter(|((of, _), _)| *of == source);
+        let fields = FIELDS.iter().zip(self.complete.fields).filter(|((provider, _), _)| *provider == source);
         let total = fields.fold(ReportedCost::Missing, |total, (_, reading)| total.plus(reading));
         match (total, self.complete.iterations) {
             _ if source != CostSource::Anthropic => total,
-            (ReportedCost::Cost(own), ReportedCost::Cost(of_steps)) => ReportedCost::Cost(own.max(of_steps)),
-            (_, of_steps) => total.plus(of_steps),
+            (ReportedCost::Cost(own), ReportedCost::Cost(steps)) => ReportedCost::Cost(own.max(steps)),
+            (_, steps) => total.plus(steps),
         }
     }
 
     /// Estimates the tokens of the output text that no reported usage covers. It counts only deltas if there are any,
     /// because a Responses API stream repeats them in other fields.
     pub fn unreported_tokens(&self) -> u64 {
-        let written = if self.latest.is_error { self.written_before } else { self.scanner.written };
+        let written = self.latest.unbilled_output(&self.complete);
         written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(BYTES_PER_LLM_TOKEN)
     }
 
@@ -119,62 +122,63 @@ impl UsageReader {
         self.complete.is_last_event
     }
 
-    fn read_byte(&mut self, byte: u8) {
+    /// Reads a run of JSON or one byte of the framing around it, and returns how many bytes it has consumed.
+    fn read_prefix(&mut self, chunk: &[u8]) -> usize {
+        let byte = chunk[0];
         let is_after_cr = std::mem::replace(&mut self.is_after_cr, byte == b'\r');
         match (self.state, byte) {
+            // A stream may begin with a byte order mark, which must not hide its first event.
             (ReaderState::Start, _) if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {}
             (ReaderState::Start, _) => {
                 self.state = if matches!(byte, b'{' | b'[') { ReaderState::Json } else { ReaderState::Name(0) };
-                self.read_byte(byte);
+                return 0;
             }
-            (ReaderState::Json, _) => self.scan(byte),
+            (ReaderState::Json, _) => return self.scan(chunk),
             (_, b'\n') if is_after_cr => {}
             // An empty line ends an event. Reset the scanner, so that a malformed event doesn't affect the next.
             (ReaderState::Name(0), b'\r' | b'\n') => {
-                self.end_object();
-                self.scanner.reset();
+                self.members.reset();
+                self.complete.written = self.latest.unbilled_output(&self.complete);
                 self.latest = self.complete;
             }
             (_, b'\r' | b'\n') => {
-                self.scan(b'\n');
+                self.scan(b"\n");
                 self.state = ReaderState::Name(0);
             }
             (ReaderState::Name(at), _) if byte != DATA[at] => self.state = ReaderState::OtherLine,
             (ReaderState::Name(at), _) => {
                 self.state = if at + 1 < DATA.len() { ReaderState::Name(at + 1) } else { ReaderState::Data }
             }
-            (ReaderState::Data, _) => self.scan(byte),
+            (ReaderState::Data, _) => return self.scan(&chunk[..memchr2(b'\r', b'\n', chunk).unwrap_or(chunk.len())]),
             (ReaderState::OtherLine, _) => {}
         }
+        1
     }
 
-    fn scan(&mut self, byte: u8) {
-        let UsageReader { scanner, complete, latest, .. } = self;
-        let mut has_ended = false;
-        scanner.push_byte(byte, &mut |found| match found {
+    /// Reads all of `json`, and returns its length.
+    fn scan(&mut self, json: &[u8]) -> usize {
+        let UsageReader { members, complete, latest, .. } = self;
+        members.read(json, &mut |event| match event {
             ScanEvent::Member(names, value) => latest.record_field(names, value),
+            ScanEvent::Output { counter, bytes } => latest.written[counter] += bytes as u64,
             ScanEvent::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
             ScanEvent::Word(_) => {}
-            ScanEvent::End => (*complete, has_ended) = (*latest, true),
+            ScanEvent::End => {
+                let written = if latest.has_usage { [0; 2] } else { latest.unbilled_output(complete) };
+                *latest = ParsedUsage { written, has_usage: false, is_error: false, ..*latest };
+                *complete = *latest;
+            }
         });
-        if complete.has_usage {
-            (complete.has_usage, latest.has_usage, scanner.written) = (false, false, [0; 2]);
-            self.written_before = [0; 2];
-        }
-        if has_ended {
-            self.end_object();
-        }
-    }
-
-    fn end_object(&mut self) {
-        if self.latest.is_error {
-            self.scanner.written = self.written_before;
-        }
-        (self.written_before, self.latest.is_error, self.complete.is_error) = (self.scanner.written, false, false);
+        json.len()
     }
 }
 
 impl ParsedUsage {
+    /// Returns the counts of output, which are still those of `before` if the current object is an error.
+    fn unbilled_output(&self, before: &ParsedUsage) -> [u64; 2] {
+        if self.is_error { before.written } else { self.written }
+    }
+
     fn record_field(&mut self, names: &[&[u8]], value: ScannedValue<'_>) {
         self.is_error |= matches!((names, value), ([b"type"], ScannedValue::Text(kind)) if ERRORS.contains(&kind));
         let members = match (names, value) {

@@ -11,7 +11,10 @@ use std::{
 use serde_json::value::RawValue;
 
 use super::edited_body::BodyEditor;
-use crate::bounds::USAGE_TEXT_BYTES_MAX;
+use crate::{
+    bounds::USAGE_TEXT_BYTES_MAX,
+    proxy::json::{JsonScanner, Token, TokenKind},
+};
 
 /// The most bytes by which editing can lengthen a request.
 pub const GROWTH_BYTES_MAX: usize = 64;
@@ -22,13 +25,11 @@ const FALSE_VALUES: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
 /// The values of the unrelated `background` field of image requests.
 const IMAGE_BACKGROUNDS: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
 
+#[derive(Default)]
 pub struct RequestEditor {
     is_added: Arc<OnceLock<bool>>,
+    scanner: JsonScanner,
     position: JsonPosition,
-    /// The nesting depth within the current top-level field.
-    depth: usize,
-    is_in_text: bool,
-    is_escaped: bool,
     /// The buffered start of the current field name, or of a value of interest.
     held: Vec<u8>,
     has_member: bool,
@@ -37,10 +38,10 @@ pub struct RequestEditor {
     options: Option<Vec<u8>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum JsonPosition {
+    #[default]
     Start,
-    BeforeName,
     Name,
     Stream,
     Background,
@@ -57,18 +58,13 @@ fn field_name_matches(name: &str, ours: &str) -> bool {
 
 /// Finds out whether a server might read `"background": true` in a body. JSON in UTF-16 always counts, because some
 /// servers parse it and the gate doesn't.
+#[derive(Default)]
 pub struct BackgroundDetector {
     editor: RequestEditor,
     /// The first bytes, among which UTF-16 and UTF-32 have a zero.
     start: Vec<u8>,
     /// The first byte that is neither white space nor a part of such an encoding.
     first_letter: Option<u8>,
-}
-
-impl Default for BackgroundDetector {
-    fn default() -> BackgroundDetector {
-        BackgroundDetector { editor: RequestEditor::new(Arc::default()), start: Vec::new(), first_letter: None }
-    }
 }
 
 impl BackgroundDetector {
@@ -84,57 +80,37 @@ impl BackgroundDetector {
 
 impl RequestEditor {
     pub fn new(is_added: Arc<OnceLock<bool>>) -> RequestEditor {
-        let (position, held) = (JsonPosition::Start, Vec::new());
-        RequestEditor {
-            is_added,
-            position,
-            depth: 0,
-            is_in_text: false,
-            is_escaped: false,
-            held,
-            has_member: false,
-            is_stream: false,
-            is_background: false,
-            options: None,
-        }
+        RequestEditor { is_added, ..RequestEditor::default() }
     }
 
-    fn edit_byte(&mut self, byte: u8, out: &mut Vec<u8>) {
-        let is_structure = !self.is_in_text;
-        self.is_in_text ^= byte == b'"' && !self.is_escaped;
-        self.is_escaped = byte == b'\\' && !self.is_escaped;
-        match (self.position, byte) {
-            (JsonPosition::Start, b'{') => self.copy_byte(JsonPosition::BeforeName, byte, out),
-            (JsonPosition::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => {
-                out.push(byte)
+    fn edit_token(&mut self, token: Token<'_>, out: &mut Vec<u8>) {
+        match (self.position, token.kind) {
+            (JsonPosition::Start, kind) => {
+                out.extend(token.bytes);
+                self.position = match kind {
+                    TokenKind::Open => JsonPosition::Name,
+                    TokenKind::Space => JsonPosition::Start,
+                    // Python's parser skips a byte order mark, so one must not hide the fields.
+                    _ if token.bytes.iter().all(|byte| "\u{feff}".as_bytes().contains(byte)) => JsonPosition::Start,
+                    _ => JsonPosition::Done,
+                };
             }
-            // A NUL byte indicates JSON in UTF-16, which is passed through unedited.
-            (JsonPosition::Start | JsonPosition::Done, _) | (_, 0) => self.copy_byte(JsonPosition::Done, byte, out),
-            (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
-            (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
-            (JsonPosition::BeforeName | JsonPosition::Name, _) => self.read_name(byte, out),
-            (position, _) => {
-                match byte {
-                    b'{' | b'[' if is_structure => self.depth += 1,
-                    b'}' | b']' if is_structure => self.depth = self.depth.saturating_sub(1),
-                    _ => {}
-                }
-                out.extend((position != JsonPosition::Options).then_some(byte));
-                let matters = position != JsonPosition::OtherMember && !(is_structure && byte.is_ascii_whitespace());
-                self.held.extend((matters && self.held.len() <= USAGE_TEXT_BYTES_MAX).then_some(byte));
+            (_, kind) if token.ends_member() => self.end_member(kind == TokenKind::Close, out),
+            (JsonPosition::Name | JsonPosition::Options, TokenKind::Space) => {}
+            (JsonPosition::Name, _) => self.read_name(token, out),
+            (JsonPosition::Options, _) => token.append_to(&mut self.held, USAGE_TEXT_BYTES_MAX),
+            (JsonPosition::OtherMember, _) | (_, TokenKind::Space) => out.extend(token.bytes),
+            _ => {
+                out.extend(token.bytes);
+                token.append_to(&mut self.held, USAGE_TEXT_BYTES_MAX);
             }
         }
     }
 
-    fn copy_byte(&mut self, position: JsonPosition, byte: u8, out: &mut Vec<u8>) {
-        self.position = position;
-        out.push(byte);
-    }
-
-    fn read_name(&mut self, byte: u8, out: &mut Vec<u8>) {
-        self.position = JsonPosition::Name;
-        self.held.push(byte);
-        if self.is_in_text && self.held.len() <= NAME_BYTES_MAX {
+    fn read_name(&mut self, token: Token<'_>, out: &mut Vec<u8>) {
+        self.held.extend(token.bytes);
+        let is_open = matches!(token.kind, TokenKind::StringStart | TokenKind::Escape | TokenKind::Text);
+        if is_open && self.held.len() <= NAME_BYTES_MAX {
             return;
         }
         let name: String = serde_json::from_slice(&self.held).unwrap_or_default();
@@ -158,7 +134,7 @@ impl RequestEditor {
     fn end_member(&mut self, is_last: bool, out: &mut Vec<u8>) {
         let held = std::mem::take(&mut self.held);
         let value = held.strip_prefix(b":").unwrap_or_default();
-        match std::mem::replace(&mut self.position, JsonPosition::BeforeName) {
+        match std::mem::replace(&mut self.position, JsonPosition::Name) {
             JsonPosition::Stream => self.is_stream |= !FALSE_VALUES.contains(&value),
             JsonPosition::Background => {
                 self.is_background |= !FALSE_VALUES.contains(&value) && !IMAGE_BACKGROUNDS.contains(&value)
@@ -176,7 +152,8 @@ impl RequestEditor {
             out.extend([&b"\"stream_options\":"[..], &options].concat());
         }
         self.is_added.get_or_init(|| is_added);
-        self.copy_byte(JsonPosition::Done, b'}', out);
+        self.position = JsonPosition::Done;
+        out.push(b'}');
     }
 }
 
@@ -184,15 +161,26 @@ impl RequestEditor {
 fn with_include_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
     let mut options: BTreeMap<String, &RawValue> =
         given.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
-    let has_asked = options.get("include_usage").is_some_and(|value| value.get() == "true");
+    let was_set = options.get("include_usage").is_some_and(|value| value.get() == "true");
     options.retain(|name, _| !field_name_matches(name, "include_usage"));
     options.insert("include_usage".to_owned(), RawValue::TRUE);
-    (serde_json::to_vec(&options).ok(), !has_asked)
+    (serde_json::to_vec(&options).ok(), !was_set)
 }
 
 impl BodyEditor for RequestEditor {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
-        chunk.iter().for_each(|byte| self.edit_byte(*byte, out));
+        // A NUL byte indicates JSON in UTF-16, which is passed through unedited.
+        let (mut json, from_nul) = chunk.split_at(memchr::memchr(0, chunk).unwrap_or(chunk.len()));
+        while self.position != JsonPosition::Done
+            && let Some(token) = self.scanner.next_token(&mut json)
+        {
+            self.edit_token(token, out);
+        }
+        if !from_nul.is_empty() {
+            self.position = JsonPosition::Done;
+        }
+        out.extend(json);
+        out.extend(from_nul);
     }
 
     /// Drops any bytes that are still held back, because they belong to a malformed object.
