@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use onceward_tasks::text_file;
 use onceward_yaml::YamlNode;
 use serde_json::value::RawValue;
 
@@ -76,9 +76,7 @@ impl LineReader {
     }
 
     pub fn new(name: String, source: impl Read + 'static) -> LineReader {
-        // UTF-8 passes unchanged, so that an invalid byte is refused instead of replaced.
-        let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).build(source);
-        LineReader { name, reader: BufReader::new(Box::new(text)), number: 0 }
+        LineReader { name, reader: BufReader::new(Box::new(text_file::decode(source))), number: 0 }
     }
 
     /// Returns an error that names this file and the given line.
@@ -97,7 +95,7 @@ impl LineReader {
         let line = str::from_utf8(&line).ok().filter(|line| self.number > 1 || !line.contains('\0'));
         let line =
             line.ok_or_else(|| self.error_at_line(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
-        // Concatenated files have byte order marks in the middle, too.
+        // Concatenated files have byte order marks in the middle, which the decoder doesn't remove.
         Ok(Some(line.trim_start_matches('\u{feff}').to_owned()))
     }
 

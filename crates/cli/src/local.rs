@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::Args;
+use onceward_tasks::text_file;
 
 use crate::error::CliError;
 
@@ -136,7 +137,7 @@ min_free_bytes = 0
 pub fn read_ports(dir: &Path) -> Result<Vec<u16>, CliError> {
     let files = (1..).map(|node| settings_file(dir, node)).take_while(|file| file.exists());
     let port = |file: PathBuf| {
-        let settings: toml::Table = fs::read_to_string(&file).ok()?.parse().ok()?;
+        let settings: toml::Table = text_file::read(&file).ok()?.parse().ok()?;
         settings.get("http")?.get("listen")?.as_str()?.rsplit_once(':')?.1.parse().ok()
     };
     files

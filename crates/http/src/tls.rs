@@ -6,13 +6,17 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use onceward_tasks::text_file;
 use onceward_tls::read_certificates;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig, SignatureScheme,
         client::{ResolvesClientCert, verify_server_name},
-        pki_types::{PrivateKeyDer, ServerName, pem::PemObject},
+        pki_types::{
+            PrivateKeyDer, ServerName,
+            pem::{self, PemObject},
+        },
         server::{ClientHello, ParsedCertificate, ResolvesServerCert},
         sign::CertifiedKey,
     },
@@ -83,7 +87,8 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
 }
 
 fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| format!("{setting}: {}: {error}", path.display()))
+    let key = text_file::open(path).map_err(pem::Error::Io).and_then(PrivateKeyDer::from_pem_reader);
+    key.map_err(|error| format!("{setting}: {}: {error}", path.display()))
 }
 
 /// Chooses a certificate by the server name (SNI). The first one is the default.

@@ -1,7 +1,7 @@
 //! Builds a node's configuration from the settings. No other module depends on both.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
 use onceward_consensus::RaftTiming;
 use onceward_core::format::Format;
@@ -12,6 +12,7 @@ use onceward_core::{
 use onceward_settings::{PeerSecurity, PeerSettings, RaftSettings, Settings, StorageSettings};
 use onceward_shard::{CommonSettings, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
 use onceward_storage::{LogWriter, RocksStore, StorageError, Store, StoreOptions};
+use onceward_tasks::text_file;
 use onceward_transport::{PeerAuth, PeerTls, TcpConfig};
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -173,7 +174,9 @@ pub fn peer_auth(settings: &PeerSettings) -> Result<PeerAuth, String> {
 pub fn peer_tls(settings: &PeerSettings) -> Result<PeerTls, String> {
     let file = |name: &str, path: &Option<std::path::PathBuf>| {
         let path: &Path = path.as_deref().expect("checked settings have all three files with mtls");
-        fs::read(path).map_err(|error| format!("peers.{name}: {}: {error}", path.display()))
+        let mut pem = Vec::new();
+        let read = text_file::open(path).and_then(|mut file| file.read_to_end(&mut pem));
+        read.map(|_| pem).map_err(|error| format!("peers.{name}: {}: {error}", path.display()))
     };
     let (cert, key, ca) = (file("cert", &settings.cert)?, file("key", &settings.key)?, file("ca", &settings.ca)?);
     PeerTls::from_pem(&cert, &key, &ca).map_err(|error| format!("peers: {error}"))

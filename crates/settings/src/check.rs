@@ -1,6 +1,10 @@
 //! Validates the rules that involve several settings, beyond each one's own range. A node starts only if they hold.
 
-use std::{collections::BTreeSet, fmt, fs, io, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 use onceward_core::format::Format;
 use onceward_core::{
@@ -10,6 +14,7 @@ use onceward_core::{
     webhooks::bounds::{RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
 use onceward_dispatch::OutboundProxy;
+use onceward_tasks::text_file;
 use url::Url;
 
 use crate::{
@@ -17,14 +22,20 @@ use crate::{
     gates::is_link_local, portal::check_portal, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
-/// The shortest API token secret. One shorter than [`TOKEN_BYTES_ADVISED`] gets a warning.
-const TOKEN_BYTES_MIN: usize = 8;
+/// How a kind of secret is read from its file, and how short it may be.
+struct SecretKind {
+    read: fn(&Path) -> io::Result<String>,
+    bytes_min: usize,
+}
+
+/// An API token's secret. One shorter than [`TOKEN_BYTES_ADVISED`] gets a warning.
+const TOKEN: SecretKind = SecretKind { read: text_file::read, bytes_min: 8 };
 const TOKEN_BYTES_ADVISED: usize = 16;
-/// The shortest peer secret. Anyone who records a handshake between nodes can brute-force it offline. The transport
-/// also rejects shorter ones.
-const PEER_SECRET_BYTES_MIN: usize = 16;
-/// The shortest encryption key. Anyone who has a node's files can brute-force it offline.
-const KEY_BYTES_MIN: usize = 32;
+/// A peer secret. Anyone who records a handshake between nodes can brute-force it offline. The transport also rejects
+/// shorter ones.
+const PEER_SECRET: SecretKind = SecretKind { read: text_file::read_key, bytes_min: 16 };
+/// An encryption key. Anyone who has a node's files can brute-force it offline.
+const ENCRYPTION_KEY: SecretKind = SecretKind { read: text_file::read_key, bytes_min: 32 };
 /// The longest secret. A longer one probably comes from the wrong file.
 const SECRET_BYTES_MAX: usize = 1_024;
 
@@ -50,8 +61,6 @@ impl fmt::Display for SettingsError {
         }
     }
 }
-
-const SAVE_AS_UTF_8: &str = "save the file as UTF-8 without a byte order mark";
 
 /// Checks the settings against each other and replaces every `secret_file` by the secret in it.
 pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
@@ -185,9 +194,9 @@ fn check_cert_and_key(section: &str, cert: &Option<PathBuf>, key: &Option<PathBu
 fn check_peers(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     let alone = settings.nodes().len() == 1;
     let peers = &mut settings.peers;
-    load_secret("peers.secret", PEER_SECRET_BYTES_MIN, &mut peers.secret, &mut peers.secret_file, errors);
+    load_secret("peers.secret", PEER_SECRET, &mut peers.secret, &mut peers.secret_file, errors);
     let (accepted, file) = (&mut peers.accepted_secret, &mut peers.accepted_secret_file);
-    load_secret("peers.accepted_secret", PEER_SECRET_BYTES_MIN, accepted, file, errors);
+    load_secret("peers.accepted_secret", PEER_SECRET, accepted, file, errors);
     match peers.security {
         PeerSecurity::Hmac if peers.secret.is_none() && !alone => {
             errors.push(InvalidSetting(
@@ -253,13 +262,11 @@ fn check_token(path: &str, token: &mut TokenSettings, errors: &mut Vec<InvalidSe
         return;
     }
     let known_errors = errors.len();
-    load_secret(&format!("{path}.secret"), TOKEN_BYTES_MIN, &mut token.secret, &mut token.secret_file, errors);
+    load_secret(&format!("{path}.secret"), TOKEN, &mut token.secret, &mut token.secret_file, errors);
     if token.secret.is_none() && errors.len() == known_errors {
         errors.push(InvalidSetting(format!("{path} has no secret: set one of secret, secret_file and secret_sha256")));
     }
-    if token.secret.as_ref().is_some_and(|secret| secret.reveal().starts_with('\u{feff}')) {
-        errors.push(InvalidSetting(format!("{path}.secret begins with a byte order mark: {SAVE_AS_UTF_8}")));
-    } else if token.secret.as_ref().is_some_and(|secret| !secret.reveal().bytes().all(|byte| byte.is_ascii_graphic())) {
+    if token.secret.as_ref().is_some_and(|secret| !secret.reveal().bytes().all(|byte| byte.is_ascii_graphic())) {
         errors.push(InvalidSetting(format!(
             "{path}.secret must be visible ASCII without spaces, because it is sent in a header"
         )));
@@ -303,7 +310,7 @@ fn join_names<T: Copy>(values: &[T], name: impl Fn(T) -> &'static str) -> String
 /// ignored.
 fn load_secret(
     name: &str,
-    bytes_min: usize,
+    SecretKind { read, bytes_min }: SecretKind,
     secret: &mut Option<Secret>,
     file: &mut Option<PathBuf>,
     errors: &mut Vec<InvalidSetting>,
@@ -313,12 +320,8 @@ fn load_secret(
             errors.push(InvalidSetting(format!("{name} and {name}_file are both set: choose one")));
             return;
         }
-        match fs::read_to_string(&file) {
+        match read(&file) {
             Ok(text) => *secret = Some(Secret::new(text.trim_end_matches(['\r', '\n']))),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                let file = file.display();
-                errors.push(InvalidSetting(format!("{name}_file: {file} is UTF-16 or no text: {SAVE_AS_UTF_8}")));
-            }
             Err(error) => errors.push(InvalidSetting(format!("{name}_file: {}: {error}", file.display()))),
         }
     }
@@ -406,7 +409,7 @@ fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
             errors.push(InvalidSetting(format!("{path}.id {} appears twice", key.id)));
         }
         let known_errors = errors.len();
-        load_secret(&format!("{path}.secret"), KEY_BYTES_MIN, &mut key.secret, &mut key.secret_file, errors);
+        load_secret(&format!("{path}.secret"), ENCRYPTION_KEY, &mut key.secret, &mut key.secret_file, errors);
         if key.secret.is_none() && errors.len() == known_errors {
             errors.push(InvalidSetting(format!("{path} has no secret: set secret or secret_file")));
         }

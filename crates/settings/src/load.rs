@@ -2,10 +2,10 @@
 
 use std::{
     ffi::OsString,
-    fs,
     path::{Path, PathBuf},
 };
 
+use onceward_tasks::text_file;
 use toml::{Table, Value};
 
 use crate::{
@@ -89,7 +89,7 @@ pub fn effective_toml(settings: &Settings) -> String {
 
 fn read_file(path: &Path) -> Result<Table, SettingsError> {
     let file = |detail: String| SettingsError::File { path: path.to_owned(), detail };
-    let text = fs::read_to_string(path).map_err(|error| file(error.to_string()))?;
+    let text = text_file::read(path).map_err(|error| file(error.to_string()))?;
     // Keep only the parser's message and the line number: the line that it quotes may contain a secret.
     text.parse::<Table>().map_err(|error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start.min(text.len())].matches('\n').count());

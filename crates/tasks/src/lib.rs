@@ -1,11 +1,12 @@
-//! Process-level support: aborting when an essential task panics, non-blocking writes to standard error, and
-//! OS-specific calls.
+//! Process-level support: aborting when an essential task panics, non-blocking writes to standard error,
+//! OS-specific calls, and decoding text files.
 //!
 //! Tokio catches a task's panic and keeps running. A node would then serve with outdated policies, or without a
 //! listener, and still look healthy. So every long-lived task that has no supervisor is wrapped in [`abort_on_panic`].
 
 pub mod os;
 pub mod stderr;
+pub mod text_file;
 
 use std::{
     future::poll_fn,

@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use onceward_tasks::text_file;
 use rustls_native_certs::{CertificateResult, load_certs_from_paths, load_native_certs};
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore,
@@ -90,7 +91,8 @@ impl TrustRoots {
 /// Reads the certificates in a PEM file, and fails if it has none. `setting` names the option in error messages.
 pub fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let error = |detail: String| format!("{setting}: {}: {detail}", path.display());
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(|e| error(e.to_string()))?.collect();
+    let file = text_file::open(path).map_err(|e| error(e.to_string()))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_reader_iter(file).collect();
     let chain = chain.map_err(|e| error(e.to_string()))?;
     if chain.is_empty() { Err(error("there is no certificate in it".to_owned())) } else { Ok(chain) }
 }

@@ -2,6 +2,8 @@
 
 use std::{env, fs, io, path::Path};
 
+use onceward_tasks::text_file;
+
 use crate::{error::CliError, local};
 
 /// The shortest API token that nodes accept.
@@ -24,7 +26,7 @@ impl ExposedAccess {
         let chosen = env::var_os("ONCEWARD_TOKEN").filter(|token| !token.is_empty());
         let (token, source) = match &chosen {
             Some(token) => (token.to_string_lossy().into_owned(), "ONCEWARD_TOKEN".to_owned()),
-            None if file.exists() => (fs::read_to_string(&file).map_err(error)?, file.display().to_string()),
+            None if file.exists() => (text_file::read(&file).map_err(error)?, file.display().to_string()),
             None => (local::new_secret()?, String::new()),
         };
         let token = token.trim().to_owned();

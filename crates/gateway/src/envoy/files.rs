@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use onceward_tasks::text_file;
 use tracing::warn;
 
 use super::{domains::DomainsByName, rules::DomainConfig};
@@ -74,7 +75,7 @@ impl ConfigFiles {
                 return Err(io::Error::other(format!("it is no regular file of at most {OPTIONAL_BYTES_MAX} bytes")));
             }
         }
-        fs::read_to_string(file)
+        text_file::read(file)
     }
 
     /// Whether the setting names this path, or it is a YAML file at the top of the directory. These are loaded first.

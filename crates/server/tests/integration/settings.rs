@@ -348,15 +348,43 @@ fn secrets_are_read_from_files_and_never_shown() {
     }
 }
 
+/// Returns `text` as editors on Windows save it: in UTF-8, UTF-16LE and UTF-16BE, each with a byte order mark.
+fn with_byte_order_marks(text: &str) -> [Vec<u8>; 3] {
+    let text = format!("\u{feff}{text}\r\n");
+    let [little, big] = [u16::to_le_bytes, u16::to_be_bytes].map(|bytes| text.encode_utf16().flat_map(bytes).collect());
+    [text.into_bytes(), little, big]
+}
+
 #[test]
-fn secret_file_with_a_bom_or_in_utf16_is_rejected_with_the_cause() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let text = "\u{feff}0123456789abcdef\r\n";
-    let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for (bytes, cause) in [(text.as_bytes(), "begins with a byte order mark"), (&wide, "is UTF-16")] {
-        fs::write(&file, bytes).unwrap();
-        let token = format!("{{name = 'a', role = 'admin', secret_file = {:?}}}", file.path());
-        let faults = from_file(&format!("auth.tokens = [{token}]")).expect_err(cause);
-        assert!(faults.contains(cause), "{faults}");
+fn settings_and_token_files_are_read_in_utf_8_and_utf_16() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, token_file) = (dir.path().join("node.toml"), dir.path().join("token"));
+    let text = format!("auth.tokens = [{{name = 'ä', role = 'admin', secret_file = {token_file:?}}}]");
+    let sources = SettingsSources { file: Some(file.clone()), ..SettingsSources::default() };
+    for (text, secret) in with_byte_order_marks(&text).into_iter().zip(with_byte_order_marks("0123456789abcdef")) {
+        fs::write(&file, text).unwrap();
+        fs::write(&token_file, secret).unwrap();
+        let token = &load(&sources).unwrap().auth.tokens[0];
+        assert_eq!((token.name.as_str(), token.secret.as_ref().unwrap().reveal()), ("ä", "0123456789abcdef"));
+    }
+    fs::write(&token_file, b"0123456789abcdef\xff").unwrap();
+    let error = load(&sources).unwrap_err().to_string();
+    assert!(error.contains("auth.tokens[0].secret_file") && error.contains("UTF-8"), "{error}");
+}
+
+#[test]
+fn utf_8_byte_order_mark_stays_part_of_a_peer_secret_or_an_encryption_key() {
+    let (file, secret) = (tempfile::NamedTempFile::new().unwrap(), "0123456789abcdef".repeat(2));
+    let path = file.path();
+    let text = format!(
+        "peers = {{secret_file = {path:?}, accepted_secret_file = {path:?}}}\n\
+         webhooks.keys = [{{id = 1, secret_file = {path:?}}}]"
+    );
+    for (bytes, prefix) in with_byte_order_marks(&secret).into_iter().zip(["\u{feff}", "", ""]) {
+        fs::write(path, bytes).unwrap();
+        let Settings { peers, webhooks, .. } = from_file(&text).unwrap();
+        for read in [&peers.secret, &peers.accepted_secret, &webhooks.keys[0].secret] {
+            assert_eq!(read.as_ref().unwrap().reveal(), format!("{prefix}{secret}"));
+        }
     }
 }
