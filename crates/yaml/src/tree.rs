@@ -47,18 +47,18 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
-    fn of(error: &serde_saphyr::Error, text: &str) -> SyntaxError {
+    fn from_parser(error: &serde_saphyr::Error, text: &str) -> SyntaxError {
         let line = error.location().map(|location| location.line());
         let written = line.and_then(|line| text.lines().nth(line.saturating_sub(1) as usize)).unwrap_or_default();
-        let said = error.to_string();
-        let said = said.rsplit_once(" at line ").map_or(said.as_str(), |(what, _)| what);
+        let full = error.to_string();
+        let cause = full.rsplit_once(" at line ").map_or(full.as_str(), |(what, _)| what);
         let message = match error {
             serde_saphyr::Error::DuplicateMappingKey { key, .. } => {
                 format!("{} appears twice", key.as_deref().unwrap_or("a name"))
             }
             serde_saphyr::Error::Budget { .. } => "the document is too large, or nested too deeply".to_owned(),
-            _ if written.contains(['{', '*']) => format!("{said}; a text with {{ or * in it may need quotes"),
-            _ => said.to_owned(),
+            _ if written.contains(['{', '*']) => format!("{cause}; a text with {{ or * in it may need quotes"),
+            _ => cause.to_owned(),
         };
         SyntaxError { line, message }
     }
@@ -78,12 +78,15 @@ impl YamlNode {
     }
 
     fn read_all_with_depth(text: &str, depth_max: usize) -> Result<Vec<YamlNode>, SyntaxError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let options = crate::parser_options(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
         mistakes::check_tags(text)?;
         let documents = serde_saphyr::from_multiple_with_options::<LocatedValue>(text, options);
-        let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
-        Ok(documents.into_iter().map(|read| YamlNode::of(read, text)).filter(|node| !node.is_null()).collect())
+        let documents = documents.map_err(|error| SyntaxError::from_parser(&error, text))?;
+        Ok(documents
+            .into_iter()
+            .map(|read| YamlNode::from_located(read, text))
+            .filter(|node| !node.is_null())
+            .collect())
     }
 
     /// Reads a text that must have one document.
@@ -100,7 +103,7 @@ impl YamlNode {
         Ok(node)
     }
 
-    fn of(read: LocatedValue, text: &str) -> YamlNode {
+    fn from_located(read: LocatedValue, text: &str) -> YamlNode {
         let content = match read.value {
             ParsedValue::Scalar(scalar) => {
                 let written = text.get(read.bytes.start as usize..read.bytes.end as usize);
@@ -108,11 +111,11 @@ impl YamlNode {
             }
             ParsedValue::Text(text) => NodeContent::Text(text),
             ParsedValue::List(elements) => {
-                NodeContent::List(elements.into_iter().map(|read| YamlNode::of(read, text)).collect())
+                NodeContent::List(elements.into_iter().map(|read| YamlNode::from_located(read, text)).collect())
             }
-            ParsedValue::Map(members) => {
-                NodeContent::Map(members.into_iter().map(|(name, it)| (name, YamlNode::of(it, text))).collect())
-            }
+            ParsedValue::Map(members) => NodeContent::Map(
+                members.into_iter().map(|(name, it)| (name, YamlNode::from_located(it, text))).collect(),
+            ),
         };
         YamlNode { line: read.line, content }
     }

@@ -121,8 +121,6 @@ const FIELDS: [&str; 16] = [
 
 /// Parses a domain's configuration from YAML or JSON.
 pub(super) fn parse_domain(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
-    // Some editors begin a file with a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     aliases::check_expanded_size(text, &parser_budget(text)).map_err(ConfigError)?;
     let strict = match serde_saphyr::from_str_with_options(text, parser_options(text, DuplicateKeyPolicy::Error)) {
         Ok(read) => return Ok(read),
