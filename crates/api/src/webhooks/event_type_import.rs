@@ -247,6 +247,7 @@ impl RawDocument {
     ) -> Result<ImportPlan, DocumentError> {
         let (field, text) = match &self {
             RawDocument::Object(object) => ("spec", object.text()),
+            // A client may send a file's text undecoded. With its byte order mark, JSON would be read as YAML.
             RawDocument::Text(text) => ("specRaw", text.trim_start_matches('\u{feff}')),
         };
         let unreadable = |why: &str| {

@@ -258,9 +258,9 @@ impl GateParser<'_> {
         &mut self,
         at: &str,
         text: &str,
-        key_of: Option<&SigningScheme>,
+        scheme: Option<&SigningScheme>,
     ) -> Option<SealedSecret> {
-        // A secret that was read from a file may have a byte order mark and a line end.
+        // A client may send a file's text undecoded. Its byte order mark and line end would make every signature fail.
         let text = text.trim_start_matches('\u{feff}').trim();
         let SecretContext { vault, stored, masks, .. } = self.secrets;
         let secret = if text.starts_with(MASK) {
@@ -268,7 +268,7 @@ impl GateParser<'_> {
             match found {
                 None => Err("is the mask of no secret that this gate has; write the secret itself".to_owned()),
                 Some(secret)
-                    if key_of.is_some_and(|scheme| scheme.token.is_some()) && !is_used_as_token(stored, secret) =>
+                    if scheme.is_some_and(|scheme| scheme.token.is_some()) && !is_used_as_token(stored, secret) =>
                 {
                     Err("would reach the upstream in clear text, which it doesn't today; write the secret itself"
                         .to_owned())
@@ -285,7 +285,7 @@ impl GateParser<'_> {
             at,
             decrypt_secret(vault, &secret).map_err(|why| format!("can't be kept, because {why}")),
         )?;
-        self.ok_or_record_error(at, key_of.map(|scheme| scheme.decode_key(&clear)).transpose()).map(|_| secret)
+        self.ok_or_record_error(at, scheme.map(|scheme| scheme.decode_key(&clear)).transpose()).map(|_| secret)
     }
 }
 

@@ -63,6 +63,7 @@ pub async fn call_identify(
 
 /// Parses an `identify` response. Errors don't quote it, because it may contain the credential.
 fn parse_identity(body: &[u8]) -> Result<Identity, String> {
+    // Some servers send a byte order mark, which a parser may ignore (RFC 8259, 8.1).
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let answer: Value = serde_json::from_slice(body).map_err(|_| "its answer is not JSON")?;
     let account = match &answer["account"] {
@@ -87,18 +88,18 @@ fn parse_identity(body: &[u8]) -> Result<Identity, String> {
 
 #[test]
 fn identify_response_needs_an_account_and_may_have_a_plan() {
-    let said = |body: &str| {
+    let parse = |body: &str| {
         parse_identity(body.as_bytes())
             .ok()
             .map(|it| (it.account.as_str().to_owned(), it.plan.map(|it| it.to_string())))
     };
-    assert_eq!(said(r#"{"account": 17, "plan": "Pro", "name": "Ann"}"#), Some(("17".into(), Some("pro".into()))));
+    assert_eq!(parse(r#"{"account": 17, "plan": "Pro", "name": "Ann"}"#), Some(("17".into(), Some("pro".into()))));
     for body in [
         r#"{"account": "ann"}"#,
         r#"{"account": "ann", "plan": null}"#,
         "\u{feff}{\"account\": \"ann\", \"plan\": \"\"}",
     ] {
-        assert_eq!(said(body), Some(("ann".into(), None)), "{body}");
+        assert_eq!(parse(body), Some(("ann".into(), None)), "{body}");
     }
     for body in [
         "",
@@ -109,6 +110,6 @@ fn identify_response_needs_an_account_and_may_have_a_plan() {
         r#"{"account": "a", "plan": "a b"}"#,
         r#"{"account": "a", "plan": 1}"#,
     ] {
-        assert_eq!(said(body), None, "{body}");
+        assert_eq!(parse(body), None, "{body}");
     }
 }

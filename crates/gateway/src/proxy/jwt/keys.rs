@@ -34,6 +34,7 @@ struct JwksDocument {
 impl KeySet {
     /// Parses a JWK Set. The error completes "must be …".
     pub fn parse(json: &[u8]) -> Result<KeySet, String> {
+        // Some servers send a byte order mark, which a parser may ignore (RFC 8259, 8.1).
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         let document: JwksDocument =
             serde_json::from_slice(json).map_err(|error| format!("a JWK Set (RFC 7517): {error}"))?;
