@@ -1,6 +1,6 @@
 //! The limits and tolerances that the checkers use.
 
-use crate::history::{Algorithm, History, Meter, MeterKind, PolicyLimit};
+use crate::history::{Algorithm, Meter, MeterKind, PolicyLimit};
 
 /// ρ: how much faster or slower than real time a node's monotonic clock may run, in percent.
 pub const DRIFT_PERCENT: u64 = 1;
@@ -65,12 +65,12 @@ pub(crate) fn min_clock_time_us(us: u64) -> u64 {
 
 /// Returns the most tokens that a bucket can lose without any client taking them: one advance for each recent leader
 /// crash, and one for the holds in a leader's memory. Returns `None` if no bound is guaranteed.
-pub(crate) fn max_lost_tokens(terms: &PolicyLimit, history: &History) -> Option<u64> {
+pub(crate) fn max_lost_tokens(terms: &PolicyLimit) -> Option<u64> {
     if !terms.escrow {
         return Some(0);
     }
-    // A window forgets its debits slowly, and format 2 takes an advance at any change of leaders.
-    if terms.algorithm == Algorithm::SlidingWindow || history.began_below_format(4) {
+    // A window forgets its debits slowly.
+    if terms.algorithm == Algorithm::SlidingWindow {
         return None;
     }
     Some((CRASHES_MAX + 1) * advance(terms.burst, terms.amount, terms.window_us))

@@ -62,7 +62,7 @@ fn check_accepted_messages_arrive<'a>(
         }
         let (app, name) = endpoint;
         let blocker = blockers.get(&endpoint).and_then(|event_id| published.get_key_value(&(app, *event_id)));
-        let of_app = published.range((app, "")..).take_while(|((of, _), _)| *of == app);
+        let of_app = published.range((app, "")..).take_while(|((owner, _), _)| *owner == app);
         for ((_, event_id), message) in of_app {
             if message.accepted_us.is_none() || !message.may_be_published() || known.created_us >= message.first_us {
                 continue;

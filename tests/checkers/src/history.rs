@@ -46,7 +46,6 @@ pub enum Record {
     Start(Start),
     Members(Members),
     HandOver(ForwardedEvent),
-    Founded { format: u64 },
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -683,8 +682,6 @@ pub enum RecoveryFrom {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     pub run: Option<Run>,
-    /// The format that the cluster was bootstrapped with.
-    pub first_format: Option<u64>,
     pub operations: Vec<Operation>,
     pub deliveries: Vec<Delivery>,
     pub state_hashes: Vec<StateHash>,
@@ -706,13 +703,6 @@ pub struct History {
 }
 
 impl History {
-    /// Returns whether a call began before the cluster was upgraded to format 4. Its holds may then expire and count as
-    /// spent.
-    pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
-        let is_upgraded = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
-        self.began_below_format(4) && !self.nemeses.iter().any(is_upgraded)
-    }
-
     /// Reads `history.jsonl`. If the last line is incomplete, the recorder died while it wrote it, and the line is
     /// ignored.
     pub fn read(mut lines: impl BufRead) -> io::Result<History> {
@@ -736,7 +726,6 @@ impl History {
     pub fn push(&mut self, record: Record) {
         match record {
             Record::Run(run) => self.run = Some(run),
-            Record::Founded { format } => self.first_format = Some(format),
             Record::Operation(operation) => self.operations.push(operation),
             Record::Delivery(delivery) => self.deliveries.push(delivery),
             Record::StateHash(hash) => self.state_hashes.push(hash),

@@ -136,7 +136,7 @@ fn has_no_gaps(
     let missing = last.saturating_sub(skipped + numbered.range(1..).count() as u64);
     let arrived: std::collections::HashSet<&str> = numbered.values().copied().collect();
     let elsewhere =
-        published.range((app, "")..).take_while(|((of, _), _)| *of == app).filter(|((_, event_id), message)| {
+        published.range((app, "")..).take_while(|((owner, _), _)| *owner == app).filter(|((_, event_id), message)| {
             let before = message.accepted_us.is_some_and(|accepted_us| accepted_us < first_us);
             message.may_be_published() && !before && message.absent_us <= last_us && !arrived.contains(event_id)
         });

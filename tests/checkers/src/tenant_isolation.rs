@@ -81,7 +81,7 @@ fn capacities(history: &History) -> BTreeMap<&str, u64> {
     }
     let certain = |terms: Option<&PolicyLimit>| {
         let terms = terms.filter(|terms| terms.algorithm == Algorithm::TokenBucket && terms.overrides.is_empty())?;
-        terms.burst.checked_sub(max_lost_tokens(terms, history)?)
+        terms.burst.checked_sub(max_lost_tokens(terms)?)
     };
     only.into_iter().filter_map(|(policy, terms)| Some((policy, certain(terms)?))).collect()
 }
@@ -100,9 +100,8 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
             if may_have_charged(operation) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
-            // A fault may cost a bucket the tokens that were held in a leader's memory. At an older format, it may cost
-            // any hold.
-            let may_expire = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
+            // A fault may cost a bucket the tokens that were held in a leader's memory.
+            let may_expire = from_memory.contains(item.policy.as_str());
             if items.len() > 1 && *mode != Mode::Peek && may_expire && !is_fault_free(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }

@@ -161,9 +161,8 @@ impl Client {
         let invoked_us = recorder.now_us();
         let received = access.send_batch(Batch::of(targets, &calls), recorder).await;
         let ended_us = recorder.now_us();
-        let may_be_old = recorder.with(|history| history.may_be_old(node, invoked_us, ended_us));
         let outcomes = match received {
-            Ok(received) => received.outcomes(&calls, ended_us, may_be_old),
+            Ok(received) => received.outcomes(&calls, ended_us),
             Err(outcome) => vec![(ended_us, outcome); calls.len()],
         };
         for (call, (returned_us, outcome)) in calls.into_iter().zip(outcomes.clone()) {

@@ -65,7 +65,7 @@ struct Arguments {
     /// A fault of the product that the run should catch.
     #[arg(long)]
     fault: Option<String>,
-    /// Founds the cluster with this `onceward-faults` of an earlier release. Nodes are upgraded and stepped back during
+    /// Bootstraps the cluster with this `onceward-faults` of an earlier release. Nodes are upgraded and rolled back during
     /// the run, and near its end the upgrade is finished. scripts/upgrade-test builds such a program.
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     old: Option<PathBuf>,
@@ -127,8 +127,8 @@ fn program(text: &str) -> Result<PathBuf, String> {
 }
 
 fn old_format(text: &str) -> Result<u16, String> {
-    let format = text.parse().ok().filter(|format| (2..=LAST_RELEASED_FORMAT).contains(format));
-    format.ok_or_else(|| format!("the older formats that this build can act as are 2 to {LAST_RELEASED_FORMAT}"))
+    let format = text.parse().ok().filter(|format| *format == LAST_RELEASED_FORMAT);
+    format.ok_or_else(|| format!("the only older format that this build can run at is {LAST_RELEASED_FORMAT}"))
 }
 
 fn workloads(words: &str) -> Result<Selection<Workload>, String> {

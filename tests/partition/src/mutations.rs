@@ -5,6 +5,7 @@
 use std::{fmt::Write as _, path::Path, time::Duration};
 
 use anyhow::{Result, bail};
+use onceward_tests::config::LAST_RELEASED_FORMAT;
 
 use crate::{
     nemesis::{self, Order},
@@ -311,13 +312,13 @@ pub const MUTATIONS: [Mutation; 38] = [
     },
     Mutation {
         fault: "row-before-rise",
-        what: "an upgraded node writes a row of the newest format before the cluster has risen to it",
+        what: "an upgraded node writes a row of the newest format before the cluster is upgraded to it",
         workload: "idempotency",
         nemesis: "kill-one",
         seed: 1,
         seconds: 10,
         rate: 60.0,
-        old_format: Some(2),
+        old_format: Some(LAST_RELEASED_FORMAT),
         guarantees: &["G8"],
     },
     Mutation {

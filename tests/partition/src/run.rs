@@ -43,10 +43,6 @@ const DATA_SHARDS: u16 = 4;
 const RECOVERY: &str = "G10";
 /// The id of the guarantee about the meaning of a refusal.
 const REFUSALS: &str = "G9";
-/// The guarantees whose workloads are left out if a build of format 2 bootstraps the cluster.
-const NEEDS_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
-/// The guarantees whose workloads are left out if a build of format 2 or 3 bootstraps the cluster.
-const NEEDS_FORMAT_4: [&str; 2] = ["G16", "G17"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
 const FAULT_FREE_TIME: Duration = Duration::from_secs(2);
@@ -144,14 +140,10 @@ async fn run_workloads_and_nemeses(
         recorder.clone(),
     );
     progress.set_status("setting up the workloads");
-    let format = arena.formats(1).await.context("the founder doesn't name its format")?.supported;
-    recorder.record(Record::Founded { format });
-    if Workload::Receiving.runs_at(format) {
-        arena.create_receiving_gate(&receivers.app_url(), format).await?;
-    }
-    let mut clients = workload::start(&options.workload.items, options.rate, format, &load, &receivers).await;
-    if receiving::has_subscribers(format) && options.workload.items.contains(&Workload::Receiving) {
-        clients.spawn(receiving::edit_route(load.clone(), arena.direct(), receivers.clone(), format));
+    arena.create_receiving_gate(&receivers.app_url()).await?;
+    let mut clients = workload::start(&options.workload.items, options.rate, &load, &receivers).await;
+    if options.workload.items.contains(&Workload::Receiving) {
+        clients.spawn(receiving::edit_route(load.clone(), arena.direct(), receivers.clone()));
     }
     tokio::time::sleep(FAULT_FREE_TIME).await;
 
@@ -217,12 +209,7 @@ fn never_acted(history: &History) -> Vec<String> {
 /// calls, which not every nemesis causes.
 fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
-    let is_excused = |promise: &str| {
-        promise == REFUSALS
-            || (NEEDS_FORMAT_3.contains(&promise) && history.began_below_format(3))
-            || (NEEDS_FORMAT_4.contains(&promise) && history.began_below_format(4))
-    };
-    let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
+    let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && verdict.promise != REFUSALS);
     untested
         .filter(|verdict| verdict.inconclusive.is_empty())
         .map(|verdict| format!("{} could not be judged", verdict.promise))

@@ -143,9 +143,8 @@ pub fn program() -> anyhow::Result<PathBuf> {
 }
 
 /// Starts the process of a node, and records that.
-fn launch(cluster: &mut Cluster, node: u16, builds: Option<&Builds>, recorder: &Recorder) {
-    let is_old = builds.is_some_and(|builds| builds.runs_old_program(node));
-    recorder.record(Record::Start(Start { at_us: recorder.now_us(), node, is_old }));
+fn launch(cluster: &mut Cluster, node: u16, recorder: &Recorder) {
+    recorder.record(Record::Start(Start { at_us: recorder.now_us(), node }));
     cluster.start(node);
 }
 
@@ -185,7 +184,7 @@ impl TestCluster {
             cluster.ids().for_each(|node| builds.install(cluster.node(node), Build::Old));
         }
         cluster.node(1).init();
-        cluster.ids().for_each(|node| launch(&mut cluster, node, builds.as_ref(), &recorder));
+        cluster.ids().for_each(|node| launch(&mut cluster, node, &recorder));
         cluster.wait_all_ready().await;
         let host = match cluster.network() {
             Network::Proxies(_) => Ipv4Addr::LOCALHOST,
@@ -487,7 +486,7 @@ impl TestCluster {
     }
 
     fn launch(&self, cluster: &mut Cluster, node: u16) {
-        launch(cluster, node, self.inner.builds.as_ref(), &self.inner.recorder);
+        launch(cluster, node, &self.inner.recorder);
     }
 
     /// Sends SIGTERM. Returns whether the process ended by itself in time. If not, it is killed.

@@ -26,7 +26,7 @@ impl UpgradeCoverage<'_> {
     pub fn shortcomings(&self) -> Vec<String> {
         let required = [
             (UPGRADES, "no node was upgraded"),
-            (ROLLBACKS, "no node was stepped back"),
+            (ROLLBACKS, "no node was rolled back"),
             (SYSTEM_STATES_COMPARED, "the system shard was not compared between the builds"),
             (DATA_STATES_COMPARED, "no data shard was compared between the builds"),
             (REPLICAS_UPGRADED, "the upgrade was not finished"),
@@ -39,7 +39,7 @@ impl fmt::Display for UpgradeCoverage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "upgrades: {}, steps back: {} ({} of these restarts after kill -9); states compared between the builds: {}; \
+            "upgrades: {}, rollbacks: {} ({} of these restarts after kill -9); states compared between the builds: {}; \
              replicas with the newest format in the end: {}",
             self.count(UPGRADES),
             self.count(ROLLBACKS),

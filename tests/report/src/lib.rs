@@ -57,7 +57,6 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.thresholds.iter().cloned().map(Record::Threshold))
         .chain(history.closed.iter().cloned().map(Record::Closed))
         .chain(history.starts.iter().copied().map(Record::Start))
-        .chain(history.first_format.map(|format| Record::Founded { format }))
         .chain(history.members.iter().copied().map(Record::Members))
 }
 

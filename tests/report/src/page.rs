@@ -120,8 +120,9 @@ fn simulated(history: &History) -> bool {
 fn summary(history: &History, timeline: &Timeline) -> String {
     let last_reads = history.operations.iter().filter(|operation| operation.last).count() as u64;
     let calls = history.operations.len() as u64 - last_reads;
-    let total =
-        |of: fn(&crate::timeline::Step) -> u32| timeline.steps.iter().map(|step| u64::from(of(step))).sum::<u64>();
+    let total = |field: fn(&crate::timeline::Step) -> u32| {
+        timeline.steps.iter().map(|step| u64::from(field(step))).sum::<u64>()
+    };
     let share = |count: u64| format!("{:.1} %", count as f64 * 100.0 / calls.max(1) as f64);
     let mut summary = format!(
         "{}, of which {} were refused and {} had an unknown outcome; {}, of which {} were repeated; {} injected; {} of the \

@@ -175,10 +175,10 @@ fn latency(timeline: &Timeline) -> Plot {
     let least = latencies().map(|latency| latency.p50_us).min().unwrap_or(1_000);
     let most = latencies().map(|latency| latency.max_us).max().unwrap_or(1_000_000);
     let scale = Scale::decades_us(least as f64, most as f64);
-    let line = |class: &'static str, of: fn(&crate::timeline::Latency) -> u64| {
+    let line = |class: &'static str, field: fn(&crate::timeline::Latency) -> u64| {
         let points = timeline.steps.iter().enumerate().map(|(i, step)| {
             let middle_us = (i as u64 * timeline.step_us + timeline.step_us / 2).min(timeline.end_us);
-            (timeline.position(middle_us), step.latency.as_ref().map(|latency| scale.position(of(latency) as f64)))
+            (timeline.position(middle_us), step.latency.as_ref().map(|latency| scale.position(field(latency) as f64)))
         });
         Shape::line(class, points)
     };
@@ -231,13 +231,13 @@ const NODE_COLOURS: u16 = 5;
 
 /// How long recoveries took, as columns.
 pub fn recoveries(history: &History) -> Markup {
-    let of = |kind: RecoveryFrom| {
+    let recoveries_from = |kind: RecoveryFrom| {
         let those = history.recoveries.iter().filter(|recovery| recovery.after == kind);
         let mut took_us: Vec<u64> = those.map(|recovery| recovery.took_us).collect();
         took_us.sort_unstable();
         took_us
     };
-    let (losses, healings) = (of(RecoveryFrom::LeaderLoss), of(RecoveryFrom::Healing));
+    let (losses, healings) = (recoveries_from(RecoveryFrom::LeaderLoss), recoveries_from(RecoveryFrom::Healing));
     html! {
         @if !history.recoveries.is_empty() {
             section id="recoveries" {
@@ -346,10 +346,10 @@ fn bucket_row(bucket: &Bucket) -> Markup {
 fn bucket_plot(bucket: &Bucket, timeline: &Timeline, ticks: &[(f64, String)]) -> Markup {
     let most = bucket.curve.iter().map(|point| point.allowed.max(point.admitted)).fold(1.0, f64::max);
     let scale = Scale::linear(most, "");
-    let line = |class: &'static str, of: fn(&Point) -> f64| {
+    let line = |class: &'static str, field: fn(&Point) -> f64| {
         Shape::line(
             class,
-            bucket.curve.iter().map(|point| (timeline.position(point.at_us), Some(scale.position(of(point))))),
+            bucket.curve.iter().map(|point| (timeline.position(point.at_us), Some(scale.position(field(point))))),
         )
     };
     let shapes = vec![line("line allowed", |point| point.allowed), line("line admitted", |point| point.admitted)];

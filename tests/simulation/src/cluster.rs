@@ -92,7 +92,7 @@ impl ClusterHandle {
     fn start(&self, machine: &mut Machine) {
         if !machine.is_up() {
             let (at_us, node) = (self.world.now_us(), machine.id.0);
-            self.recorder.record(Record::Start(Start { at_us, node, is_old: false }));
+            self.recorder.record(Record::Start(Start { at_us, node }));
             machine.start();
         }
     }

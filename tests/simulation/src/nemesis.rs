@@ -154,15 +154,15 @@ async fn inflict(controls: &ClusterHandle, kind: FaultKind, lasts: Duration, rng
     let leaders = controls.leaders();
     let leader = if leaders.is_empty() { any } else { *rng.pick(&leaders) };
     let over = tokio::time::Instant::now() + lasts;
-    let of = |node: NodeId| format!("node {node}");
+    let target = |node: NodeId| format!("node {node}");
     match kind {
         FaultKind::PowerLoss | FaultKind::Kill => {
             crash(controls, &[any], kind == FaultKind::PowerLoss, over).await;
-            of(any)
+            target(any)
         }
         FaultKind::PowerLossOfLeader => {
             crash(controls, &[leader], true, over).await;
-            of(leader)
+            target(leader)
         }
         FaultKind::PowerLossOfAll => {
             crash(controls, &controls.nodes, true, over).await;
@@ -171,7 +171,7 @@ async fn inflict(controls: &ClusterHandle, kind: FaultKind, lasts: Duration, rng
         FaultKind::Isolated | FaultKind::LeaderIsolated => {
             let node = if kind == FaultKind::Isolated { any } else { leader };
             cut(controls, links_of(controls, node), over).await;
-            of(node)
+            target(node)
         }
         FaultKind::OneWay => {
             let mut ways = links_of(controls, any);
@@ -191,7 +191,7 @@ async fn inflict(controls: &ClusterHandle, kind: FaultKind, lasts: Duration, rng
             controls.command(leader, MachineCommand::Freeze);
             sleep_until(over).await;
             controls.command(leader, MachineCommand::Thaw);
-            of(leader)
+            target(leader)
         }
         FaultKind::WallClock => {
             let ms = if rng.chance(50) { JUMP_MS } else { -JUMP_MS };
@@ -225,7 +225,7 @@ async fn inflict(controls: &ClusterHandle, kind: FaultKind, lasts: Duration, rng
             sleep_until(over).await;
             controls.command(any, MachineCommand::Start);
             replace(controls, any).await;
-            of(any)
+            target(any)
         }
     }
 }

@@ -6,13 +6,13 @@
 
 use super::{Bucket, policy_timeline::Policy};
 use crate::{
-    history::{ClientCall, History, Mode, Operation, Reply},
+    history::{ClientCall, Mode, Operation, Reply},
     time::seconds,
 };
 
 /// Describes the first check that was denied although the bucket must have had enough tokens.
-pub(super) fn find_false_denial(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
-    let lacking = policy.max_lost_tokens(history)?;
+pub(super) fn find_false_denial(policy: &Policy, bucket: &Bucket<'_>) -> Option<String> {
+    let lacking = policy.max_lost_tokens()?;
     // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come
     // back.
     let alone = bucket.operations.iter().filter(|operation| !is_multi_bucket(operation));

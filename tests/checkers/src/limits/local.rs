@@ -2,8 +2,7 @@
 //!
 //! Each process has one bucket for each policy and key, with the node's share of the limit. It admits no more than that
 //! share, however often the shard becomes unavailable. A denial must report a short retry delay. No check that fits is
-//! denied, except that a key that its shard has found empty gets only what refills after that. Earlier releases
-//! guarantee only the share.
+//! denied, except that a key that its shard has found empty gets only what refills after that.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +39,6 @@ struct BucketUse<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Epoch {
     started_us: u64,
-    is_old: bool,
     members_since_us: u64,
     members: u16,
 }
@@ -49,7 +47,7 @@ pub(super) fn judge(history: &History, policies: &Policies<'_>, verdict: &mut Ve
     let (mut admitted, mut used_up, mut fitting, mut waits) = (0, 0, 0, 0);
     for ((node, (policy, key)), uses) in gather(history) {
         let mut violated = |what: String| verdict.violated(format!("share of node {node} in {policy}/{key}: {what}"));
-        let refusals = || uses.iter().filter(|it| it.is_refusal() && !it.may_be_old(history));
+        let refusals = || uses.iter().filter(|it| it.is_refusal());
         waits += refusals().count();
         refusals().find_map(BucketUse::long_wait).into_iter().for_each(&mut violated);
         let Some((least, greatest)) = policies.of(policy, key).and_then(Policy::local_limit_range) else { continue };
@@ -61,9 +59,6 @@ pub(super) fn judge(history: &History, policies: &Policies<'_>, verdict: &mut Ve
             over_admission::excess(&bound, admissions, Vec::new())
                 .into_iter()
                 .for_each(|excess| violated(excess.to_string()));
-            if epoch.is_old {
-                continue;
-            }
             let share = share(least, epoch.members);
             let fits: Vec<(&BucketUse<'_>, u64)> =
                 answered.into_iter().filter_map(|it| Some((it, it.fits_beside(&uses, &share, epoch)?))).collect();
@@ -117,10 +112,10 @@ fn by_epoch<'u, 'a>(history: &History, uses: &'u [BucketUse<'a>]) -> BTreeMap<Ep
     let mut epochs: BTreeMap<Epoch, Vec<&BucketUse<'_>>> = BTreeMap::new();
     for one in uses.iter().filter(|it| it.degraded.is_some()) {
         let Operation { node, invoked_us, returned_us, .. } = *one.operation;
-        if let [Start { at_us: started_us, is_old, .. }] = history.processes(node, invoked_us, returned_us)[..]
+        if let [Start { at_us: started_us, .. }] = history.processes(node, invoked_us, returned_us)[..]
             && let [Members { at_us, count: Some(members) }] = history.memberships(invoked_us, returned_us)[..]
         {
-            epochs.entry(Epoch { started_us, is_old, members_since_us: at_us, members }).or_default().push(one);
+            epochs.entry(Epoch { started_us, members_since_us: at_us, members }).or_default().push(one);
         }
     }
     epochs
@@ -154,10 +149,6 @@ fn missing_max(share: &PolicyLimit, costs_by_age_us: &[(u64, u64)]) -> u64 {
 impl BucketUse<'_> {
     fn is_refusal(&self) -> bool {
         self.degraded.is_some_and(|result| !result.allowed)
-    }
-
-    fn may_be_old(&self, history: &History) -> bool {
-        history.may_be_old(self.operation.node, self.operation.invoked_us, self.operation.returned_us)
     }
 
     fn admission(&self) -> Option<Admission> {

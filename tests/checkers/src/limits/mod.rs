@@ -66,7 +66,7 @@ impl Checker for RateLimitChecker {
                 unknown += 1;
                 continue;
             };
-            if let Some(denied) = false_denials::find_false_denial(policy, &bucket, history) {
+            if let Some(denied) = false_denials::find_false_denial(policy, &bucket) {
                 verdict.violated(format!("bucket {name}: {denied}"));
             }
             banned += bans::judge((policy_name, key), policy, &bucket, &mut verdict);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::over_admission::TopUp;
 use crate::{
     bounds::{DRIFT_PERCENT, max_lost_tokens},
-    history::{Algorithm, ClientCall, History, Operation, PolicyLimit, Reply},
+    history::{Algorithm, ClientCall, Operation, PolicyLimit, Reply},
 };
 
 /// Amounts are in millionths of a token, so that sums are exact enough for every rate and every length of a run.
@@ -210,9 +210,9 @@ impl Policy {
 
     /// Returns the most tokens that one of the policy's buckets can lose without any client taking them. `None` if no
     /// bound is guaranteed.
-    pub(super) fn max_lost_tokens(&self, history: &History) -> Option<u64> {
+    pub(super) fn max_lost_tokens(&self) -> Option<u64> {
         // If the limit changes, the tokens that a crash has cost may refill more slowly.
-        if self.terms().any(|terms| terms.escrow) { max_lost_tokens(self.constant_limit()?, history) } else { Some(0) }
+        if self.terms().any(|terms| terms.escrow) { max_lost_tokens(self.constant_limit()?) } else { Some(0) }
     }
 
     /// Returns the policy's limit if every change set the same one. It is in force from the first change on.

@@ -19,7 +19,6 @@ pub(crate) fn check_all_or_nothing(history: &History, verdict: &mut Verdict) {
     for counter in counters.iter().filter(|it| it.meter.kind == MeterKind::Month && !it.meter.is_lenient) {
         if let [request] = &counter.requests[..]
             && !request.charge.reserve
-            && !history.is_of_older_format(request.first)
             && !overlaps_backup(history, request.first)
         {
             checks.entry((request.asked_us, request.first.process)).or_default().push(counter);

@@ -85,7 +85,7 @@ impl Counter<'_> {
         let lasting = self
             .requests
             .iter()
-            .filter(|it| it.takes_max > 0 || it.charge.reserve || self.meter.kind != MeterKind::Month);
+            .filter(|it| it.may_be_taken || it.charge.reserve || self.meter.kind != MeterKind::Month);
         let used_max = lasting.map(|request| request.most(reading)).sum::<u64>();
         // A bucket that changes its rate rounds its level down.
         let most = most
@@ -128,7 +128,7 @@ impl Request<'_> {
     /// Returns the most that this request adds to a reading. If it was admitted in another period, only its cost beyond
     /// the estimate may carry over, as a debt.
     fn most(&self, reading: &Reading<'_>) -> u64 {
-        if self.takes_max == 0 && !self.may_be_held || self.asked_us > reading.until_us() {
+        if !self.may_be_taken && !self.may_be_held || self.asked_us > reading.until_us() {
             return 0;
         }
         let cost = match self.settled().filter(|settlement| reading.follows(settlement.operation)) {
@@ -136,7 +136,6 @@ impl Request<'_> {
             None => self.costs(reading.until_us()).fold(0, u64::max),
         };
         let is_of_other_period = self.admitted.is_some_and(|it| it.count.period_ms != reading.count.period_ms);
-        let own = if is_of_other_period { cost.saturating_sub(self.charge.cost) } else { cost };
-        own + self.takes_max.saturating_sub(1) * self.charge.cost
+        if is_of_other_period { cost.saturating_sub(self.charge.cost) } else { cost }
     }
 }

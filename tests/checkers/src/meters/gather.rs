@@ -13,14 +13,6 @@ struct CounterIndex<'a> {
     counters: BTreeMap<(&'a str, &'a str), Counter<'a>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum HoldBehavior {
-    EndAsDecided,
-    /// The cluster has an older format, in which a hold may expire. It then counts as spent, and is not stored under
-    /// its request_id.
-    MayExpire,
-}
-
 /// Returns the counters that have credits and an overage too.
 pub(super) fn billed_counters(history: &History) -> Vec<Counter<'_>> {
     counters(history).into_iter().filter(|counter| counter.meter.overage.is_some()).collect()
@@ -42,15 +34,9 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                 }
             }
             ClientCall::Spend { items, request_id, lease_ms } => {
-                let holds = if history.is_of_older_format(operation) {
-                    HoldBehavior::MayExpire
-                } else {
-                    HoldBehavior::EndAsDecided
-                };
-                let spans = spans_keys(&operation.call).then_some(holds);
                 for (place, charge) in items.iter().enumerate() {
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
-                    counter.spend((operation, place), charge, (request_id.as_deref(), *lease_ms), spans);
+                    counter.spend((operation, place), charge, (request_id.as_deref(), *lease_ms));
                 }
             }
             ClientCall::ExtendLeases { items, request_id, lease_ms } if operation.reply().is_some_and(is_accepted) => {
@@ -121,14 +107,12 @@ impl<'a> Counter<'a> {
         self.requests.iter_mut().find(|request| request.id == Some(id))
     }
 
-    /// Records one item of a check. `spans` is set if the check spans several keys, and so holds its costs before it
-    /// takes them.
+    /// Records one item of a check.
     fn spend(
         &mut self,
         (operation, place): (&'a Operation, usize),
         charge: &'a Charge,
         (id, lease_ms): (Option<&'a str>, Option<u64>),
-        spans: Option<HoldBehavior>,
     ) {
         let earlier = self.requests.iter().position(|request| id.is_some() && request.id == id);
         // A request_id that may be forgotten may take its cost again, and its answer may be the first one or a new one.
@@ -139,9 +123,8 @@ impl<'a> Counter<'a> {
                 first: operation,
                 charge,
                 asked_us: operation.invoked_us,
-                takes_max: 0,
-                hold_may_have_expired: false,
-                may_be_held: spans.is_some(),
+                may_be_taken: false,
+                may_be_held: spans_keys(&operation.call),
                 admitted: None,
                 lasts_until_us: lasts_until_us(operation, lease_ms.unwrap_or(0)),
                 settlements: Vec::new(),
@@ -151,13 +134,8 @@ impl<'a> Counter<'a> {
         let request = &mut self.requests[at];
         let is_admission = operation.reply().is_some_and(is_accepted);
         let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
-        let (may_expire, is_unknown) =
-            (spans == Some(HoldBehavior::MayExpire), operation.reply().is_none() && operation.may_have_applied());
-        if (may_expire || request.takes_max > 0 && request.hold_may_have_expired) && !charge.reserve {
-            (request.takes_max, request.hold_may_have_expired) = (request.takes_max + 1, true);
-        } else if may_expire || is_admission || is_degraded || is_unknown {
-            request.takes_max = 1;
-        }
+        let is_unknown = operation.reply().is_none() && operation.may_have_applied();
+        request.may_be_taken |= is_admission || is_degraded || is_unknown;
         let Some(count) =
             count(operation, place).filter(|count| !count.degraded && !is_late && request.admitted.is_none())
         else {

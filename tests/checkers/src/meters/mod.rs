@@ -49,11 +49,8 @@ struct Request<'a> {
     first: &'a Operation,
     charge: &'a Charge,
     asked_us: u64,
-    /// How often its cost may have been taken.
-    takes_max: u64,
-    /// Whether the check began at an older format, where an expired hold may count as spent without being stored under
-    /// its request_id.
-    hold_may_have_expired: bool,
+    /// Whether its cost may have been taken.
+    may_be_taken: bool,
     /// Whether the check spans shards, so that other calls may see its hold even if it takes nothing in the end.
     may_be_held: bool,
     /// The first answer that admitted it.

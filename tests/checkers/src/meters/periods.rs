@@ -47,7 +47,7 @@ impl Request<'_> {
     /// Returns the least and the most that this request has been charged when `read` takes effect.
     fn charged(&self, read: &Operation) -> (u64, u64) {
         let precedes = |operation: &Operation| operation.returned_us < read.invoked_us;
-        if self.asked_us > read.returned_us || self.takes_max == 0 && !self.may_be_held {
+        if self.asked_us > read.returned_us || !self.may_be_taken && !self.may_be_held {
             return (0, 0);
         }
         let most = self.costs(read.returned_us).fold(0, u64::max);

@@ -99,15 +99,13 @@ fn unnotified(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     }
     let mut untold = Vec::new();
     for counter in counters {
-        // An older format notifies a threshold only once, even if the limit is raised.
-        let is_old = counter.requests.iter().any(|request| history.is_of_older_format(request.first));
         for admission in counter.requests.iter().filter_map(|request| request.admitted) {
             let (count, at) = (admission.count, seconds(admission.until_us()));
             for &percent in counter.meter.notify_at.iter().filter(|&percent| count.used * 100 >= percent * count.limit)
             {
                 let highest =
                     known.entry((counter.policy, counter.key, count.period_ms.unwrap_or(0), percent)).or_insert(0);
-                if *highest < if is_old { 1 } else { count.limit } {
+                if *highest < count.limit {
                     *highest = count.limit;
                     untold.push(format!("{counter}: {percent} % were reached at {at}, and never told"));
                 }

@@ -70,7 +70,7 @@ impl Counter<'_> {
         let may_hold = |request: &&Request<'_>| {
             let is_released = request.settled().is_some_and(|settlement| reading.follows(settlement.operation));
             // A check that takes nothing in the end holds its slots until its abort arrives.
-            (request.takes_max > 0 || request.may_be_held) && request.asked_us <= reading.until_us() && !is_released
+            (request.may_be_taken || request.may_be_held) && request.asked_us <= reading.until_us() && !is_released
         };
         let most: u64 = self.requests.iter().filter(may_hold).map(|request| request.charge.cost).sum();
         let (shown, limit) = (count.used, count.limit);

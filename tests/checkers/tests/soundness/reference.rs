@@ -380,7 +380,7 @@ impl Reference {
 
     fn begin(&mut self, key: &str, new: Record) -> Reply {
         let now_us = self.now_us;
-        let State::Held { attempt: asking, .. } = &new.state else { return Reply::NotFound };
+        let State::Held { attempt: new_attempt, .. } = &new.state else { return Reply::NotFound };
         if let Some(record) = self.live_record(key) {
             if record.fingerprint != new.fingerprint {
                 return Reply::FingerprintMismatch;
@@ -388,7 +388,11 @@ impl Reference {
             match &record.state {
                 State::Completed { body, .. } => return Reply::Replayed { status: 200, body: body.clone() },
                 State::Held { ends_us, attempt, .. } if now_us < *ends_us => {
-                    return if attempt == asking { Reply::Started { token: record.token } } else { Reply::InProgress };
+                    return if attempt == new_attempt {
+                        Reply::Started { token: record.token }
+                    } else {
+                        Reply::InProgress
+                    };
                 }
                 State::Held { hold: true, .. } => return Reply::Indeterminate,
                 State::Held { .. } => {}

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::context::{NemesisContext, NemesisReport};
 use crate::{month_end::AHEAD_MS, test_cluster::SLOW_POLICY};
@@ -11,8 +11,6 @@ use crate::{month_end::AHEAD_MS, test_cluster::SLOW_POLICY};
 const HOUR_MS: i64 = 3_600_000;
 /// The month ends this long after the clocks have jumped.
 const MONTH_LEFT: Duration = Duration::from_secs(4);
-/// How long to wait for a replica to store its clock readings. It stores them with a log entry, at most once a second.
-const CLOCK_PAIR_AFTER: Duration = Duration::from_secs(2);
 /// The range of injected clock drift, in parts per million. It stays below the assumed maximum of 1 % (10 000 ppm),
 /// because the probe that measures it needs a part of the rest.
 const RATE_PPM: (u64, u64) = (5_000, 9_000);
@@ -36,24 +34,11 @@ pub async fn wall_clock(ctx: &mut NemesisContext) -> NemesisReport {
 }
 
 /// A month ends while one node's wall clock is a month ahead of the others.
-///
-/// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these
-/// must be right. While such a program runs, no process ends until each shard has logged an entry that relates its
-/// clock to the new date.
 pub async fn month_end(ctx: &mut NemesisContext) -> NemesisReport {
     let _clocks = ctx.cluster.lock_wall_clocks().await;
     let node = ctx.draw_node();
-    let mut processes = None;
-    if ctx.cluster.has_old_program() && ctx.recorder.with(|history| history.began_below_format(4)) {
-        processes = Some(ctx.cluster.lock_processes().await);
-        ctx.cluster.wait_healed().await;
-    }
     ctx.cluster.end_month_in(MONTH_LEFT).await;
     ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
-    if let Some(_processes) = processes {
-        sleep(CLOCK_PAIR_AFTER).await;
-        ctx.cluster.wait_healed().await;
-    }
     let seen = hold_offset(ctx, node, AHEAD_MS, ctx.time_left().max(MONTH_LEFT)).await;
     NemesisContext::report(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
 }

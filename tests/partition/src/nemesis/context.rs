@@ -167,8 +167,8 @@ impl NemesisContext {
         names: [&'static str; N],
     ) -> Vec<(&'static str, u64)> {
         let now = self.counters().await;
-        let of = |counters: &BTreeMap<&'static str, u64>, name| counters.get(name).copied().unwrap_or(0);
-        let grown = names.map(|name| (name, of(&now, name).saturating_sub(of(&before.counted, name))));
+        let count = |counters: &BTreeMap<&'static str, u64>, name| counters.get(name).copied().unwrap_or(0);
+        let grown = names.map(|name| (name, count(&now, name).saturating_sub(count(&before.counted, name))));
         grown.into_iter().filter(|(name, count)| *count > 0 || *name == names[0]).collect()
     }
 

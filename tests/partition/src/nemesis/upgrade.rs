@@ -40,7 +40,7 @@ impl BuildChanges {
     async fn switch_node_to(&mut self, ctx: &mut NemesisContext, build: Build) {
         let (other, effect, verb) = match build {
             Build::New => (Build::Old, UPGRADES, "upgraded"),
-            Build::Old => (Build::New, ROLLBACKS, "stepped back"),
+            Build::Old => (Build::New, ROLLBACKS, "rolled back"),
         };
         let node = *ctx.rng.pick(&ctx.cluster.running(other));
         let before = ctx.cluster.build_seen(node).await;

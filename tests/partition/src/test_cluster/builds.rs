@@ -16,8 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{FAULT_VARIABLE, POLL_INTERVAL, READY_MAX, TestCluster};
 
 const MAX_FORMAT_VARIABLE: &str = "ONCEWARD_NODE__MAX_FORMAT";
-/// The format of the release whose responses don't report any format.
-const UNNAMED_FORMAT: u64 = 2;
 /// A node waits for its peers before it answers, and some of them may be cut off.
 const STATUS_MAX: Duration = Duration::from_secs(3);
 /// Deliveries and their retries go on for about this long after the clients have paused.
@@ -94,10 +92,6 @@ impl Builds {
         if self.upgraded.lock().contains(&node) { Build::New } else { Build::Old }
     }
 
-    pub(super) fn runs_old_program(&self, node: u16) -> bool {
-        matches!(self.old, Old::Program(_)) && self.of(node) == Build::Old
-    }
-
     /// Adds state hashes to the comparison. No node may have changed its build since it reported them.
     pub(super) fn compare(&self, hashes: &[StateHash]) {
         for reported in hashes {
@@ -110,19 +104,18 @@ impl Builds {
 pub(crate) struct Formats {
     /// The newest format that the node supports.
     pub supported: u64,
-    /// The format of each of its replicas.
+    /// The format of each of its replicas, or 0 if one reports none.
     pub replicas: Vec<u64>,
 }
 
 impl Formats {
     /// Reads the answer to `GET /v1/cluster`. Returns `None` if the node is not a member yet.
     fn of(status: &Value) -> Option<Formats> {
-        let format = |value: &Value| value.as_u64().unwrap_or(UNNAMED_FORMAT);
         let own = status["nodes"].as_array()?.iter().find(|node| node["id"] == status["node_id"])?;
         let replicas = status["shards"].as_array()?.iter().filter(|shard| !shard["term"].is_null());
         Some(Formats {
-            supported: format(&own["max_format"]),
-            replicas: replicas.map(|shard| format(&shard["format"])).collect(),
+            supported: own["max_format"].as_u64()?,
+            replicas: replicas.map(|shard| shard["format"].as_u64().unwrap_or(0)).collect(),
         })
     }
 }
@@ -140,12 +133,6 @@ impl TestCluster {
     /// Whether some nodes run the old build and others the new one.
     pub(crate) fn is_mixed(&self) -> bool {
         self.inner.builds.is_some() && !self.running(Build::Old).is_empty() && !self.running(Build::New).is_empty()
-    }
-
-    /// Whether a node runs the program of an earlier release.
-    pub(crate) fn has_old_program(&self) -> bool {
-        let builds = self.inner.builds.as_ref();
-        builds.is_some_and(|builds| self.nodes().into_iter().any(|node| builds.runs_old_program(node)))
     }
 
     /// Gives another build to a node that is down. Its data directory stays as it is.

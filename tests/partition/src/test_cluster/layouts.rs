@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-/// A part of a node's answer to `GET /v1/cluster`. Nodes of older releases and nodes that are no members have none.
+/// A part of a node's answer to `GET /v1/cluster`. Nodes that are no members have none.
 #[derive(Debug, Deserialize)]
 pub(super) struct LayoutView {
     node_id: u16,

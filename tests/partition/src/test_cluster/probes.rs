@@ -23,10 +23,7 @@ use tokio::{
 };
 
 use super::{READY_MAX, RESPONSE_TIMEOUT, TestCluster};
-use crate::{
-    wire::events::{self, RouteEdits},
-    workload::receiving::{has_subscribers, has_successors},
-};
+use crate::wire::events::{self, RouteEdits};
 
 pub const PROBE_POLICY: &str = "nemesis-probes";
 /// A policy that refills so slowly that a bucket's time until it is full measures the shard's clock.
@@ -97,9 +94,8 @@ impl TestCluster {
     }
 
     /// Creates the gate that receives webhooks for `upstream`.
-    pub async fn create_receiving_gate(&self, upstream: &str, format: u64) -> anyhow::Result<()> {
-        let edits = has_subscribers(format).then(RouteEdits::default);
-        self.put(events::GATE, &events::gate(upstream, edits, has_successors(format))).await
+    pub async fn create_receiving_gate(&self, upstream: &str) -> anyhow::Result<()> {
+        self.put(events::GATE, &events::gate(upstream, RouteEdits::default())).await
     }
 
     async fn put(&self, path: &str, body: &serde_json::Value) -> anyhow::Result<()> {

@@ -34,9 +34,8 @@ impl BatchResponse {
         }
     }
 
-    /// Returns the outcome of each call, and when it became known. `ended_us` is when the client stopped reading, and
-    /// `may_lack_route` says whether the node may run an earlier release.
-    pub fn outcomes(&self, calls: &[ClientCall], ended_us: u64, may_lack_route: bool) -> Vec<(u64, CallOutcome)> {
+    /// Returns the outcome of each call, and when it became known. `ended_us` is when the client stopped reading.
+    pub fn outcomes(&self, calls: &[ClientCall], ended_us: u64) -> Vec<(u64, CallOutcome)> {
         let unexpected =
             |why: &str| CallOutcome::Unexpected { status: self.status, body: format!("{why}: {}", self.text()) };
         let of_all = match self.status {
@@ -46,7 +45,6 @@ impl BatchResponse {
                 }
                 Err(why) => unexpected(&why),
             },
-            404 if may_lack_route => CallOutcome::Refused,
             503 => CallOutcome::Refused,
             504 => CallOutcome::Unknown,
             _ => unexpected("the whole batch failed"),
@@ -149,10 +147,10 @@ mod tests {
         let (first, second) = (&body[..9], &body[9..body.len() - 1]);
         let chunks = [(1, first), (2, second), (3, "\n")].map(|(at_us, text)| (at_us, text.as_bytes().to_vec()));
         let mut received = BatchResponse { status: 200, chunks: chunks.to_vec(), is_complete: true };
-        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(3, CallOutcome::Refused), (2, admitted.clone())]);
+        assert_eq!(received.outcomes(&calls(), ENDED_US), [(3, CallOutcome::Refused), (2, admitted.clone())]);
         received.chunks.pop();
         received.is_complete = false;
-        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(ENDED_US, CallOutcome::Unknown), (2, admitted)]);
+        assert_eq!(received.outcomes(&calls(), ENDED_US), [(ENDED_US, CallOutcome::Unknown), (2, admitted)]);
     }
 
     #[test]
@@ -166,17 +164,15 @@ mod tests {
             (vec![line(0, "a"), line(1, "b"), "{".to_owned()], "something follows the last line"),
             (vec!["\n".to_owned()], "a line is no JSON"),
         ] {
-            let outcomes = BatchResponse::complete(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
+            let outcomes = BatchResponse::complete(200, lines.concat(), 1).outcomes(&calls(), ENDED_US);
             let unexpected = CallOutcome::Unexpected { status: 200, body: format!("{why}: {}", lines.concat()) };
             assert_eq!(outcomes, vec![(ENDED_US, unexpected); 2]);
         }
     }
 
     #[test]
-    fn batch_route_may_return_404_only_on_an_earlier_release() {
-        let first =
-            |is_old| BatchResponse::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
-        assert_eq!(first(true), CallOutcome::Refused);
-        assert!(matches!(first(false), CallOutcome::Unexpected { status: 404, .. }));
+    fn missing_batch_route_is_unexpected() {
+        let (_, first) = BatchResponse::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US).remove(0);
+        assert!(matches!(first, CallOutcome::Unexpected { status: 404, .. }));
     }
 }

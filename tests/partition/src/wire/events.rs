@@ -20,8 +20,8 @@ const HOST: &str = "hooks.example";
 const MESSAGE_ID: &str = "onceward-message-id";
 const FIRST_SECRET: &str = "the secret of the first subscriber";
 const THIRD_SECRET: &str = "the secret of the third subscriber";
-/// The secrets of the second subscriber. The last three are used in rotation. From format 6 on, the route keeps the
-/// first and names its successor. So the subscriber stays the same even if a restore makes the route skip a rotation.
+/// The secrets of the second subscriber. The last three are used in rotation. The route keeps the first and names its
+/// successor. So the subscriber stays the same even if a restore makes the route skip a rotation.
 const SECOND_SECRETS: [&str; 4] = ["the oldest secret", "a secret", "the next secret", "the one after that"];
 /// The suffixes that the history appends to the provider's event id for the second and the third subscriber.
 pub const SECOND: &str = "?to=second";
@@ -66,31 +66,22 @@ fn secrets_of(event_id: &str) -> &'static [&'static str] {
     }
 }
 
-/// Returns the gate's definition. Without `edits`, the route has only the first subscriber.
-pub fn gate(upstream: &str, edits: Option<RouteEdits>, has_successors: bool) -> Value {
-    let rotated = edits
-        .into_iter()
-        .flat_map(|edits| [edits, RouteEdits(edits.0.saturating_sub(1))].map(RouteEdits::newest_secret));
+/// Returns the gate's definition.
+pub fn gate(upstream: &str, edits: RouteEdits) -> Value {
     let scheme = json!({
         "signature_header": GITHUB_SIGNATURE,
         "signature_prefix": "sha256=",
         "separator": " ",
         "event_id": format!("{{header.{GITHUB_ID}}}"),
     });
-    let mut secrets: BTreeSet<_> = rotated.collect();
-    let mut receive = json!({ "scheme": scheme });
-    if has_successors {
-        let successor = edits.unwrap_or_default().newest_secret();
-        secrets.insert(SECOND_SECRETS[0]);
-        let older = secrets.iter().filter(|secret| **secret != successor);
-        receive["successors"] = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
-    } else if edits.is_some() {
-        // No other secret may sign the waiting events of one that is removed without a successor.
-        secrets.extend(SECOND_SECRETS);
-    }
-    secrets.extend(edits.map(|_| THIRD_SECRET));
-    receive["secrets"] = secrets.into_iter().chain([FIRST_SECRET]).collect();
-    let route = json!({ "path": edits.unwrap_or_default().path("{event}"), "receive": receive });
+    let (successor, previous) = (edits.newest_secret(), RouteEdits(edits.0.saturating_sub(1)).newest_secret());
+    let mut secrets = BTreeSet::from([SECOND_SECRETS[0], previous, successor]);
+    let older = secrets.iter().filter(|secret| **secret != successor);
+    let successors: Value = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
+    secrets.insert(THIRD_SECRET);
+    let secrets: Value = secrets.into_iter().chain([FIRST_SECRET]).collect();
+    let receive = json!({ "scheme": scheme, "secrets": secrets, "successors": successors });
+    let route = json!({ "path": edits.path("{event}"), "receive": receive });
     json!({ "upstream": upstream, "hosts": [HOST], "routes": [route] })
 }
 

@@ -36,9 +36,7 @@ struct Keys {
     quotas: KeyRotation,
 }
 
-/// Starts the workload. Without `has_format_3`, no check has a quota or an inline rate, which the release of format 2
-/// doesn't support.
-pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
+pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let mut first = load.client("batches", 10.0);
     for (policy, terms) in [
         (EXACT, PolicyLimit::bucket(1, HOUR_US, 16)),
@@ -48,9 +46,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
     ] {
         set_up(&mut first, ClientCall::PutPolicy { policy: policy.to_owned(), terms }).await;
     }
-    if has_format_3 {
-        meters::create(load, "quotas of batches", QUOTAS).await;
-    }
+    meters::create(load, "quotas of batches", QUOTAS).await;
     let keys = Arc::new(Keys {
         exact: KeyRotation::new("e", 3, 24),
         ahead: KeyRotation::new("a", 2, 16),
@@ -58,12 +54,10 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
         rated: KeyRotation::new("r", 2, 16),
         quotas: KeyRotation::new("batched", 2, 24),
     });
-    spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| {
-        run_client(client, keys.clone(), has_format_3)
-    });
+    spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| run_client(client, keys.clone()));
 }
 
-async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
+async fn run_client(mut client: Client, keys: Arc<Keys>) {
     let mut identified = VecDeque::new();
     while client.next_step().await {
         let size = match client.rng.below(100) {
@@ -72,8 +66,7 @@ async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
             _ => Some(50),
         };
         let drawn = std::iter::repeat_with(|| draw(&mut client, &keys, &mut identified));
-        let known = drawn.filter(|call| has_format_3 || !needs_format_3(call));
-        let mut calls: Vec<ClientCall> = known.take(size.unwrap_or(1) as usize).collect();
+        let mut calls: Vec<ClientCall> = drawn.take(size.unwrap_or(1) as usize).collect();
         match size {
             Some(_) => drop(client.batch(calls).await),
             None => drop(client.call(calls.remove(0)).await),
@@ -96,10 +89,6 @@ fn draw(client: &mut Client, keys: &Keys, identified: &mut VecDeque<ClientCall>)
         identified.truncate(REMEMBERED);
     }
     call
-}
-
-fn needs_format_3(call: &ClientCall) -> bool {
-    !matches!(call, ClientCall::Check { items, .. } if items.iter().all(|item| item.rate().is_none()))
 }
 
 fn spend(client: &mut Client, keys: &KeyRotation, request_id: Option<String>) -> ClientCall {

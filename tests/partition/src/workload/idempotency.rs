@@ -29,16 +29,13 @@ const TRIES: u64 = 3;
 pub(super) const TTL_MS: u64 = 86_400_000;
 const SHORT_TTL_MS: u64 = 1_500;
 
-/// `has_batches` says whether all nodes take batches of keys.
-pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches: bool) {
+pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let keys = Arc::new(KeyRotation::new("i", KEYS, KEY_USES));
     // An attempt makes about three calls.
     spawn(load, "idempotency", CLIENTS, rate / 3.0, clients, |client| use_keys(client, keys.clone()));
-    if has_batches {
-        // A turn makes about four calls, so these are a fifth of all.
-        let work = |client| use_keys_in_batches(client, keys.clone());
-        spawn(load, "batches of keys", BATCHING_CLIENTS, rate / 16.0, clients, work);
-    }
+    // A turn makes about four calls, so these are a fifth of all.
+    let work = |client| use_keys_in_batches(client, keys.clone());
+    spawn(load, "batches of keys", BATCHING_CLIENTS, rate / 16.0, clients, work);
 }
 
 /// Runs a client that sends batches. Each batch begins some keys, completes those that the previous batch has begun,

@@ -31,15 +31,12 @@ fn policies() -> [(&'static str, PolicyLimit); 4] {
     ]
 }
 
-/// Starts the workload. Without `has_format_3`, no check has an inline rate, which the release of format 2 doesn't
-/// support.
-pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
+pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let mut first = load.client("local", 10.0);
     for (policy, terms) in policies() {
         set_up(&mut first, ClientCall::PutPolicy { policy: policy.to_owned(), terms: terms.with_defaults() }).await;
     }
-    let rates = RATES.into_iter().filter(|_| has_format_3);
-    let names: Vec<&str> = policies().into_iter().map(|(name, _)| name).chain(rates).collect();
+    let names: Vec<&str> = policies().into_iter().map(|(name, _)| name).chain(RATES).collect();
     spawn(load, "local", CLIENTS, rate, clients, |client| run_client(client, names.clone()));
     clients.spawn(change(load.client("changes of a local policy", CHANGES_PER_SECOND)));
 }

@@ -17,24 +17,24 @@ const WINDOW: MeterKind = MeterKind::Window { window_us: 600_000_000 };
 const LEASES_MS: [u64; 4] = [100, 300, 1_000, 3_000];
 
 pub(super) fn meter(policy: &str) -> Meter {
-    let of = |kind, default: (u64, u64), pro: (u64, u64)| {
+    let new = |kind, default: (u64, u64), pro: (u64, u64)| {
         let allowance = |(limit, per_minute)| Allowance { limit, per_minute };
         let (default, plans) = (allowance(default), [(PRO.to_owned(), allowance(pro))].into());
         Meter { kind, default, plans, escrow: false, is_lenient: false, notify_at: Vec::new(), overage: None }
     };
-    let quota = |limit| Meter { notify_at: vec![50, 100], ..of(MeterKind::Month, (limit, 0), (2 * limit, 0)) };
+    let quota = |limit| Meter { notify_at: vec![50, 100], ..new(MeterKind::Month, (limit, 0), (2 * limit, 0)) };
     match policy {
-        "tier" => of(MeterKind::Bucket, (6, 6), (16, 30)),
-        "tier-ahead" => Meter { escrow: true, ..of(MeterKind::Bucket, (8, 60), (24, 240)) },
-        "tier-window" => Meter { escrow: true, ..of(WINDOW, (8, 0), (24, 0)) },
+        "tier" => new(MeterKind::Bucket, (6, 6), (16, 30)),
+        "tier-ahead" => Meter { escrow: true, ..new(MeterKind::Bucket, (8, 60), (24, 240)) },
+        "tier-window" => Meter { escrow: true, ..new(WINDOW, (8, 0), (24, 0)) },
         "monthly" => quota(12),
         "monthly-lenient" => Meter { is_lenient: true, ..quota(12) },
         "budget" => quota(50),
-        "billed" => Meter { overage: Some(15), ..of(MeterKind::Month, (10, 0), (30, 0)) },
-        "budget-bucket" => Meter { plans: [].into(), ..of(MeterKind::Bucket, (50, 30), (0, 0)) },
-        "budget-window" => of(WINDOW, (50, 0), (100, 0)),
-        "slots" => of(MeterKind::Slots, (3, 0), (5, 0)),
-        "slots-lenient" => Meter { is_lenient: true, ..of(MeterKind::Slots, (3, 0), (5, 0)) },
+        "billed" => Meter { overage: Some(15), ..new(MeterKind::Month, (10, 0), (30, 0)) },
+        "budget-bucket" => Meter { plans: [].into(), ..new(MeterKind::Bucket, (50, 30), (0, 0)) },
+        "budget-window" => new(WINDOW, (50, 0), (100, 0)),
+        "slots" => new(MeterKind::Slots, (3, 0), (5, 0)),
+        "slots-lenient" => Meter { is_lenient: true, ..new(MeterKind::Slots, (3, 0), (5, 0)) },
         _ => unreachable!("{policy} is no policy of these workloads"),
     }
 }

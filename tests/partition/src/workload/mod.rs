@@ -111,16 +111,6 @@ impl Workload {
         }
     }
 
-    /// Returns whether a cluster of this format supports the workload's calls.
-    pub const fn runs_at(self, format: u64) -> bool {
-        match self {
-            Workload::Bans => format >= 7,
-            Workload::Receiving | Workload::Billing => format >= 4,
-            Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => format >= 3,
-            _ => true,
-        }
-    }
-
     /// Returns the workload's weight in the total call rate.
     const fn share(self) -> f64 {
         match self {
@@ -149,17 +139,8 @@ fn one(name: &str) -> Result<Workload, String> {
     found.ok_or_else(|| format!("there is no workload {name:?}; the workloads are {all}, and all"))
 }
 
-/// Sets up the workloads and starts all clients, with about `rate` calls per second in all. It leaves out what a
-/// cluster of this `format` can't do.
-pub async fn start(
-    workloads: &[Workload],
-    rate: f64,
-    format: u64,
-    load: &Arc<Load>,
-    receivers: &Receivers,
-) -> JoinSet<()> {
-    let has_format_3 = format >= 3;
-    let workloads: Vec<&Workload> = workloads.iter().filter(|it| it.runs_at(format)).collect();
+/// Sets up the workloads and starts all clients, with about `rate` calls per second in all.
+pub async fn start(workloads: &[Workload], rate: f64, load: &Arc<Load>, receivers: &Receivers) -> JoinSet<()> {
     let shares: f64 = workloads.iter().map(|workload| workload.share()).sum();
     let mut clients = JoinSet::new();
     for workload in workloads {
@@ -168,7 +149,7 @@ pub async fn start(
             Workload::Limits => limits::start(load, rate, &mut clients).await,
             Workload::Ahead => ahead::start(load, rate, &mut clients).await,
             Workload::Fresh => fresh::start(load, rate, &mut clients).await,
-            Workload::Idempotency => idempotency::start(load, rate, &mut clients, format >= 8),
+            Workload::Idempotency => idempotency::start(load, rate, &mut clients),
             Workload::Publishing => publishing::start(load, rate, &mut clients).await,
             Workload::Webhooks => {
                 let endpoints = webhooks::start(load, rate, &mut clients).await;
@@ -178,7 +159,7 @@ pub async fn start(
             Workload::Registers => registers::start(load, rate, &mut clients).await,
             Workload::Hostile => hostile::start(load, rate, &mut clients).await,
             Workload::Gates => gates::start(load, rate, &mut clients),
-            Workload::Receiving => receiving::start(load, rate, &mut clients, receivers, format),
+            Workload::Receiving => receiving::start(load, rate, &mut clients, receivers),
             Workload::Ordered => ordered::start(load, rate, &mut clients).await,
             Workload::Replays => replays::start(load, rate, &mut clients),
             Workload::Polling => polling::start(load, rate, &mut clients, receivers).await,
@@ -188,8 +169,8 @@ pub async fn start(
             Workload::Billing => billing::start(load, rate, &mut clients).await,
             Workload::Bans => bans::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
-            Workload::Batches => batches::start(load, rate, &mut clients, has_format_3).await,
-            Workload::Local => local::start(load, rate, &mut clients, has_format_3).await,
+            Workload::Batches => batches::start(load, rate, &mut clients).await,
+            Workload::Local => local::start(load, rate, &mut clients).await,
         }
     }
     clients

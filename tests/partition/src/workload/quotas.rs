@@ -24,7 +24,6 @@ async fn run_client(mut client: Client, keys: Arc<KeyRotation>) {
             0 => meters::assign(&mut client, items.remove(0)).await,
             1 => meters::read_usage(&mut client, items.remove(0)).await,
             2..6 => check_new_keys(&mut client).await,
-            // At an older format, a check on several shards without a request_id could leave any number of holds.
             6..13 if items.len() == 1 => {
                 client.call(ClientCall::Spend { items, request_id: None, lease_ms: None }).await;
             }

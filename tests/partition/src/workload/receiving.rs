@@ -24,24 +24,14 @@ const COPIES: u64 = 4;
 const EDITS_PER_S: f64 = 0.5;
 const EDIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-pub fn has_subscribers(format: u64) -> bool {
-    format >= 5
-}
-
-pub fn has_successors(format: u64) -> bool {
-    format >= 6
-}
-
-pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, receivers: &Receivers, format: u64) {
+pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, receivers: &Receivers) {
     let events = Arc::new(KeyRotation::new("event", EVENTS, COPIES));
-    spawn(load, "receiving", CLIENTS, rate, clients, |client| send(client, events.clone(), receivers.clone(), format));
+    spawn(load, "receiving", CLIENTS, rate, clients, |client| send(client, events.clone(), receivers.clone()));
 }
 
-async fn send(mut client: Client, events: Arc<KeyRotation>, receivers: Receivers, format: u64) {
-    let subscribers =
-        &["", SECOND, THIRD][..1 + usize::from(has_subscribers(format)) + usize::from(has_successors(format))];
+async fn send(mut client: Client, events: Arc<KeyRotation>, receivers: Receivers) {
     while client.next_step().await {
-        let subscriber = *client.rng.pick(subscribers);
+        let subscriber = *client.rng.pick(&["", SECOND, THIRD]);
         let event_id = events.take(&mut client.rng, 1) + subscriber;
         if client.rng.chance(10) {
             receivers.app_state.lock().failing.insert(event_id.clone());
@@ -52,25 +42,18 @@ async fn send(mut client: Client, events: Arc<KeyRotation>, receivers: Receivers
 }
 
 /// Edits the route repeatedly, and applies each stored edit to the mock upstream as well.
-pub async fn edit_route(load: Arc<Load>, nodes: Vec<ApiClient>, receivers: Receivers, format: u64) {
+pub async fn edit_route(load: Arc<Load>, nodes: Vec<ApiClient>, receivers: Receivers) {
     let mut editor = load.client("editor of the route", EDITS_PER_S);
     loop {
         let is_last = !editor.next_step().await;
         let next = RouteEdits(receivers.app_state.lock().edits.0 + 1);
         let node = editor.rng.pick(&nodes);
-        let write = async |has_successors| {
-            let gate = events::gate(&receivers.app_url(), Some(next), has_successors);
-            // After a restore or an upgrade, an edit may drop a secret without a successor. That strands nothing,
-            // because the oldest secret has verified the same events.
-            let path = format!("{}?force=true", events::GATE);
-            Some(timeout(EDIT_WAIT_MAX, node.try_json("PUT", &path, &gate)).await.ok()?.ok()?.status)
-        };
-        // Until an upgrade has reached format 6, an old node answers 400, and a new one 409.
-        let status = match write(true).await {
-            Some(400 | 409) if !has_successors(format) => write(false).await,
-            status => status,
-        };
-        if !matches!(status, Some(200..300)) {
+        let gate = events::gate(&receivers.app_url(), next);
+        // After a restore, an edit may drop a secret without a successor. That strands nothing, because the oldest
+        // secret has verified the same events.
+        let path = format!("{}?force=true", events::GATE);
+        let written = timeout(EDIT_WAIT_MAX, node.try_json("PUT", &path, &gate)).await;
+        if !matches!(written, Ok(Ok(response)) if (200..300).contains(&response.status)) {
             sleep(Duration::from_millis(100)).await;
             continue;
         }

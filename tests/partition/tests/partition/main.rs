@@ -30,8 +30,8 @@ const SEED: u64 = 1;
 /// One or two of each family, as many as there is time for.
 const NEMESES: &str =
     "one-way,corrupt,client-links,kill-all,pause-leader,wall-clock-strobe,disk-full,snapshots,replace-node";
-/// The workloads of mixed-version runs. They write limits, keys, messages and policies, and take little time to set up.
-const MIXED_WORKLOADS: &str = "ahead,publishing,registers,batches";
+/// Workloads that write limits, keys, messages and policies, and take little time to set up.
+const LIGHT_WORKLOADS: &str = "ahead,publishing,registers,batches";
 /// The workloads of runs with a restore. They cover fencing tokens, sequence numbers, the ids of inbound events, and
 /// checks that are answered from memory.
 const RESTORED_WORKLOADS: &str = "ahead,publishing,receiving";
@@ -119,7 +119,7 @@ async fn recovery_stays_within_the_times_of_g10() {
         nemesis: nemeses("kill-leader,pause-leader,leader-isolated,kill-all,cut-link,wrong-mtu,slow-disk,replace-node"),
         order: Order::InTurn,
         time: Duration::from_secs(120),
-        workload: Selection::new(MIXED_WORKLOADS, workload::parse(MIXED_WORKLOADS).unwrap()),
+        workload: Selection::new(LIGHT_WORKLOADS, workload::parse(LIGHT_WORKLOADS).unwrap()),
         rate: 40.0,
         out: out().join("recovery"),
         ..combined()
@@ -166,26 +166,18 @@ async fn guarantees_hold_with_network_namespaces() {
 /// finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guarantees_hold_during_upgrade_and_rollback_from_the_last_release() {
-    assert_passes(&mixed(LAST_RELEASED_FORMAT, "all")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn guarantees_hold_during_upgrade_and_rollback_from_format_2() {
-    assert_passes(&mixed(2, MIXED_WORKLOADS)).await;
-}
-
-fn mixed(format: u16, workloads: &str) -> Options {
-    Options {
+    let options = Options {
         nemesis: nemeses("slow-links"),
         time: Duration::from_secs(14),
         // With this seed, the links are slow while builds change.
         seed: 2,
-        workload: Selection::new(workloads, workload::parse(workloads).unwrap()),
+        workload: Selection::new("all", workload::parse("all").unwrap()),
         rate: 100.0,
-        out: out().join(format!("mixed-{format}")),
-        old: Some(Old::Format(format)),
+        out: out().join("mixed"),
+        old: Some(Old::Format(LAST_RELEASED_FORMAT)),
         ..combined()
-    }
+    };
+    assert_passes(&options).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,9 +235,9 @@ fn run_without_violations_but_with_coverage_gaps_is_inconclusive() {
 
 #[test]
 fn only_mixed_version_run_is_inconclusive_without_upgrades_and_rollbacks() {
-    for (command, is_mixed) in [(" --old-format 2", true), (" --old program", true), (" --seed 1", false)] {
+    for (command, is_mixed) in [(" --old-format 8", true), (" --old program", true), (" --seed 1", false)] {
         let (_, said) = check_empty_run("slots", command, "");
-        for lack in ["no node was upgraded", "no node was stepped back", "the upgrade was not finished"] {
+        for lack in ["no node was upgraded", "no node was rolled back", "the upgrade was not finished"] {
             assert_eq!(said.contains(lack), is_mixed, "{command}: {said}");
         }
     }
