@@ -3,13 +3,12 @@
 use axum::{
     extract::FromRequestParts,
     http::{
-        HeaderName, HeaderValue,
+        HeaderName,
         header::{ETAG, IF_MATCH, IF_NONE_MATCH},
         request::Parts,
     },
-    response::AppendHeaders,
 };
-use onceward_core::{format::Capability, system::WriteCondition};
+use onceward_core::system::WriteCondition;
 use onceward_http::{
     json::truncate_for_error,
     problem::{Code, Problem, RequestPart},

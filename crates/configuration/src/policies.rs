@@ -57,7 +57,7 @@ pub async fn compare(
         let at = SECTION.entry_path(&name);
         let stored = before.iter().find(|stored| stored.name.as_str() == name);
         let policy = entry
-            .map(|entry| report.ok_or_record_errors(&at, parse_entry(app, &name, stored, &entry)))
+            .map(|entry| report.ok_or_record_errors(&at, parse_entry(&name, stored, &entry)))
             .transpose()?
             .flatten();
         let Some(policy) = policy else {
@@ -100,7 +100,7 @@ pub async fn warn_of_unsubscribed_events(
     }
 }
 
-fn parse_entry(app: &App, name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result<Policy, Problem> {
+fn parse_entry(name: &str, stored: Option<&Policy>, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::parse_policy_name(name).map_err(entry_name_error)?;
     let json = check_size(entry.text(), POLICY_BODY_BYTES_MAX)?;
     let spec = policies::parse(&name, json, stored.map(|stored| &stored.spec))?;

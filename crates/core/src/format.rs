@@ -2,8 +2,8 @@
 //! snapshots, messages between nodes, and the behaviour of `apply`.
 //!
 //! Each shard stores its format in a row. `apply` goes by that row and never by the build, so replicas that run
-//! different builds stay identical. Only the modules named after an older format (`format2` and so on) check the
-//! format, and they contain the behaviour that is specific to it.
+//! different builds stay identical. The modules named `format8` have the rules that differ at the floor, and
+//! [`crate::replay`] has those of older formats.
 
 use std::fmt;
 
@@ -17,79 +17,9 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Format(pub u16);
 
-/// A feature that a cluster or a shard supports only from a certain format on.
+/// A feature that a cluster at [`Format::FLOOR`] lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
-    /// A leader admits checks from memory while its shard is open.
-    AnsweringAhead,
-    /// All rate-limit buckets of one key are on the same shard.
-    PlacementByKey,
-    /// Policies can have plans, quotas and slots, checks can take leases, and results report usage.
-    Plans,
-    AuditLog,
-    /// A cluster can be backed up. A restored cluster has at least this format.
-    Backups,
-    Reencryption,
-    /// Any valid account name can be the uid of an application.
-    AccountsAsUids,
-    /// A redelivery job can select messages by the results of their attempts.
-    ChosenMessages,
-    /// A manual resend doesn't change a delivery's retry schedule.
-    SeparateResends,
-    /// An endpoint can't have credentials both in its URL and in a header.
-    OneCredential,
-    /// A bucket tracks reserved tokens separately from spent ones, and a window can carry a debt.
-    Ledger,
-    /// An edit to a quota takes effect from the time of that edit, and a refund to a period reduces the debt that the
-    /// period left.
-    DatedQuotas,
-    /// A bucket is charged the debit for a leader crash exactly once and under the right plan, and can't go into debt
-    /// before that.
-    ExactDebits,
-    /// The date for quotas jumps ahead or goes back only when an operator orders it.
-    GuardedDate,
-    /// Gate routes can receive webhooks.
-    Inboxes,
-    /// Quotas keep closed periods, and have overage and credits.
-    Billing,
-    /// An inbox keeps a copy of an event for each subscriber, and records its route and its secret. Routes support the
-    /// fields that `ReceiveSpec::requires_format_above_4` checks for.
-    Subscribers,
-    /// An inbox identifies subscribers by their secrets, and orders each subscriber's events separately. A secret can
-    /// have a successor.
-    SubscriberSecrets,
-    /// The failed probes of an inbox are listed, and an event that keeps failing is woken less often.
-    ListedProbes,
-    /// Deliveries that are waiting for a retry can be woken for an early attempt.
-    Waking,
-    /// A reservation can state its cost in case it expires, and a gate's limit has `background`.
-    FailedCalls,
-    /// A refund to a quota also removes the overage that it makes unnecessary. Periods don't overlap, record their
-    /// opening debt, and are marked if they were lost.
-    ExactBills,
-    /// Purchases of credits can be listed and revoked, and events report on credits and on the overage cap.
-    Purchases,
-    /// A quota replays its journal when an estimate is refunded, and its purchases record their order.
-    Journals,
-    /// The generations of a policy name are distinguished: in lists of periods, in events, in the requests that they
-    /// have admitted, and when they are purged or restored.
-    PolicyGenerations,
-    /// A retained quota period pays off debt with its overage, even if the date skips that period.
-    SkippedPeriods,
-    /// Once a quota is in debt, its journal keeps all steps until the period ends.
-    JournaledDebts,
-    /// An endpoint can have a filter, a template or a preset, and OAuth.
-    EndpointOptions,
-    /// A shard counts each endpoint's deliveries by their status.
-    DeliveryCounts,
-    /// A key can be banned under a rate policy.
-    Bans,
-    /// An open period keeps its row for as long as it has a tally, and no two periods of a key share an epoch.
-    KeptPeriods,
-    /// A shard has an index of its bans.
-    ListedBans,
-    /// An endpoint can have a second signature, and its OAuth client a resource.
-    SecondSignatures,
     /// An attempt can abandon its key by its id, without a fencing token.
     AbandonedAttempts,
     /// An idempotency key can be deleted on the condition that it is indeterminate.
@@ -122,51 +52,13 @@ pub enum Capability {
 impl Capability {
     /// Returns the first format that supports this capability.
     pub const fn format(self) -> Format {
-        match self {
-            Capability::AnsweringAhead
-            | Capability::PlacementByKey
-            | Capability::Plans
-            | Capability::AuditLog
-            | Capability::Backups
-            | Capability::Reencryption
-            | Capability::AccountsAsUids
-            | Capability::ChosenMessages
-            | Capability::SeparateResends
-            | Capability::OneCredential => Format::THREE,
-            Capability::Ledger
-            | Capability::DatedQuotas
-            | Capability::ExactDebits
-            | Capability::GuardedDate
-            | Capability::Inboxes
-            | Capability::Billing => Format::FOUR,
-            Capability::Subscribers
-            | Capability::Waking
-            | Capability::FailedCalls
-            | Capability::ExactBills
-            | Capability::Purchases => Format::FIVE,
-            Capability::Journals
-            | Capability::PolicyGenerations
-            | Capability::SubscriberSecrets
-            | Capability::ListedProbes => Format::SIX,
-            Capability::SkippedPeriods
-            | Capability::JournaledDebts
-            | Capability::EndpointOptions
-            | Capability::DeliveryCounts
-            | Capability::Bans => Format::SEVEN,
-            Capability::KeptPeriods | Capability::ListedBans | Capability::SecondSignatures => Format::EIGHT,
-            Capability::AbandonedAttempts
-            | Capability::ReleasedKeys
-            | Capability::HeldLapsedKeys
-            | Capability::BoundedReplays
-            | Capability::ShadowCounts
-            | Capability::StatedCallers
-            | Capability::Postponements
-            | Capability::SealedPaths
-            | Capability::ReplacedSecrets
-            | Capability::EventTypeGroups
-            | Capability::SkippedDeliveries
-            | Capability::CompactRecords => Format::NINE,
-        }
+        Format::NINE
+    }
+}
+
+impl From<Capability> for Format {
+    fn from(capability: Capability) -> Format {
+        capability.format()
     }
 }
 
@@ -192,8 +84,8 @@ impl Format {
         Ok(read(rows, &keys::FORMAT)?.unwrap_or_default())
     }
 
-    pub fn supports(self, capability: Capability) -> bool {
-        self >= capability.format()
+    pub fn supports(self, capability: impl Into<Format>) -> bool {
+        self >= capability.into()
     }
 
     pub(crate) fn is_default(&self) -> bool {

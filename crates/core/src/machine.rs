@@ -36,8 +36,6 @@ pub struct ShardStateMachine {
     shard: ShardId,
     /// The shard clock: the latest stamp of any applied entry. `None` until it has been read from the rows.
     clock: Option<ShardTime>,
-    /// The storage format after the last applied entry. It only increases, and is only tracked on data shards.
-    format: Format,
     limits: LimitsState,
     endpoint_cache: EndpointCache,
     /// The keys of changed rows that some task may be waiting for. [`ShardStateMachine::take_changed_keys`] collects
@@ -52,7 +50,6 @@ impl ShardStateMachine {
         ShardStateMachine {
             shard,
             clock: None,
-            format: Format::default(),
             limits: LimitsState::default(),
             endpoint_cache: EndpointCache::default(),
             changed_keys: Vec::new(),
@@ -103,10 +100,7 @@ impl ShardStateMachine {
         let replies = batch.commands.iter().map(|command| self.apply_command(rows, now, command, around_expire));
         let replies = replies.collect::<Result<_, _>>()?;
         self.due_records.write(rows)?;
-        if self.format < Format::NEWEST {
-            self.format = Format::load(rows)?;
-        }
-        self.limits.end_entry(now, self.format);
+        self.limits.end_entry(now);
         Ok(replies)
     }
 

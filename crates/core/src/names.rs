@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     account::{self, Account},
-    format::{Capability, Format},
+    format::Format,
     id::{AppId, EndpointId, MessageId, looks_like_id},
+    replay::PastCapability,
 };
 
 /// The maximum length of a uid, an event id or the name of an event type. An application's uid is also an account name,
@@ -76,12 +77,12 @@ impl Name {
 
     /// Returns the oldest storage format in which an application can have this uid.
     pub fn required_format_as_app_uid(&self) -> Format {
-        if looks_like_id(&self.0) { Capability::AccountsAsUids.format() } else { self.required_format() }
+        if looks_like_id(&self.0) { PastCapability::AccountsAsUids.format() } else { self.required_format() }
     }
 
     /// Returns the oldest storage format in which nodes can decode this name.
     fn required_format(&self) -> Format {
-        if has_svix_charset(&self.0) { Format::TWO } else { Capability::AccountsAsUids.format() }
+        if has_svix_charset(&self.0) { Format::TWO } else { PastCapability::AccountsAsUids.format() }
     }
 
     /// Parses the uid of an endpoint. When old entries are replayed, the uids of applications follow the same rules.

@@ -18,7 +18,7 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{BudgetedBody, Deadline},
-    problem::{Code, Problem, RequestPart},
+    problem::{Problem, RequestPart},
 };
 use onceward_shard::WebhookWrite;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
     use crate::{
         gates::{
-            DuplicatePart, HashSecret, PlanError, RequestPartLookup, RequestPlan,
+            DuplicatePart, HashSecret, LimitOptions, PlanError, RequestPartLookup, RequestPlan,
             bounds::{HOST_BYTES_MAX, LIMITS_MAX},
         },
         idempotency::{Account, NameError},

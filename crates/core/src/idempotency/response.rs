@@ -130,7 +130,7 @@ impl Response {
     }
 
     /// Returns a SHA-256 of the status, the headers and the body. The order of the header names doesn't affect it.
-    pub(super) fn digest(&self) -> Digest {
+    pub fn digest(&self) -> Digest {
         let mut hash = Sha256::default();
         let part = |hash: &mut Sha256, bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());

@@ -5,8 +5,9 @@ use bytes::Bytes;
 
 use crate::{
     codec::keys::{self, Kind},
-    format::{Capability, Format, RaiseFormat},
+    format::{Format, RaiseFormat},
     limits::{Bucket, LimitsTx, LoadedRow},
+    replay::PastCapability,
     rows::{RowsError, Table, decode, read},
     time::ShardTime,
 };
@@ -18,8 +19,8 @@ impl LimitsTx<'_> {
     /// Upgrades the shard's format. If the shard supported bans but had no ban index, this starts the index's backfill.
     pub(crate) fn upgrade_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
         let (before, after) = (self.view().format()?, command.apply(self.rows)?);
-        let gets_index = !before.supports(Capability::ListedBans) && after.supports(Capability::ListedBans);
-        if gets_index && before.supports(Capability::Bans) {
+        let gets_index = !before.supports(PastCapability::ListedBans) && after.supports(PastCapability::ListedBans);
+        if gets_index && before.supports(PastCapability::Bans) {
             let start = LoadedRow { row: keys::BAN_BACKFILL.clone(), exists: false, value: None::<Bytes> };
             self.put_expiring(start, self.now.plus_us(1));
         }

@@ -21,8 +21,9 @@
 //!
 //! | file | formats | what it has |
 //! |---|---|---|
+//! | `capabilities` | 3 to 8 | the format that brought each rule |
 //! | `limit_rules`, `quota_rules`, `webhook_rules`, `system_rules` | 2 to 7 | the switches |
-//! | [`conversion`] | 1 | the rewrite of rows and entries, before a node starts |
+//! | [`conversion`] | 1 | the rewrite of rows and entries, before the replicas open |
 //! | `row_advances` | 2 | answering ahead by an advance in each bucket's row |
 //! | `expiring_holds`, `expiring_hold_rows`, `bucket_grants` | 2, 3 | checks over several shards, without a decider |
 //! | `forgiven_debts` | 2, 3 | changes of a policy's algorithm that end a bucket's debt |
@@ -50,6 +51,7 @@
 
 mod ban_backfill;
 mod bucket_grants;
+mod capabilities;
 pub mod conversion;
 mod expiring_hold_rows;
 mod expiring_holds;
@@ -73,6 +75,6 @@ pub use self::{
     webhook_rules::omits_failed_probes,
 };
 pub(crate) use self::{
-    bucket_grants::Grant, expiring_hold_rows::LegacyHoldRow, inbox_duplicates::*, row_advances::RowAdvance,
-    system_rules::*, unjournaled_quotas::*, webhook_rules::*,
+    bucket_grants::Grant, capabilities::PastCapability, expiring_hold_rows::LegacyHoldRow, inbox_duplicates::*,
+    row_advances::RowAdvance, system_rules::*, unjournaled_quotas::*, webhook_rules::*,
 };

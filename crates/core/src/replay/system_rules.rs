@@ -2,25 +2,26 @@
 //! deleted policies.
 
 use crate::{
-    format::{Capability, Format},
+    format::Format,
     placement::Placement,
+    replay::PastCapability,
     rows::{ReadRows, RowsError},
 };
 
 impl Placement {
     /// Returns the placement of a policy that is created at this format.
     pub fn for_format(format: Format) -> Placement {
-        if format.supports(Capability::PlacementByKey) { Placement::Key } else { Placement::PolicyAndKey }
+        if format.supports(PastCapability::PlacementByKey) { Placement::Key } else { Placement::PolicyAndKey }
     }
 }
 
 impl Format {
     pub(crate) fn lacks_audit_log(self) -> bool {
-        !self.supports(Capability::AuditLog)
+        !self.supports(PastCapability::AuditLog)
     }
 }
 
 /// Returns whether the shard's format is too old to record a deleted policy's owner and its `is_last` flag.
 pub(crate) fn lacks_deletion_order_and_owners(rows: &dyn ReadRows) -> Result<bool, RowsError> {
-    Ok(!Format::load(rows)?.supports(Capability::PolicyGenerations))
+    Ok(!Format::load(rows)?.supports(PastCapability::PolicyGenerations))
 }

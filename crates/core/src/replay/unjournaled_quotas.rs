@@ -8,9 +8,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::format::{Capability, Format};
+use crate::format::Format;
 use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, LATE_SETTLE_US, LEASE_MS_MAX, SOURCES_MAX};
 use crate::limits::{BalanceChange, JournalStep, PaymentSource, PaymentSources, PeriodTally, Quota, QuotaBalance};
+use crate::replay::PastCapability;
 use crate::time::ShardTime;
 
 /// The boundaries between the runs of payment sources: for each run but the first, when it began and how many units
@@ -33,7 +34,7 @@ struct RevokedReservedCredits {
 }
 
 pub(crate) fn lacks_journals(format: Format) -> bool {
-    !format.supports(Capability::Journals)
+    !format.supports(PastCapability::Journals)
 }
 
 impl PaymentRunBoundaries {

@@ -15,11 +15,12 @@ use crate::{
         keys::{self, Kind},
     },
     faults::{self, Fault},
-    format::{Capability, RaiseFormat},
+    format::RaiseFormat,
     idempotency::RecordTx,
     layout::Layout,
     limits::{self, LimitsState, LimitsTx, Policy},
     placement::ShardIdAndCount,
+    replay::PastCapability,
     rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
     system::{self, SystemCommand},
     time::ShardTime,
@@ -66,7 +67,7 @@ pub fn rewrite_system_shard(
     copied: HighestSyncedRevisions,
     restored: &RestoreRecord,
 ) -> Result<SystemConfig, RowsError> {
-    RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
+    RaiseFormat { to: PastCapability::Backups.format() }.apply(rows)?;
     for kind in [Kind::Manifest, Kind::Node, Kind::Layout, Kind::Backups] {
         for (key, _) in rows.scan(Table::State, &kind.prefix(), None, usize::MAX)? {
             rows.delete(Table::State, key);
@@ -115,7 +116,7 @@ impl DataShardRewriter {
         config: &SystemConfig,
     ) -> Result<DataShardRewriter, RowsError> {
         let now = read_clock(rows)?;
-        RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
+        RaiseFormat { to: PastCapability::Backups.format() }.apply(rows)?;
         if !faults::active(Fault::TokensFromBackup) {
             let newest = read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default();
             rows.put(

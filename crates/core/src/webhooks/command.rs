@@ -34,6 +34,7 @@ use crate::{
     id::{CreationContext, Nonce, PortalTokenId},
     names::{AppRef, Name},
     operation::answers,
+    replay::PastCapability,
     rows::{RowsError, read},
     trace::TraceContext,
 };
@@ -295,19 +296,21 @@ impl WebhookAction {
         let uid = match self {
             _ if self.names_type_group() => return Capability::EventTypeGroups.format(),
             WebhookAction::StartJob(StartJob { which: JobSelection::Chosen { .. }, .. }) => {
-                return Capability::ChosenMessages.format();
+                return PastCapability::ChosenMessages.format();
             }
             WebhookAction::StartJob(StartJob { which: JobSelection::Waiting(_), .. }) => {
-                return Capability::Waking.format();
+                return PastCapability::Waking.format();
             }
             WebhookAction::StartJob(StartJob { which: JobSelection::Undelivered, .. }) => {
                 return Capability::SkippedDeliveries.format();
             }
             WebhookAction::Receive(ReceiveEvent { subscriber: Some(_), .. }) => {
-                return Capability::SubscriberSecrets.format();
+                return PastCapability::SubscriberSecrets.format();
             }
-            WebhookAction::Receive(ReceiveEvent { digest: Some(_), .. }) => return Capability::Subscribers.format(),
-            WebhookAction::Receive(_) => return Capability::Inboxes.format(),
+            WebhookAction::Receive(ReceiveEvent { digest: Some(_), .. }) => {
+                return PastCapability::Subscribers.format();
+            }
+            WebhookAction::Receive(_) => return PastCapability::Inboxes.format(),
             WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
             | WebhookAction::PutEndpoint(PutEndpoint { spec, .. })
                 if self.changes_endpoint_options() =>

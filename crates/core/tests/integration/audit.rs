@@ -5,7 +5,7 @@ use onceward_core::{
     cluster::NodeId,
     codec::{self, keys},
     command::{Command, Reply},
-    format::Capability,
+    format::Format,
     format::RaiseFormat,
     query::{Answer, Query, answer},
     restore::RestoreRecord,
@@ -19,7 +19,7 @@ use crate::{
 
 fn shard_with_audit_log() -> Shard {
     let mut shard = Shard::system();
-    shard.apply(RaiseFormat { to: Capability::AuditLog.format() }.into());
+    shard.apply(RaiseFormat { to: Format::THREE }.into());
     shard
 }
 

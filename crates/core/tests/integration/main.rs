@@ -21,7 +21,6 @@ mod compact_records;
 mod dice;
 #[cfg(not(mutants))]
 mod expiry;
-mod formats;
 #[cfg(not(mutants))]
 mod gates;
 #[cfg(not(mutants))]

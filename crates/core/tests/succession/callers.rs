@@ -4,7 +4,6 @@
 use onceward_core::{
     cluster::ShardId,
     command::Command,
-    format::{Capability, Format},
     limits::{bounds::HOLD_LEASE_US, *},
     replay::{EndLegacyHold, LegacyHold},
 };
@@ -88,12 +87,13 @@ impl World {
         self.settle_leases();
         let delays = if self.plan.losses > 0 { 10 } else { 2 };
         let ended = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
-        let end = |&id: &HoldId| {
-            let (attempt, spent) = (1, is_admitted_elsewhere(id));
-            // The hold may be of an earlier format.
-            [EndLegacyHold { id, attempt, spent }.into(), EndHold { id, attempt, is_admitted: spent }.into()]
-        };
-        self.leaders.last_mut().unwrap().queue.extend(ended.flat_map::<[Command; 2], _>(end));
+        let leader = self.leaders.last_mut().unwrap();
+        let is_old = leader.format2.is_some();
+        // The holds of an old leader that it doesn't end itself expire.
+        leader.queue.extend(ended.map(|&id: &HoldId| match (1, is_admitted_elsewhere(id)) {
+            (attempt, spent) if is_old => Command::from(EndLegacyHold { id, attempt, spent }),
+            (attempt, is_admitted) => EndHold { id, attempt, is_admitted }.into(),
+        }));
     }
 
     fn change_pattern(&mut self, bucket: usize) {
@@ -291,7 +291,7 @@ impl World {
             }
             MemoryHoldReply::NeedsLog if self.plan.holds_in_log => {
                 let (attempt, request_id) = (1, None);
-                let hold = if Format::load(&self.log.replica.rows).unwrap().supports(Capability::DecidedHolds) {
+                let hold = if leader.format2.is_none() {
                     HoldCommand { id, attempt, decider: ShardId(2), items, request_id }.into()
                 } else {
                     let lease_us = self.dice.pick(&[SECOND_US, HOLD_LEASE_US]);

@@ -3,6 +3,7 @@
 
 use onceward_core::{
     command::{Command, EntryBatch},
+    format::{Format, RaiseFormat},
     limits::{AppliedLimitChanges, LeaderBuckets, LeadershipProof},
     time::ShardTime,
 };
@@ -98,6 +99,9 @@ impl Leader {
         let (mut commands, mut stamp) = (std::mem::take(&mut self.queue), self.clock.read(made.at_us));
         match &mut self.format2 {
             Some(memory) => memory.begin_entry(&mut commands),
+            None if Format::load(&self.replica.rows).unwrap() < Format::FLOOR => {
+                self.queue = std::mem::replace(&mut commands, vec![RaiseFormat { to: Format::FLOOR }.into()]);
+            }
             None => {
                 let cache = Cache { rows: &self.replica.rows, is_cold };
                 stamp = self.memory.prepare_entry(&mut commands, self.term, stamp, &cache);

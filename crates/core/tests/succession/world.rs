@@ -42,7 +42,7 @@ pub struct World {
     policies: Policies,
     moments: u64,
     stalled_until_us: u64,
-    /// Whether some nodes still run a build of format 2, so that the format can't be upgraded.
+    /// Whether the nodes still run a build of format 2. That ends with the first leader of this build.
     has_old_nodes: bool,
 }
 
@@ -189,9 +189,6 @@ impl World {
             let leader = self.newest();
             leader.replica = Replica::open(std::mem::take(&mut leader.replica.rows));
         }
-        if self.newest().format2.is_none() && self.dice.one_in(5) {
-            self.has_old_nodes = false;
-        }
         if self.dice.one_in(2) {
             self.send_upkeep();
         }
@@ -202,10 +199,10 @@ impl World {
 
     /// Queues the commands that nodes resend until they are applied: the format upgrade and the policy copies.
     fn send_upkeep(&mut self) {
-        let rises = !self.has_old_nodes && Format::load(&self.log.replica.rows).unwrap() < Format::NEWEST;
-        let rise = rises.then_some(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
+        let is_upgradable = !self.has_old_nodes && Format::load(&self.log.replica.rows).unwrap() < Format::NEWEST;
+        let upgrade = is_upgradable.then_some(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
         let copy = self.policies.copy(self.log.synced_revision);
-        self.newest().queue.extend(rise.into_iter().chain(copy));
+        self.newest().queue.extend(upgrade.into_iter().chain(copy));
     }
 
     fn change_leaders(&mut self) {
@@ -272,7 +269,7 @@ impl World {
             leader.format2 = Some(Format2Memory::default());
         }
         self.leaders.push(leader);
-        if self.has_old_nodes && self.newest().format2.is_none() && self.dice.one_in(2) {
+        if self.has_old_nodes && self.newest().format2.is_none() {
             self.has_old_nodes = false;
             self.send_upkeep();
         }

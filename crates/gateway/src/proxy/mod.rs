@@ -466,7 +466,6 @@ impl ProxyState {
                 _ => read_body_bytes(body, body_bytes_max, frontend).await.map_err(blame)?,
             };
             let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
-            let format = self.gateway.api.service.format();
             let request = IdempotentRequest {
                 gateway: self.gateway.clone(),
                 gate: gate.name.clone(),

@@ -13,8 +13,8 @@ use onceward_core::{
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
     idempotency::{AbandonAttemptCommand, Account, Key, OnLeaseExpiry},
     limits::{
-        CheckCommand, CheckItem, CheckMode, EndHold, FenceCommand, HoldCommand, HoldId, HoldReply, PolicyDraft,
-        PolicyName, attempts_with_holds,
+        CheckCommand, CheckItem, CheckMode, EndHold, HoldCommand, HoldId, HoldReply, PolicyDraft, PolicyName,
+        attempts_with_holds,
     },
     placement::Placement,
     query::{self, Answer, Query},

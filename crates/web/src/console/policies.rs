@@ -108,7 +108,7 @@ pub async fn create(
 /// Creates a policy. One that already has exactly these settings counts as created, so the form can be sent twice.
 async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<StatusCode, NotSaved> {
     let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    let new = policy_from_form(console, &name, None, form)?;
+    let new = policy_from_form(&name, None, form)?;
     loop {
         let before = console.api.service.policy(name.clone(), deadline).await.map_err(Problem::from)?;
         if before.as_ref().is_some_and(|before| before.spec != new.spec) {
@@ -143,12 +143,7 @@ fn redirect_after_saving(name: &str, key: &str, status: StatusCode, done: &str) 
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
-fn policy_from_form(
-    console: &Console,
-    name: &PolicyName,
-    stored: Option<&Policy>,
-    form: &Form,
-) -> Result<Policy, Problem> {
+fn policy_from_form(name: &PolicyName, stored: Option<&Policy>, form: &Form) -> Result<Policy, Problem> {
     let body = policy_form::apply_form(&stored.map(as_json).unwrap_or_default(), form)?.to_string();
     let spec = policies::parse(name, body.as_bytes(), stored.map(|stored| &stored.spec))?;
     Ok(policies::unstored_policy(name.clone(), spec))
@@ -275,7 +270,7 @@ async fn edit(
     }
     let (policy, merged, outcome) = loop {
         let before = policies::stored_policy(&console.api, name, deadline).await?;
-        let wanted = policy_from_form(console, &before.name, Some(&before), form);
+        let wanted = policy_from_form(&before.name, Some(&before), form);
         // A form that asks for what is stored has no conflict, so it can be sent twice.
         let is_stored = wanted.as_ref().is_ok_and(|wanted| wanted.spec == before.spec);
         if !is_stored

@@ -2,6 +2,7 @@
 
 use super::cached_bucket::{CachedBucket, FlushUrgency};
 use super::{AppliedRowsReader, LeaderBuckets, LeadershipProof};
+use crate::format::Format;
 use crate::limits::items::{CheckItem, CheckMode};
 use crate::limits::results::{CheckReply, CheckVerdict, ItemResult};
 
@@ -111,7 +112,7 @@ impl LeaderBuckets {
         let result = |AssessedItem { index, cost, verdict, .. }| {
             let CachedBucket { bucket, effective_limit, chain, .. } = &self.buckets[index];
             bucket
-                .to_item_result(effective_limit, cost, verdict == CheckVerdict::Fits, self.format)
+                .to_item_result(effective_limit, cost, verdict == CheckVerdict::Fits, Format::FLOOR)
                 .mark_if_shadow(chain.spec())
         };
         self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |item| result(*item))).collect()

@@ -44,9 +44,9 @@ impl LeaderBuckets {
     }
 
     /// Returns the earliest time at which the leader may log `Open`, which lets it admit checks from memory. Returns
-    /// `None` if the shard is open already, is being handed over, or has a format without this feature.
+    /// `None` if the shard is open already, or is being handed over.
     fn earliest_open_time(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.leader_history.is_open() && !self.format.lacks_answering_ahead();
+        let wants = !self.is_closing && !self.leader_history.is_open();
         wants.then(|| self.leader_history.earliest_open_time())
     }
 
@@ -270,8 +270,8 @@ impl LeaderBuckets {
     /// proposed last. Call this before replying to the entry's commands.
     pub fn on_entry_applied(&mut self, term: u64, applied: AppliedLimitChanges) {
         self.enter_term(term);
-        let Some((leader_history, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
-        (self.leader_history, self.now, self.format) = (leader_history, self.now.max(now), format);
+        let Some((leader_history, now)) = applied.shard.filter(|_| term == self.term) else { return };
+        (self.leader_history, self.now) = (leader_history, self.now.max(now));
         self.finish_in_flight(true);
         for (name, chain) in applied.changes {
             self.apply_policy_change(&name, chain);

@@ -73,7 +73,7 @@ use crate::limits::items::HoldId;
 use crate::limits::results::ItemResult;
 use crate::limits::tx::LeaderBucketCache;
 use crate::rows::{ReadRows, RowsError};
-use crate::{format::Format, placement::ShardIdAndCount, time::ShardTime};
+use crate::{placement::ShardIdAndCount, time::ShardTime};
 
 /// Proof that this node was the shard's leader in `term` at the time `now`, because its leader lease was still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +105,6 @@ pub struct LeaderBuckets {
     /// The replicated record of the shard's leaders, and of the tokens charged for their crashes. It is current once
     /// its term equals `term`.
     leader_history: Arc<LeaderChangeHistory>,
-    format: Format,
     /// The latest shard time that any caller has passed in. No cached bucket has been refilled beyond it.
     now: ShardTime,
     /// When a majority last renewed the leader lease.

@@ -59,8 +59,8 @@ pub struct AppliedLimitChanges {
     pub(crate) buckets: Vec<(Bytes, Bucket)>,
     /// The policies that changed, in order. `None` stands for a deletion.
     pub(crate) changes: Vec<(String, Option<Arc<PolicyChain>>)>,
-    /// The shard's leader record, time and format after the entry. It is `None` on the system shard.
-    pub(crate) shard: Option<(Arc<LeaderChangeHistory>, ShardTime, Format)>,
+    /// The shard's leader record and time after the entry. It is `None` on the system shard.
+    pub(crate) shard: Option<(Arc<LeaderChangeHistory>, ShardTime)>,
     /// The tokens that were deducted from rows for what a previous leader may have admitted without logging.
     pub taken_by_debits: u64,
 }
@@ -152,8 +152,8 @@ impl LimitsState {
     }
 
     /// Records the shard's state after an entry was applied, for the leader's cache.
-    pub(crate) fn end_entry(&mut self, now: ShardTime, format: Format) {
-        self.applied.shard = Some((self.leader_history.clone().unwrap_or_default(), now, format));
+    pub(crate) fn end_entry(&mut self, now: ShardTime) {
+        self.applied.shard = Some((self.leader_history.clone().unwrap_or_default(), now));
     }
 }
 

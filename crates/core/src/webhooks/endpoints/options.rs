@@ -12,10 +12,11 @@ use super::{
     template::Template,
 };
 use crate::{
-    format::{Capability, Format},
+    format::Format,
     gates::SignedBy,
     id::{AppId, MessageId},
     names::Name,
+    replay::PastCapability,
     sealed::SealedSecret,
     webhooks::{
         bounds::APP_FILTER_TERMS_MAX,
@@ -113,8 +114,8 @@ impl MessageMetadata {
 
 fn required_format(oauth: Option<&OAuth>, names_second_signature: bool) -> Format {
     match names_second_signature || oauth.is_some_and(|oauth| oauth.resource.is_some()) {
-        true => Capability::SecondSignatures.format(),
-        false => Capability::EndpointOptions.format(),
+        true => PastCapability::SecondSignatures.format(),
+        false => PastCapability::EndpointOptions.format(),
     }
 }
 

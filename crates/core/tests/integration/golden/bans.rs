@@ -3,7 +3,6 @@
 use onceward_core::{
     codec::keys,
     command::{Command, Reply},
-    format::Format,
     limits::{BanCause, BanCommand, BanOrShadowStatus, BanReply, BansQuery, PlanChoice, PolicyName, PolicySpec},
     query::Query,
     system::SystemCommand,
@@ -19,7 +18,7 @@ fn format_7_has_bans_and_shadows() {
     let mut lines = vec![("PlanChoice", bytes_of(&PlanChoice::Counted))];
     for spec in [&banning, &shadow] {
         let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec: spec.clone() };
-        assert_eq!(round_trip(Command::from(put)).required_format(), Format::SEVEN);
+        round_trip(Command::from(put));
         lines.push(("PolicySpec", bytes_of(spec)));
     }
     let mut shard = Shard::dated(banning);
@@ -28,7 +27,7 @@ fn format_7_has_bans_and_shadows() {
     for (cause, left_us) in [(BanCause::Refusal, 7_200_000_000), (BanCause::Person { for_us: 5 }, 5)] {
         let command = Command::from(BanCommand { policy: "api".into(), key: "k".into(), cause });
         let reply = shard.apply(command.clone());
-        assert_eq!((command.required_format(), &reply), (Format::SEVEN, &Reply::Ban(BanReply::Banned { left_us })));
+        assert_eq!(reply, Reply::Ban(BanReply::Banned { left_us }));
         lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&reply))]);
         lines.push(("Bucket", shard.rows.state[&keys::bucket("api", "k")].clone()));
     }
@@ -57,7 +56,6 @@ fn format_8_lists_bans() {
     let (row, texts) = (keys::ban_index("api", "k"), vec!["K".to_owned()]);
     let query =
         Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban_index("api", "")), limit: 1 });
-    assert_eq!(query.required_format(), Format::EIGHT);
     let answer = round_trip(shard.run_query(round_trip(query.clone())));
     let value = shard.rows.state[&row].clone();
     let lines = [("Key", row), ("Ban", value), ("Query", bytes_of(&query)), ("Answer", bytes_of(&answer))];

@@ -60,7 +60,6 @@ fn format_4_adds_gate_options_for_paid_apis() {
     specs[2].routes[0].limits[0].options.tokens =
         TokenOptions { estimate, include_usage: Some(false), background: None };
     specs[3].routes[0].timeouts.read_on_ms = Some(0);
-    assert!(specs.iter().all(|spec| spec.required_format().is_some_and(|(_, format)| format == Format::FOUR)));
     assert_golden("format-4/paid-gates.hex", &specs.map(|spec| ("gate-spec".to_owned(), bytes_of(&spec))));
 }
 
@@ -90,7 +89,6 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
             .into(),
     ];
     for command in commands {
-        assert_eq!(command.required_format(), Format::FIVE);
         lines.push(("Command".to_owned(), bytes_of(&command)));
         let reply = if matches!(command, Command::System(_)) { system.apply(command) } else { shard.apply(command) };
         lines.push(("Reply".to_owned(), bytes_of(&reply)));
@@ -159,7 +157,6 @@ fn format_6_encodes_quota_journals_deleted_policies_and_exempt_ip_ranges() {
         Query::Periods(periods),
         Query::OtherGenerations(OtherGenerationsQuery { policy: name.clone(), except: 3, span }),
     ] {
-        assert_eq!([query.required_format(), purge.required_format()], [Format::SIX; 2]);
         lines
             .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.run_query(query)))]);
     }

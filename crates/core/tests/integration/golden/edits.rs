@@ -3,7 +3,6 @@
 
 use onceward_core::{
     command::{Command, Reply},
-    format::Format,
     gates::{KeyTemplate, PathMatching, RefusalTemplate},
     limits::PolicyName,
     system::{PolicyReply, SystemCommand, SystemReply, WriteCondition},
@@ -31,7 +30,6 @@ fn format_7_adds_conditional_policy_writes() {
         (3, WriteCondition::Present, Some(3)),
     ] {
         let command = put(burst, condition);
-        assert_eq!(command.required_format(), Format::SEVEN);
         let reply = shard.apply(command.clone());
         match &reply {
             Reply::System(SystemReply::Policy(PolicyReply::Stored { policy, .. })) => {
@@ -51,11 +49,8 @@ fn format_7_adds_gate_options_for_request_parsing() {
     with_formats.paths = PathMatching::Rails;
     literal.options.never_guesses = true;
     for_rails.routes[0].limits[0].key = KeyTemplate::parse("{path.id|stem}").unwrap();
-    let lines = [literal, for_rails, with_formats].map(round_trip).map(|spec| {
-        let (feature, format) = spec.required_format().unwrap();
-        assert_eq!(format, Format::SEVEN);
-        (feature.replace(' ', "-"), bytes_of(&spec))
-    });
+    let named = [("guesses", literal), ("the-filter-stem", for_rails), ("rails-in-paths", with_formats)];
+    let lines = named.map(|(name, spec)| (name.to_owned(), bytes_of(&round_trip(spec))));
     assert_golden("format-7/gates.hex", &lines);
 }
 
@@ -65,10 +60,7 @@ fn format_8_adds_custom_key_headers_and_refusal_bodies_to_gates() {
     let [mut with_header, mut with_refusal] = [(); 2].map(|()| spec.clone());
     with_header.options.key_header = Some("X-Idempotency-Key".to_owned());
     with_refusal.options.refusal = Some(RefusalTemplate::parse(r#"{"wait": "{refusal.retry_after}"}"#).unwrap());
-    let lines = [with_header, with_refusal].map(round_trip).map(|spec| {
-        let (feature, format) = spec.required_format().unwrap();
-        assert_eq!(format, Format::EIGHT);
-        (feature.to_owned(), bytes_of(&spec))
-    });
+    let named = [("key_header", with_header), ("refusal", with_refusal)];
+    let lines = named.map(|(name, spec)| (name.to_owned(), bytes_of(&round_trip(spec))));
     assert_golden("format-8/gates.hex", &lines);
 }

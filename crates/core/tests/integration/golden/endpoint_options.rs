@@ -5,7 +5,6 @@ use onceward_core::{
     command::Command,
     format::{Format, RaiseFormat},
     gates::SignedBy,
-    query::Query,
     webhooks::*,
 };
 
@@ -37,7 +36,6 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
     let patch = EndpointPatch { options, ..Default::default() };
     let action = WebhookAction::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 });
     let command = round_trip(Command::Webhook(Box::new(shard.webhook(action.clone()))));
-    assert_eq!([command.required_format(), Query::Webhook(query.clone()).required_format()], [Format::SEVEN; 2]);
     let mut lines = vec![
         ("Command", bytes_of(&command)),
         ("Refusal", bytes_of(&shard.refused(action))),
@@ -81,7 +79,6 @@ fn format_8_adds_second_signatures_and_oauth_resources() {
         let (endpoint, patch) = (EndpointRef::Id(key.endpoint), EndpointPatch { options, ..Default::default() });
         let action = WebhookAction::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 });
         let command = round_trip(Command::Webhook(Box::new(shard.webhook(action))));
-        assert_eq!(command.required_format(), Format::EIGHT);
         lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&shard.apply(command)))]);
         lines.push(("row", shard.rows.state[&keys::endpoint(key)].clone()));
     }

@@ -205,7 +205,6 @@ fn format_3_adds_fields_to_deliveries_jobs_and_refusals() {
 #[test]
 fn format_3_adds_options_to_gates_and_routes() {
     let SystemCommand::PutGate { mut spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
-    assert_eq!(spec.required_format(), None);
     spec.options = GateOptions {
         further_upstreams: vec!["http://127.0.0.1:8081".into()],
         host_header: HostHeader::Upstream,
@@ -213,7 +212,6 @@ fn format_3_adds_options_to_gates_and_routes() {
     };
     spec.routes[0].timeouts =
         RouteTimeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100), read_on_ms: None };
-    assert_eq!(spec.required_format(), Some(("upstreams", Format::THREE)));
     let mut limit = spec.routes[0].limits[0].clone();
     let plan = KeyTemplate::parse("{claim.plan}").ok();
     limit.options =

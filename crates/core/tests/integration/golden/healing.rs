@@ -11,7 +11,6 @@ fn format_7_has_permits_to_heal() {
     let manifest = Manifest { cluster_id: 1, data_shards: 1, nodes: vec![entry()], format: Format::SEVEN };
     shard.apply(SystemCommand::RecordManifest { manifest }.into());
     let grant = Command::from(permit(node.id.0, node.incarnation, 99));
-    assert_eq!(grant.required_format(), Format::SEVEN);
     let mut lines = vec![("GrantPermit".to_owned(), bytes_of(&grant))];
     let admit =
         SystemCommand::AdmitReplacement { entry: onceward_core::cluster::NodeEntry { incarnation: 99, ..entry() } };

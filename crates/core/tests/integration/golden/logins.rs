@@ -2,7 +2,6 @@
 
 use onceward_core::{
     command::{Command, Reply},
-    format::Format,
     gates::LimitOptions,
     limits::{PolicyKind, PolicySpec, ResetCommand, ResetReply},
 };
@@ -13,7 +12,6 @@ use crate::kit::{Shard, round_trip, token_bucket};
 #[test]
 fn format_5_adds_a_reset_that_applies_only_to_rate_policies() {
     let command = Command::from(ResetCommand { policy: "api".into(), key: "k".into(), only_rates: true });
-    assert_eq!(command.required_format(), Format::FIVE);
     let mut shard = Shard::with("1/h", 5);
     shard.check(5);
     assert_eq!((shard.apply(command.clone()), shard.check(5).allowed), (Reply::Reset(ResetReply::Done), true));

@@ -1,6 +1,6 @@
 //! The compressed payloads of format 6.
 
-use onceward_core::{codec, command::Command, format::Format, idempotency::Outbox, webhooks::*};
+use onceward_core::{codec, command::Command, idempotency::Outbox, webhooks::*};
 use proptest::{collection::vec, prelude::*};
 
 use super::{assert_golden, bytes_of};
@@ -15,9 +15,7 @@ fn compressed(mut action: WebhookAction) -> WebhookAction {
 fn format_6_compresses_large_payloads() {
     let command =
         |payload: &str| Command::from(Shard::data().webhook(compressed(publishing(message_with_id("e", payload)))));
-    assert_eq!(command("{}").required_format(), Format::TWO);
     let command = command(&"paid".repeat(1_000));
-    assert_eq!(command.required_format(), Format::SIX);
     assert!(codec::encode(&command).len() <= command.size_estimate());
     assert_golden("format-6/payloads.hex", &[("Command".to_owned(), bytes_of(&command))]);
 }

@@ -1,6 +1,6 @@
 //! The compressed responses of formats 5 and 6, and settlements with messages.
 
-use onceward_core::{codec, command::Command, format::Format, idempotency::*};
+use onceward_core::{codec, command::Command, idempotency::*};
 
 use super::{assert_golden, bytes_of};
 use crate::kit::{
@@ -13,10 +13,15 @@ fn large(word: &str) -> Response {
     response(&word.repeat(1_000))
 }
 
+/// Returns a response as format 5 has stored it.
 fn compressed(response: Response) -> StoredResponse {
-    let mut stored = StoredResponse::from(response);
-    stored.compress_and_hash();
-    stored
+    let digest = response.digest();
+    match unhashed(response) {
+        StoredResponse::Compressed(Compressed::Unhashed { bytes, block }) => {
+            StoredResponse::Compressed(Compressed::Lz4 { digest, bytes, block })
+        }
+        plain => plain,
+    }
 }
 
 fn unhashed(response: Response) -> StoredResponse {
@@ -31,12 +36,9 @@ fn large_responses_are_compressed() {
         let (account, key, publishing) = (account("acme"), key("k"), Outbox::default());
         Command::from(CompleteCommand { account, key, token: 1, response, wall_ms: 2, publishing, trace: None })
     };
-    assert_eq!(command(compressed(response("small"))).required_format(), Format::TWO);
     let newer = command(unhashed(large("paid")));
-    assert_eq!(newer.required_format(), Format::SIX);
     assert_golden("format-6/responses.hex", &[("Command".to_owned(), bytes_of(&newer))]);
     let command = command(compressed(large("paid")));
-    assert_eq!(command.required_format(), Format::FIVE);
     assert!(codec::encode(&command).len() <= command.size_estimate());
     let lines = [("Command".to_owned(), bytes_of(&command)), ("row".to_owned(), bytes_of(&compressed(large("paid"))))];
     assert_golden("format-5/responses.hex", &lines);
@@ -71,9 +73,7 @@ fn format_5_adds_messages_to_settlements() {
         let publishing = Outbox { messages, retention_us: 3, ..Outbox::default() };
         Command::from(SettleRecordCommand { account, key, response, wall_ms: 2, publishing })
     };
-    assert_eq!(command(Vec::new()).required_format(), Format::TWO);
     let command = command(vec![message("{}")]);
-    assert_eq!(command.required_format(), Format::FIVE);
     assert!(codec::encode(&command).len() <= command.size_estimate());
     let reply = SettleRecordReply::MessageRefused { index: 1, refusal: onceward_core::webhooks::WebhookRefusal::NoApp };
     let lines = [("Command".to_owned(), bytes_of(&command)), ("SettleRecordReply".to_owned(), bytes_of(&reply))];

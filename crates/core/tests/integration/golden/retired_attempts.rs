@@ -1,6 +1,6 @@
 //! Golden tests for the retired attempts of idempotency keys, which format 8 adds.
 
-use onceward_core::{command::Command, format::Format, idempotency::AbandonCommand};
+use onceward_core::{command::Command, idempotency::AbandonCommand};
 
 use super::{assert_golden, bytes_of};
 use crate::kit::{
@@ -13,7 +13,6 @@ fn format_8_retires_attempts() {
     let mut shard = Shard::data();
     let token = shard.start(shard.begin_command("1"));
     let command = Command::from(AbandonCommand { account: account("acme"), key: key("k"), token, retires: true });
-    assert_eq!(command.required_format(), Format::EIGHT);
     shard.apply(command.clone());
     let reply = shard.apply(shard.begin_command("1").into());
     let row = shard.rows.state[&record_row("acme", "k")].clone();

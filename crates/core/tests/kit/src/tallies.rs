@@ -8,7 +8,7 @@ use onceward_core::{
         self,
         keys::{self, Kind},
     },
-    format::{Capability, Format},
+    format::Format,
     limits::{Day, PeriodCharges, PolicyChain, ShardDate},
     rows::{ReadRows, Row, Table},
     time::ShardTime,
@@ -71,7 +71,7 @@ impl Shard {
         if let Some((first, _)) = filed.first() {
             self.assert_closer_finds(first);
         }
-        if !Format::load(&self.rows).unwrap().supports(Capability::KeptPeriods) {
+        if Format::load(&self.rows).unwrap() < Format::EIGHT {
             return;
         }
         for (row, chain) in [Kind::PolicyChain, Kind::DeletedChain].iter().flat_map(|it| self.rows_under(&it.prefix()))

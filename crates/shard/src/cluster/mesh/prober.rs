@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use onceward_core::cluster::{NodeId, ShardId};
 use onceward_tasks::stderr;
-use onceward_transport::{CallError, RefusalCode, Request, TrafficClass};
+use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::time::{Instant, sleep_until};
 
 use super::{

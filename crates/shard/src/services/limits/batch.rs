@@ -35,7 +35,7 @@ type SentCheck = (usize, PendingCall);
 impl LimitService {
     pub(crate) async fn check_batch(self: &Arc<Self>, requests: &[CheckRequest<'_>], on_checked: OnCheckResult<'_>) {
         let batch = CheckBatch { limits: self, requests, on_checked };
-        let mut locator = BucketLocator::new(&self.router, self.policies.load());
+        let locator = BucketLocator::new(&self.router, self.policies.load());
         let mut leaders: BTreeMap<ShardId, Option<NodeId>> = BTreeMap::new();
         let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<SentCheck>>::new());
         let mut rest = FuturesUnordered::new();
