@@ -120,7 +120,7 @@ impl Builder {
         let mut settings = BTreeMap::new();
         for address in &layout.addresses {
             let mut node = Node::new(address, layout.observer(address.id), dir.path().join(address.id.to_string()));
-            for (_, name, value) in self.environment.iter().filter(|(of, ..)| *of == address.id) {
+            for (_, name, value) in self.environment.iter().filter(|(node, ..)| *node == address.id) {
                 node.env(name, value);
             }
             if let Some(program) = &self.with_failpoints {
@@ -352,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the data shard (1 …) that holds a bucket of an inline rate, or of a policy that was created at format 3.
+    /// Returns the data shard (1 …) that holds a bucket of an inline rate, or of a policy that this build has created.
     pub fn shard_of(&self, policy: &str, key: &str) -> u16 {
         let placement = if policy.starts_with('=') { Placement::PolicyAndKey } else { Placement::Key };
         placement.shard(policy, key, self.data_shards).0

@@ -60,13 +60,13 @@ mod tests {
 
     #[test]
     fn same_seed_and_name_repeat_their_numbers_and_others_differ() {
-        let of = |seed, name| {
+        let draws = |seed, name| {
             let mut draw = SeededRng::new(seed, name);
             [draw.next_u64(), draw.next_u64()]
         };
-        assert_eq!(of(7, "limits"), of(7, "limits"));
-        assert_ne!(of(7, "limits"), of(7, "limit"));
-        assert_ne!(of(7, "limits"), of(8, "limits"));
+        assert_eq!(draws(7, "limits"), draws(7, "limits"));
+        assert_ne!(draws(7, "limits"), draws(7, "limit"));
+        assert_ne!(draws(7, "limits"), draws(8, "limits"));
         assert_eq!(SeededRng(0).next_u64(), 0xe220_a839_7b1d_cdaf, "the published first number of SplitMix64");
     }
 }

@@ -35,9 +35,11 @@ def free_port():
 
 
 class Cluster:
-    def __init__(self, program, directory):
+    def __init__(self, program: Path, directory: Path, nodes: int = 3, data_shards: int = 2, max_format: int | None = None):
         self.program, self.directory, self.processes = program, directory, []
-        self.ports = {node: (free_port(), free_port(), free_port()) for node in (1, 2, 3)}
+        self.data_shards, self.max_format = data_shards, max_format
+        self.ports = {node: (free_port(), free_port(), free_port()) for node in range(1, nodes + 1)}
+        self.upstream = "http://127.0.0.1:9"
         settings = subprocess.check_output([program, "config", "check"])
         self.has_gates, self.has_format_3 = b"[gates]" in settings, b"[backup]" in settings
         self.has_format_4 = b"inbox" in subprocess.check_output([program, "--help"])
@@ -53,14 +55,15 @@ class Cluster:
             f'peer_address = "127.0.0.1:{ports[1]}"\n'
             for other, ports in self.ports.items()
         )
-        gates = f'gates = {{ listen = "127.0.0.1:{gate}", upstreams = ["http://127.0.0.1:9"] }}\n' if self.has_gates else ""
+        gates = f'gates = {{ listen = "127.0.0.1:{gate}", upstreams = ["{self.upstream}"] }}\n' if self.has_gates else ""
         keys = f'webhooks.keys = [{{ id = 1, secret = "{KEY}" }}]\n' if self.has_format_3 else ""
+        max_format = f", max_format = {self.max_format}" if self.max_format else ""
         file = self.directory / f"{node}.toml"
         file.write_text(
-            f'node = {{ id = {node}, data_dir = "{node}" }}\nhttp.listen = "127.0.0.1:{http}"\n'
+            f'node = {{ id = {node}, data_dir = "{node}"{max_format} }}\nhttp.listen = "127.0.0.1:{http}"\n'
             f'peers = {{ listen = "127.0.0.1:{peer}", secret = "a secret of these three nodes" }}\n'
             'webhooks.allow_private = ["127.0.0.0/8"]\nwebhooks.retry_schedule_ms = [3600000, 3600000]\n'
-            f'{keys}{gates}storage.min_free_bytes = 0\nlog.level = "error"\n[cluster]\ndata_shards = 2\n{nodes}'
+            f'{keys}{gates}storage.min_free_bytes = 0\nlog.level = "error"\n[cluster]\ndata_shards = {self.data_shards}\n{nodes}'
         )
         return [self.program, name, "--config", file]
 
@@ -485,6 +488,10 @@ def pack(cluster, archive, kept, reads, **expected):
     cluster.start()
     expected["answers"] = [{"request": request, "answer": cluster.ask(*request)} for request in reads]
     cluster.end(signal.SIGKILL)
+    write_archive(archive, kept, expected)
+
+
+def write_archive(archive: str, kept: Path, expected: dict[str, object]) -> None:
     (kept / "expected.json").write_text(json.dumps(expected, indent=1))
     with tarfile.open(Path(__file__).parent / f"{archive}.tar.gz", "w:gz") as tar:
         for entry in sorted(kept.iterdir()):

@@ -255,16 +255,3 @@ async fn killed_nodes_calls_are_audited_and_calls_continue_without_a_system_shar
     logged(&api, json!({ "request_id": "changed", "outcome": "done" })).await;
     logged(&api, started).await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_events_go_to_the_nodes_own_log_before_the_format_upgrade() {
-    let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
-    let api = cluster.api(1);
-    let answer = call(&api, "", "POST", "/console/keys/free", "account=shop%0Aforged%1B&key=k", "").await;
-    let (log, id) = (cluster.node(1).log(), answer.header("x-request-id").unwrap());
-    let is_its = |line: &&str| line.contains("audit event") && line.contains(&format!(" request_id=\"{id}\""));
-    let events: Vec<&str> = log.lines().filter(is_its).collect();
-    assert!(events.len() == 2 && events[1].contains(r"shop\nforged\u{1b}"), "{log}");
-    let (status, said) = command(&cluster, 1, &["audit"]);
-    assert!(status != 0 && said.contains("onceward upgrade finish"), "{said}");
-}

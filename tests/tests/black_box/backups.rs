@@ -202,7 +202,7 @@ async fn refused_backup_names_the_cause_and_works_once_it_is_fixed() {
     };
     let tokens = vec![token("cron", &["backups"]), token("ops", &["cluster", "webhooks", "keys"])];
     let builder = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens);
-    let mut cluster = builder.env(1, "ONCEWARD_NODE__MAX_FORMAT", "2").start().await;
+    let cluster = builder.start().await;
     let place = cluster.dir().join("backups");
     let back_up = |cluster: &Cluster, name: &str, to: &str| {
         command(cluster, 1, &["backup", "--to", to, "--token", &format!("the-secret-of-{name}")])
@@ -210,14 +210,6 @@ async fn refused_backup_names_the_cause_and_works_once_it_is_fixed() {
     let refused = |(status, printed): (i32, String), cause: &str| {
         assert!(status == 3 && printed.contains(cause), "{cause}: {printed}");
     };
-    refused(back_up(&cluster, "cron", text(&place)), "onceward upgrade finish");
-    cluster.node(1).stop().await;
-    cluster.node(1).remove_env("ONCEWARD_NODE__MAX_FORMAT");
-    cluster.start(1);
-    cluster.wait_ready(1).await;
-    let finish = ["upgrade", "finish", "--token", "the-secret-of-ops"];
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &finish).0 == 0).await;
-
     refused(back_up(&cluster, "ops", text(&place)), r#"lacks the right "backups""#);
     refused(back_up(&cluster, "cron", "ftp://127.0.0.1/backups"), "neither a directory nor");
     assert!(!place.exists());

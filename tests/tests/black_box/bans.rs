@@ -123,18 +123,6 @@ async fn manual_ban_overrides_the_leader_cache_and_survives_crash_edit_and_servi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bans_and_shadows_wait_for_the_end_of_the_upgrade() {
-    let cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 6).start().await;
-    let api = cluster.api(1);
-    api.put_policy("api", login()).await.expect_status(409);
-    api.put_policy("api", json!({ "rate": "1/s", "shadow": true })).await.expect_status(409);
-    api.put_policy("api", json!({ "rate": "1/s", "shadow": false, "ban_ms": 0 })).await.expect_status(201);
-    api.try_json("PUT", "/v1/limits/api/eve/ban", &json!({ "ban_ms": 1000 })).await.unwrap().expect_status(409);
-    api.get("/v1/bans").await.expect_status(409);
-    assert!(api.get("/v1/refusals").await.expect_status(200).body.contains("upgrade finish"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn active_bans_are_listed_with_their_origin_after_a_crash() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let api = cluster.api(1);

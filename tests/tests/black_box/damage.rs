@@ -3,7 +3,6 @@
 
 use std::{fs, ops::Range, path::PathBuf};
 
-use onceward_core::format::Format;
 use onceward_tests::{
     client::{ApiClient, ApiResponse},
     cluster::Cluster,
@@ -15,8 +14,10 @@ use serde_json::json;
 
 use crate::{WAIT_MAX, old_copies::post, until};
 
-/// The formats to test. The first stores responses in table files, not in blob files.
-const FORMATS: [u16; 2] = [5, Format::NEWEST.0];
+/// The sizes of responses, in random numbers of about 20 digits. A short one stays in a table file, and a long one goes
+/// to a blob file.
+const SHORT: usize = 45;
+const LONG: usize = 100;
 
 async fn begin(api: &ApiClient, key: u32) -> ApiResponse {
     let body = json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "one" });
@@ -24,14 +25,14 @@ async fn begin(api: &ApiClient, key: u32) -> ApiResponse {
 }
 
 pub async fn pay(api: &ApiClient, keys: Range<u32>) {
-    pay_with(api, keys, 200).await;
+    pay_with(api, keys, 200, LONG).await;
 }
 
-async fn pay_with(api: &ApiClient, keys: Range<u32>, status: u16) {
+async fn pay_with(api: &ApiClient, keys: Range<u32>, status: u16, size: usize) {
     for key in keys {
         let (token, mut draw) = (begin(api, key).await.json()["token"].take(), SeededRng::new(key.into(), "body"));
         let response =
-            json!({ "status": status, "body": (0..100).map(|_| draw.next_u64().to_string()).collect::<String>() });
+            json!({ "status": status, "body": (0..size).map(|_| draw.next_u64().to_string()).collect::<String>() });
         let completion = json!({ "account": format!("a{key}"), "key": "k", "token": token, "response": response });
         post(api, "/v1/idempotency/complete", completion).await.expect_status(200);
     }
@@ -45,17 +46,12 @@ pub async fn assert_paid(api: &ApiClient, keys: Range<u32>) {
 
 /// Returns a cluster that has the keys up to 40 in table files, and their responses in blob files.
 async fn restarted(nodes: u16, data_shards: u16) -> Cluster {
-    restarted_at(FORMATS[1], nodes, data_shards).await
+    restarted_with(LONG, nodes, data_shards).await
 }
 
-async fn restarted_at(format: u16, nodes: u16, data_shards: u16) -> Cluster {
-    let mut cluster = Cluster::builder()
-        .nodes(nodes)
-        .data_shards(data_shards)
-        .set("node.max_format", i64::from(format))
-        .start()
-        .await;
-    pay(&cluster.api(1), 0..40).await;
+async fn restarted_with(size: usize, nodes: u16, data_shards: u16) -> Cluster {
+    let mut cluster = Cluster::builder().nodes(nodes).data_shards(data_shards).start().await;
+    pay_with(&cluster.api(1), 0..40, 200, size).await;
     cluster.stop_all().await;
     cluster.start_all();
     cluster.wait_all_ready().await;
@@ -174,8 +170,8 @@ async fn follower_missing_acknowledged_entries_exits_and_its_leader_keeps_servin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_exits_when_a_read_hits_a_damaged_table_file() {
-    for format in FORMATS {
-        let mut cluster = restarted_at(format, 1, 1).await;
+    for size in [SHORT, LONG] {
+        let mut cluster = restarted_with(size, 1, 1).await;
         cluster.stop_all().await;
         let table = damage_rows(cluster.node(1), 50);
         cluster.start(1);
@@ -210,7 +206,7 @@ async fn recover_salvages_what_is_left_and_reports_lost_writes_if_all_nodes_are_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
-    for format in FORMATS {
+    for size in [SHORT, LONG] {
         let in_other_blocks = |old: &mut Cluster| {
             old.ids().for_each(|node| drop(damage_rows(old.node(node), 10 + 20 * usize::from(node))));
         };
@@ -220,17 +216,17 @@ async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
             fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
         };
         for damage in [in_other_blocks, in_other_files] {
-            assert_paid(&recovered(restarted_at(format, 3, 1).await, &[], damage).await.0.api(1), 0..40).await;
+            assert_paid(&recovered(restarted_with(size, 3, 1).await, &[], damage).await.0.api(1), 0..40).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_bit_in_the_only_replica_loses_only_the_keys_in_its_block() {
-    for format in FORMATS {
+    for size in [SHORT, LONG] {
         for percent in [30, 48, 52, 56, 70, 90] {
             let damage = |old: &mut Cluster| drop(damage_rows(old.node(1), percent));
-            let (new, said) = recovered(restarted_at(format, 1, 2).await, &["--accept-lost-shards"], damage).await;
+            let (new, said) = recovered(restarted_with(size, 1, 2).await, &["--accept-lost-shards"], damage).await;
             let mut statuses = Vec::new();
             for key in 0..40 {
                 statuses.push(begin(&new.api(1), key).await.status);
@@ -255,11 +251,11 @@ async fn recover_skips_a_bootstrap_node_that_has_lost_its_logs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_table_file_loses_no_key_stored_in_another_file() {
-    for format in FORMATS {
+    for size in [SHORT, LONG] {
         for (family, percent) in [("state", 50), ("raft_log", 1), ("raft_log", 50), ("expiry", 1)] {
-            let mut old = restarted_at(format, 1, 4).await;
+            let mut old = restarted_with(size, 1, 4).await;
             // The table files need several blocks.
-            pay(&old.api(1), 40..if format == FORMATS[0] { 48 } else { 300 }).await;
+            pay_with(&old.api(1), 40..if size == SHORT { 48 } else { 300 }, 200, size).await;
             old.stop_all().await;
             old.start(1);
             old.wait_ready(1).await;
@@ -272,10 +268,10 @@ async fn a_damaged_table_file_loses_no_key_stored_in_another_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_never_lets_a_stale_replica_hide_newer_keys_or_supply_their_responses() {
-    for format in FORMATS {
-        let mut old = restarted_at(format, 3, 1).await;
+    for size in [SHORT, LONG] {
+        let mut old = restarted_with(size, 3, 1).await;
         old.node(3).stop().await;
-        pay(&old.api(1), 40..41).await;
+        pay_with(&old.api(1), 40..41, 200, size).await;
         for key in 0..41 {
             old.api(1)
                 .send("DELETE", &format!("/v1/idempotency/a{key}/k"), &[], Vec::new())
@@ -283,7 +279,7 @@ async fn recovery_never_lets_a_stale_replica_hide_newer_keys_or_supply_their_res
                 .unwrap()
                 .expect_status(204);
         }
-        pay_with(&old.api(1), 0..60, 202).await;
+        pay_with(&old.api(1), 0..60, 202, size).await;
         old.node(1).stop().await;
         old.start(1);
         old.wait_ready(1).await;
@@ -301,8 +297,8 @@ async fn recovery_never_lets_a_stale_replica_hide_newer_keys_or_supply_their_res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_with_a_message_is_still_replayed_after_its_shard_lost_rows() {
-    for format in FORMATS {
-        let mut old = restarted_at(format, 1, 1).await;
+    for size in [SHORT, LONG] {
+        let mut old = restarted_with(size, 1, 1).await;
         let (api, table) = (old.api(1), values_of(old.node(1), "state"));
         post(&api, "/api/v1/app", json!({ "name": "a99", "uid": "a99" })).await.expect_status(201);
         let completion = json!({
@@ -333,10 +329,10 @@ async fn recover_uses_the_newest_replica_for_keys_and_a_stale_one_for_lost_webho
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_to_old_log_entries_loses_no_newer_entries() {
-    for format in FORMATS {
-        let mut old = restarted_at(format, 1, 1).await;
+    for size in [SHORT, LONG] {
+        let mut old = restarted_with(size, 1, 1).await;
         let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
-        pay(&old.api(1), 40..50).await;
+        pay_with(&old.api(1), 40..50, 200, size).await;
         old.kill(1);
         flip_bit(values_of(old.node(1), "raft_log"), 1);
         assert_paid(&recover(old, id.as_str().unwrap(), &[]).0.api(1), 0..50).await;

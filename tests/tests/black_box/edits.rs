@@ -72,41 +72,6 @@ async fn a_write_with_a_stale_etag_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policy_commands_and_forms_work_before_the_upgrade_is_finished() {
-    let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().set("node.max_format", 6).start().await;
-    let api = cluster.api(1);
-    for arguments in [&["policy", "set", "api", "1/s"][..], &["policy", "set", "api", "--deny", "eve"]] {
-        assert_eq!(command(&cluster, 1, arguments).0, 0);
-    }
-    let form = [("content-type", "application/x-www-form-urlencoded"), ("sec-fetch-site", "same-origin")];
-    for page in ["/console/policy/api", "/console/policies/new"] {
-        let fields = "name=other&algorithm=token_bucket&rate=2/s&deny=eve".into();
-        assert!(api.send("POST", page, &form, fields).await.unwrap().body.contains("The policy is "), "{page}");
-    }
-    let stored = api.get(POLICY).await;
-    assert_eq!((stored.header("etag"), &stored.json()["rate"]), (None, &json!("2/s")));
-    let conditional = [("if-match", "\"1\""), ("content-type", "application/json")];
-    api.send("PUT", POLICY, &conditional, stored.body.into()).await.unwrap().expect_status(409);
-
-    let gate = |guesses: bool, key: &str| {
-        let limits = [key, "{client}"].map(|key| json!({ "policy": "api", "key": key }));
-        json!({ "upstream": "http://127.0.0.1:9", "guesses": guesses, "routes": [{ "path": "/{id}", "limits": limits }] })
-    };
-    for (field, value) in [("key_header", json!("X-Key")), ("refusal", json!({}))] {
-        let mut gate = gate(true, "a");
-        gate[field] = value;
-        gate["account"] = "{header.x-api-key|hash}".into();
-        gate["routes"] = json!([{ "path": "/**", "idempotency": {} }]);
-        assert!(
-            api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(409).body.contains("format 8")
-        );
-    }
-    for (gate, status) in [(gate(false, "a"), 409), (gate(true, "{path.id|stem}"), 409), (gate(true, "a"), 201)] {
-        api.try_json("PUT", "/v1/gates/api?force=true", &gate).await.unwrap().expect_status(status);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cli_asks_for_confirmation_at_a_terminal_before_an_edit_discards_counts() {
     require!("script");
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;

@@ -319,7 +319,7 @@ async fn encryption_keys_rotate_one_node_at_a_time_and_a_member_without_them_exi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_pinned_to_an_older_format_also_needs_the_encryption_keys() {
     let keys = toml::Value::try_from(json!([{ "id": 7, "secret": "a".repeat(32) }])).unwrap();
-    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 3).set("webhooks.keys", keys).prepare();
+    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 8).set("webhooks.keys", keys).prepare();
     cluster.set(3, "webhooks.keys", Vec::<toml::Value>::new());
     cluster.node(1).init();
     cluster.start_all();
@@ -454,25 +454,17 @@ async fn no_token_is_taken(cluster: &Cluster, nodes: &[u16]) -> Result<(), Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_join_and_drain_requests_are_rejected_with_a_reason() {
-    let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
+    let mut cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let refused = async |api: &ApiClient, method: &str, path: &str, body: Value, status: u16, reason: &str| {
         let answer = api.try_json(method, &format!("/v1/cluster/{path}"), &body).await.unwrap().expect_status(status);
         assert!(answer.json()["detail"].as_str().unwrap().contains(reason), "{answer:?}");
     };
     let api = cluster.api(1);
-    refused(&api, "POST", "nodes/2/join", json!({ "peer_address": "127.0.0.1:1" }), 409, "onceward upgrade finish")
-        .await;
     for address in ["", "host", "host:0", "http://host:1", "a b:1", "a\n:1", &format!("{}:1", "a".repeat(300))] {
         refused(&api, "POST", "nodes/2/join", json!({ "peer_address": address }), 400, "must be host:port").await;
     }
     refused(&api, "POST", "nodes/0/drain", json!({}), 400, "from 1 to 65535").await;
     refused(&api, "PUT", "replicas", json!({ "replicas": 4 }), 400, "must be 3 or 5").await;
-
-    cluster.node(1).stop().await;
-    cluster.set(1, "node.max_format", 3);
-    cluster.start(1);
-    cluster.wait_ready(1).await;
-    run(&cluster, 1, &["upgrade", "finish"]);
     refused(&api, "POST", "nodes/1/drain", json!({}), 409, "let another node join first").await;
     refused(&api, "POST", "nodes/2/drain", json!({}), 404, "there is no node 2").await;
     refused(&api, "PUT", "replicas", json!({ "replicas": 5 }), 409, "let more nodes join first").await;

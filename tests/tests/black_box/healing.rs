@@ -328,16 +328,13 @@ async fn if_two_of_three_nodes_are_damaged_neither_quarantines_its_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn self_healing_waits_for_the_format_upgrade_and_for_free_disk_space() {
-    let mut cluster = stopped(healing().set("node.max_format", 6)).await;
+async fn self_healing_waits_for_free_disk_space() {
+    let mut cluster = stopped(healing()).await;
     corrupt_response(&mut cluster, 2);
     // The free disk space is above this watermark, but below twice it.
     let disk = rustix::fs::statvfs(cluster.dir()).unwrap();
     cluster.set(2, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 4 * 3) as i64);
-    cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 7));
     cluster.start_all();
-    wait_for_status(&cluster, 1, "Node 2 can't heal itself yet: that needs `onceward upgrade finish`").await;
-    until("the upgrade ends", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     wait_for_status(&cluster, 1, "no room for a second copy").await;
     assert!(cluster.node(2).is_running() && !has_moved_files(&mut cluster, 2));
 

@@ -161,9 +161,9 @@ async fn state_hashes_are_for_operators_only_and_concurrent_requests_share_them(
     hashes("the-token-of-orders").await.expect_status(403);
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let mut asking = JoinSet::new();
-        (0..50).for_each(|_| drop(asking.spawn(hashes("the-token-of-admin"))));
-        let answers = asking.join_all().await;
+        let mut requests = JoinSet::new();
+        (0..50).for_each(|_| drop(requests.spawn(hashes("the-token-of-admin"))));
+        let answers = requests.join_all().await;
         let statuses = answers.into_iter().map(|answer| answer.expect_status(200).parse::<ClusterStatus>());
         // A hash that takes too long is left out, and is returned by a later request.
         if statuses.into_iter().all(|status| status.shards.iter().all(|shard| shard.state_hash.is_some())) {

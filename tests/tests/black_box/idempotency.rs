@@ -17,7 +17,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::{WAIT_MAX, command};
+use crate::WAIT_MAX;
 
 const ACCOUNT: &str = "shop 1/ü";
 const ACCOUNT_PATH: &str = "shop%201%2F%C3%BC";
@@ -280,42 +280,6 @@ async fn hundreds_of_concurrent_large_replays_do_not_starve_other_requests() {
     }
     println!("{whole} large replays beside {checks} checks");
     assert!(whole >= 100 && checks >= 3, "{whole} replays, {checks} checks");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_are_compressed_after_the_upgrade_and_both_encodings_survive_a_kill() {
-    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 4).start().await;
-    let body = r#"{"name": "Zoë", "paid": true}"#.repeat(8_000);
-    let store = async |cluster: &mut Cluster, key: &str| {
-        let leader = cluster.leader_of_shard(1).await;
-        let api = cluster.api(leader);
-        let before = api.metric("onceward_log_bytes_total").await;
-        let completion = complete(key, token(&post(&api, "begin", &begin(key)).await), &body);
-        post(&api, "complete", &completion).await.expect_status(200);
-        (completion, (api.metric("onceward_log_bytes_total").await - before) as usize)
-    };
-    let restart = async |cluster: &mut Cluster| {
-        cluster.kill_all();
-        cluster.start_all();
-        cluster.wait_all_ready().await;
-    };
-    let (plain, logged) = store(&mut cluster, "plain").await;
-    assert!(logged > body.len(), "{logged}");
-    cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 5));
-    restart(&mut cluster).await;
-    crate::until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0)
-        .await;
-    cluster.assert_equal_state().await;
-    let (compressed, logged) = store(&mut cluster, "compressed").await;
-    assert!(logged < body.len() / 10, "{logged}");
-    restart(&mut cluster).await;
-    for api in cluster.apis() {
-        for (key, completion) in [("plain", &plain), ("compressed", &compressed)] {
-            post(&api, "complete", completion).await.expect_status(200);
-            let replay = post(&api, "begin", &begin(key)).await.expect_status(200);
-            assert!(replay.json()["response"]["body"] == body.as_str(), "{key}");
-        }
-    }
 }
 
 /// This many zero bytes in base64.

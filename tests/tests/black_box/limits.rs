@@ -59,11 +59,6 @@ async fn check_response_and_headers_report_the_buckets_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ratelimit_header_t_is_the_time_until_the_next_token() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
-    // A new cluster upgrades to its format just after it is bootstrapped.
-    let leader = cluster.leader_of_shard(1).await;
-    let has_risen =
-        async || cluster.api(leader).get("/v1/cluster").await.json()["shards"][1]["format"].as_u64() >= Some(3);
-    until("the shard has risen", WAIT_MAX, has_risen).await;
     let t = |answer: &ApiResponse| -> u64 {
         answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap()
     };

@@ -57,7 +57,6 @@ mod openapi;
 mod outages;
 mod pages;
 mod payments;
-mod placement;
 mod plans;
 mod policies;
 mod proxies;

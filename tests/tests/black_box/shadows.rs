@@ -20,11 +20,11 @@ fn shadow(burst: u64) -> Value {
 async fn wait_verdicts(api: &ApiClient, allowed: f64, would_refuse: f64) {
     until("the shadow's verdicts are counted", WAIT_MAX, async || {
         let text = api.get("/metrics").await.body;
-        let of = |outcome: &str| {
+        let count = |outcome: &str| {
             let lines = Vec::from_iter(text.lines().filter(|line| line.contains(&format!("outcome=\"{outcome}\""))));
             metric(&lines.join("\n"), "onceward_shadow_checks_total")
         };
-        (of("allowed"), of("would_refuse")) == (allowed, would_refuse)
+        (count("allowed"), count("would_refuse")) == (allowed, would_refuse)
     })
     .await;
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::ApiClient, cluster::Cluster, damage::files, receiver::Receiver, rng::SeededRng};
+use onceward_tests::{client::ApiClient, cluster::Cluster, rng::SeededRng};
 use serde_json::{Value, json};
 
-use crate::{WAIT_MAX, command, old_copies::post, until};
+use crate::{WAIT_MAX, old_copies::post, until};
 
 const MB: u64 = 1_000_000;
 
@@ -47,43 +47,4 @@ async fn the_space_of_expired_keys_is_reclaimed_even_if_all_nodes_are_killed() {
         assert_stored(&cluster.api(2), key).await;
     }
     cluster.assert_equal_state().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn payload_compression_starts_after_the_upgrade_and_is_invisible_to_callers() {
-    let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
-    let (mut cluster, receiver) = (builder.set("node.max_format", 5).start().await, Receiver::start().await);
-    let api = cluster.api(1);
-    api.create_app("shop").await;
-    let endpoint = api.create_endpoint("shop", &receiver, "/", json!({})).await;
-    let payload =
-        |word: &str| json!({ "noise": SeededRng::new(1, "noise").letters(2_000), "text": word.repeat(100_000) });
-    let publish = async |id: &str, word: &str| {
-        post(&api, "/api/v1/app/shop/msg", json!({ "eventType": "t", "eventId": id, "payload": payload(word) })).await
-    };
-    let old = publish("old", "älter").await.json()["id"].take();
-    cluster.kill_all();
-    cluster.ids().for_each(|id| cluster.set(id, "node.max_format", 6));
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    assert!(cluster.ids().all(|id| files(&cluster.node(id).data_dir, "blob").is_empty()));
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
-    cluster.assert_equal_state().await;
-
-    let logged = api.metric("onceward_log_bytes_total").await;
-    let new = publish("new", "jünger").await.json()["id"].take();
-    cluster.assert_equal_state().await;
-    assert!(api.metric("onceward_log_bytes_total").await < logged + 100_000.0);
-    cluster.kill_all();
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    assert!(cluster.ids().all(|id| !files(&cluster.node(id).data_dir, "blob").is_empty()));
-    until("both are delivered", WAIT_MAX, async || receiver.distinct("/") == 2).await;
-    for (id, event_id, word) in [(old, "old", "älter"), (new, "new", "jünger")] {
-        assert_eq!(publish(event_id, word).await.json()["id"], id);
-        publish(event_id, "anders").await.expect_status(409);
-        assert!(api.webhooks_get(&format!("/app/shop/msg/{event_id}")).await.json()["payload"] == payload(word));
-        let delivery = receiver.deliveries("/").into_iter().find(|delivery| delivery.id() == id).unwrap();
-        assert!(delivery.body == payload(word).to_string().as_bytes() && delivery.is_signed_with(&endpoint.secret));
-    }
 }

@@ -33,7 +33,8 @@ fn traces(collector: &Receiver) -> BTreeMap<u128, Vec<Span>> {
     let mut traces = BTreeMap::<_, Vec<Span>>::new();
     for export in collector.deliveries(COLLECTOR) {
         let export = ExportTraceServiceRequest::decode(&export.body[..]).unwrap();
-        let spans = export.resource_spans.into_iter().flat_map(|of| of.scope_spans).flat_map(|of| of.spans);
+        let spans =
+            export.resource_spans.into_iter().flat_map(|resource| resource.scope_spans).flat_map(|scope| scope.spans);
         for span in spans {
             let id = u128::from_be_bytes(span.trace_id[..].try_into().unwrap());
             traces.entry(id).or_default().push(span);
@@ -151,7 +152,10 @@ async fn a_collector_with_a_private_ca_gets_the_spans_of_the_nodes_that_trust_it
     until("the spans of node 1 arrive", WAIT_MAX, async || {
         let exports = collector.requests(COLLECTOR);
         let exports = exports.iter().map(|export| ExportTraceServiceRequest::decode(&export.body[..]).unwrap());
-        let mut spans = exports.flat_map(|of| of.resource_spans).flat_map(|of| of.scope_spans).flat_map(|of| of.spans);
+        let mut spans = exports
+            .flat_map(|export| export.resource_spans)
+            .flat_map(|resource| resource.scope_spans)
+            .flat_map(|scope| scope.spans);
         spans.any(|span| span.trace_id == 1_u128.to_be_bytes())
     })
     .await;

@@ -8,8 +8,8 @@ use serde_json::json;
 use super::{Envoy, listening, put_domain};
 use crate::{WAIT_MAX, command, until};
 
-/// Configurations that the release of format 2 can't read, each with a part of its warning, if it has one.
-const NEWER: [(&str, &str); 12] = [
+/// Configurations that bend the rules, each with a part of its warning, if it has one.
+const LENIENT: [(&str, &str); 12] = [
     ("name: a/b\ndomain: d", ""),
     ("domain: d\ndescriptors: [{key: k, rate_limit: {unlimited: true, unit: UNKNOWN}}]", ""),
     ("domain: d\ndescriptors: [{key: k, shadow_mode: null, rate_limit: {unit: day, requests_per_unit: null}}]", ""),
@@ -28,23 +28,12 @@ const NEWER: [(&str, &str); 12] = [
 ];
 
 #[tokio::test]
-async fn envoy_config_unreadable_by_the_previous_release_is_stored_only_after_the_upgrade() {
-    let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
+async fn envoy_config_that_bends_the_rules_is_stored_with_a_warning_and_an_invalid_one_is_rejected() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let aliases: String = (0..200).map(|n| format!("\n- {{key: k{n}, rate_limit: *one}}")).collect();
     let aliases = format!("domain: d\ndescriptors:\n- {{key: k, rate_limit: &one {{unit: day}}}}{aliases}");
-    let newer = || NEWER.into_iter().chain([(aliases.as_str(), "")]);
-    for (text, _) in newer() {
-        let refused = put_domain(&cluster, "d", text).await;
-        assert!(refused.status == 409 && refused.body.contains("upgrade finish"), "{text}: {refused:?}");
-    }
     put_domain(&cluster, "d", "---\ndomain: d\ndescriptors: [{key: k, value: 1.5}]").await.expect_status(201);
-
-    cluster.node(1).stop().await;
-    cluster.set(1, "node.max_format", 3);
-    cluster.start(1);
-    cluster.wait_ready(1).await;
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
-    for (text, warning) in newer() {
+    for (text, warning) in LENIENT.into_iter().chain([(aliases.as_str(), "")]) {
         put_domain(&cluster, "d", "domain: d").await.expect_status(200);
         put_domain(&cluster, "d", text).await.expect_status(if warning.is_empty() { 200 } else { 409 });
         put_domain(&cluster, "d?force=true", text).await.expect_status(200);

@@ -59,16 +59,16 @@ async fn import_accepts_large_documents_yaml_and_event_names_that_look_like_path
     let found = stored(&api, "referring").await;
     assert_eq!((&found["description"], &found["schemas"]["1"]["title"]), (&json!("Found"), &json!("Here")));
 
-    let of = |schema: Value| json!({"spec": {"webhooks": {"a": webhook(json!({ "schema": schema }))}}});
+    let with_schema = |schema: Value| json!({"spec": {"webhooks": {"a": webhook(json!({ "schema": schema }))}}});
     let laughs = (1..30).map(|level| format!("l{level}: &l{level} [*l{0}, *l{0}, *l{0}]\n", level - 1));
     for (body, says) in [
         (json!({"spec": {"openapi": "3.1.0"}}), "is missing"),
         (json!({"spec": {"webhooks": {"/a": {}, "a": {}}}}), "both become the event type a"),
         (json!({"spec": {"webhooks": {"größe": {}}}}), "may have letters"),
         (json!({"spec": {"webhooks": {"a": {"$ref": "#/webhooks/a"}}}}), "form a circle"),
-        (of(json!({"$ref": "#/nowhere"})), "isn't in the document"),
-        (of(json!({"$ref": "other.yaml#/Pet"})), "in another file"),
-        (of(json!({"title": "x".repeat(1 << 20)})), "more than 983040 bytes"),
+        (with_schema(json!({"$ref": "#/nowhere"})), "isn't in the document"),
+        (with_schema(json!({"$ref": "other.yaml#/Pet"})), "in another file"),
+        (with_schema(json!({"title": "x".repeat(1 << 20)})), "more than 983040 bytes"),
         (json!({"specRaw": "webhooks:\n  a: [\n"}), "line 2"),
         (json!({"specRaw": format!("l0: &l0 ha\n{}", laughs.collect::<String>())}), "can't be read"),
     ] {

@@ -17,7 +17,7 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
 }
 
 /// The content type and the body of a form with one file.
-pub fn form(boundary: &str, file: &str) -> (String, String) {
+fn form(boundary: &str, file: &str) -> (String, String) {
     let part = format!("content-disposition: form-data; name=\"file\"; filename=\"a.txt\"\r\n\r\n{file}");
     let body = format!("--{boundary}\r\n{part}\r\n--{boundary}--\r\n");
     (format!("content-type: multipart/form-data; boundary={boundary}"), body)

@@ -9,7 +9,6 @@ mod contract;
 mod cors;
 mod errors;
 mod fingerprints;
-mod formats;
 mod framing;
 mod guide;
 mod hazards;

@@ -59,13 +59,14 @@ async fn disconnected_client_keeps_its_slot_and_pays_the_usage_in_the_response(s
 async fn gate_requests_stream_usage_from_the_upstream_and_hides_it_from_the_client(site: &GateCluster) {
     const TEXT: &str = "data: {\"choices\":[{}]}\n\n";
     const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":7}}\n\n";
-    let (asking, plain) = (json!({"stream": true, "stream_options": {"include_usage": true}}), json!({"stream": true}));
+    let (with_usage, plain) =
+        (json!({"stream": true, "stream_options": {"include_usage": true}}), json!({"stream": true}));
     let large = merged(plain.clone(), json!({"prompt": "a".repeat(3 << 20)}));
     let rows = [
         (json!({}), json!({}), "/v1/chat/completions", &plain, true),
         (json!({}), json!({}), "/v1/chat/completions", &large, true),
         (json!({}), keyed("/**"), "/v1/completions", &plain, true),
-        (json!({}), json!({}), "/v1/chat/completions", &asking, false),
+        (json!({}), json!({}), "/v1/chat/completions", &with_usage, false),
         (json!({}), json!({}), "/v1/responses", &plain, false),
         (json!({"include_usage": false}), json!({}), "/v1/chat/completions", &plain, false),
         (json!({"include_usage": true}), json!({}), "/generate", &plain, true),
@@ -77,7 +78,7 @@ async fn gate_requests_stream_usage_from_the_upstream_and_hides_it_from_the_clie
             paid.gate.upstream.answer(path, stream);
             let answer = paid.gate.send(&format!("POST {path}"), &[ANN, &paid.gate.key("a")], &body.to_string()).await;
             same(answer.text(), &if is_added { TEXT.to_owned() } else { [TEXT, USAGE].concat() })?;
-            let sent = if is_added { merged(body.clone(), asking.clone()) } else { body.clone() };
+            let sent = if is_added { merged(body.clone(), with_usage.clone()) } else { body.clone() };
             assert!(paid.gate.upstream.last(path).json() == sent, "row {row}");
             paid.is_settled(7).await
         })

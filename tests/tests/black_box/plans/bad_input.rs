@@ -1,11 +1,10 @@
-//! Tests that invalid policies, assignments and leases are rejected, and that plans, quotas and leases are rejected
-//! before format 3.
+//! Tests that invalid policies, assignments and leases are rejected.
 
 use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde_json::{Value, json};
 
 use super::{call, item, usage};
-use crate::{WAIT_MAX, attempts::strict, command, until};
+use crate::attempts::strict;
 
 const ENVOYS_MONTH: &str = "/v1/limits/=2%2Fcalendar-month/k";
 
@@ -16,7 +15,7 @@ async fn expect(api: &ApiClient, (method, path): (&str, &str), body: Value, stat
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_plans_quotas_and_leases_are_rejected_with_a_hint_and_change_nothing() {
-    let mut cluster = Cluster::builder().nodes(1).data_shards(2).set("node.max_format", 2).start().await;
+    let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let api = cluster.api(1);
     let (policy, check) = (("PUT", "/v1/policies/p"), ("POST", "/v1/limits/check"));
     let (extend, settle) = (("POST", "/v1/limits/extend"), ("POST", "/v1/limits/settle"));
@@ -34,22 +33,6 @@ async fn invalid_plans_quotas_and_leases_are_rejected_with_a_hint_and_change_not
     api.put_policy_until_in_force("rate", crate::fixed(5)).await;
     super::check(&api, json!([item("rate", "k", 2)])).await.expect_status(200);
     assert_eq!(usage(&api, "rate", "k", &["used"]).await, json!([2]));
-    for (call, body) in [
-        (policy, planned.clone()),
-        (policy, calendar(json!({}))),
-        (policy, slots.clone()),
-        (check, leased(json!(1_000), item("rate", "k", 1))),
-        (settle, settled(json!(1))),
-        (("GET", ENVOYS_MONTH), Value::Null),
-        (("PUT", "/v1/limits/rate/k"), json!({ "plan": null })),
-    ] {
-        expect(&api, call, body, 409, "onceward upgrade finish").await;
-    }
-    cluster.kill_all();
-    cluster.set(1, "node.max_format", 3);
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (name, policy) in [("rate", planned), ("quota", strict(calendar(json!({})))), ("slots", slots)] {
         api.put_policy_until_in_force(name, policy).await;
     }
@@ -89,18 +72,10 @@ async fn invalid_plans_quotas_and_leases_are_rejected_with_a_hint_and_change_not
         (settle, settled(json!(-1)), 400, "0 to 1000000000000"),
         (settle, settled(json!(1_000_000_000_001_u64)), 400, "0 to 1000000000000"),
         (settle, settled(json!(1)), 404, "has no lease"),
-        (policy, calendar(json!({ "keep_periods": 1 })), 409, "format 4"),
-        (policy, calendar(json!({ "overage": 1 })), 409, "format 4"),
-        (policy, calendar(json!({ "rate": "0/month" })), 409, "format 4"),
-        (("POST", "/v1/limits/quota/k/credits"), json!({ "id": "a", "amount": 1 }), 409, "format 4"),
     ] {
         expect(&api, call, body, status, words).await;
     }
     assert_eq!(usage(&api, "rate", "k", &["used", "assignment"]).await, json!([2, null]));
-
-    // The policy is from format 2, and so places its buckets by policy and key.
-    super::assign(&api, "rate", "k", json!({ "plan": "pro" })).await;
-    assert_eq!(usage(&api, "rate", "k", &["used", "limit"]).await, json!([2, 9]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use crate::command;
 const IDLE_KEYS: usize = 1_500;
 const JANUARY: &str = "2032-01-01T00:00:00Z,2032-02-01T00:00:00Z";
 
-fn tokens(allowance: u64) -> Value {
+pub fn tokens(allowance: u64) -> Value {
     let plans =
         json!({ "pro": { "rate": format!("{allowance}/month"), "overage": 50 }, "prepaid": { "rate": "0/month" } });
     strict(json!({ "algorithm": "calendar", "rate": "10/month", "keep_periods": 2, "plans": plans }))
@@ -27,7 +27,7 @@ fn export(api: &ApiClient, options: &[&str]) -> Option<Vec<String>> {
 }
 
 /// Returns whether a command succeeds, and all that it prints.
-fn run(api: &ApiClient, line: &str) -> (bool, String) {
+pub fn run(api: &ApiClient, line: &str) -> (bool, String) {
     let output = Node::run(&line.split(' ').chain(["--url", &api.url]).collect::<Vec<_>>());
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
@@ -238,43 +238,6 @@ async fn export_is_final_only_if_it_has_every_charge_made_under_the_policys_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reservation_survives_an_upgrade_a_credit_revocation_and_kills() {
-    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 4).start().await;
-    let api = cluster.api(1);
-    let says = |line: &str, words: &str| {
-        let (succeeds, said) = run(&api, line);
-        assert!(succeeds && said.contains(words), "{line}: {said}");
-    };
-    for name in ["tokens", "other"] {
-        api.put_policy_until_in_force(
-            name,
-            strict(json!({ "algorithm": "calendar", "rate": "0/month", "overage": "unlimited" })),
-        )
-        .await;
-    }
-    says("policy delete other", "can't be restored");
-    for (key, id) in [("ann", "a"), ("bob", "a"), ("bob", "b")] {
-        says(&format!("limit credit tokens {key} 1000 --id {id}"), "added");
-    }
-    reserve(&api, "r", 600_000, json!([item("tokens", "ann", 640), item("tokens", "bob", 1)])).await.expect_status(200);
-    cluster.kill_all();
-    cluster.ids().for_each(|id| cluster.set(id, "node.max_format", 6));
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    until("the upgrade is finished", WAIT_MAX, async || run(&api, "upgrade finish").0).await;
-    until("the shard has risen", WAIT_MAX, async || run(&api, "limit export tokens --period 2020-01 --id 1").0).await;
-    says("limit revoke tokens bob --id a", "is a guess");
-    says("limit revoke tokens ann --id a", "took back 360");
-    check(&api, json!([item("tokens", "ann", 80)])).await.expect_status(200);
-    restart(&mut cluster).await;
-    settle(&api, "r", json!([item("tokens", "ann", 5)])).await.expect_status(200);
-    let billing = json!({ "allowance": 0, "credits": 0, "prepaid": 5, "overage": 80 });
-    assert_eq!(usage(&api, "tokens", "ann", &["billing"]).await, json!([billing]));
-    assert_eq!(api.get("/v1/limits/tokens/ann/credits").await.json()["data"][0]["revoked"], 995);
-    cluster.assert_equal_data().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn month_with_discarded_periods_is_not_exported_as_final() {
     require!("faketime");
     let clocks = WallClocks::new();
@@ -292,37 +255,4 @@ async fn month_with_discarded_periods_is_not_exported_as_final() {
     until("the period is gone", WAIT_MAX, async || export(&api, &["--json"]) == Some(Vec::new())).await;
     let output = Node::run(&["limit", "export", "tokens", "--period", "2032-01", "--final", "--url", &api.url]);
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("keep_periods"), "{output:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_policys_reservations_settle_even_if_its_replacement_is_sharded_differently() {
-    let mut cluster = Cluster::builder().nodes(1).set("node.max_format", 2).start().await;
-    let (api, keys) = (cluster.api(1), ["a", "b", "c", "d", "e", "f"]);
-    api.put_policy_until_in_force("tokens", strict(json!({ "rate": "1/s" }))).await;
-    cluster.set(1, "node.max_format", 6);
-    restart(&mut cluster).await;
-    until("the upgrade is finished", WAIT_MAX, async || run(&api, "upgrade finish").0).await;
-    until("the shards have risen", WAIT_MAX, async || {
-        api.put_policy("tokens", tokens(100)).await.status < 300 && export(&api, &[]).is_some()
-    })
-    .await;
-    for key in keys {
-        reserve(&api, key, 600_000, json!([item("tokens", key, 6)])).await.expect_status(200);
-    }
-    restart(&mut cluster).await;
-    for key in keys {
-        let check = json!({ "checks": [item("tokens", key, 3)], "request_id": "refunded" });
-        call(&api, "POST", "/v1/limits/check", check).await.expect_status(200);
-    }
-    assert!(run(&api, "policy delete tokens").0);
-    api.put_policy_until_in_force("tokens?force=true", tokens(100)).await;
-    for key in keys {
-        let refund = json!({ "policy": "tokens", "key": key, "cost": 3, "request_id": "refunded" });
-        call(&api, "POST", "/v1/limits/refund", refund).await.expect_status(200);
-        settle(&api, key, json!([item("tokens", key, 2), item("tokens", "no-lease", 1)])).await.expect_status(404);
-    }
-    assert!(run(&api, "policy restore tokens").0);
-    for key in keys {
-        assert_eq!(usage(&api, "tokens", key, &["used", "reserved"]).await, json!([2, 0]), "{key}");
-    }
 }

@@ -8,8 +8,7 @@ use tokio::time::sleep;
 use super::*;
 
 const CALLERS: usize = 36;
-/// The pauses before a retry, or `None` for no retry. The longest exceeds an election, and the five seconds after which
-/// a hold of format 3 expires.
+/// The pauses before a retry, or `None` for no retry. The longest exceeds an election.
 const RETRIES: [Option<Duration>; 3] = [Some(Duration::from_millis(20)), Some(Duration::from_secs(7)), None];
 /// Each check has a key of its own under each of these policies, with this cost. The last two are reserved.
 const ITEMS: [(&str, u64); 5] = [("monthly", 3), ("monthly", 3), ("slow", 2), ("tokens", 40), ("slots", 1)];

@@ -1,7 +1,7 @@
 //! Plans, calendar quotas, reservations and slots through the HTTP API of real nodes.
 
 mod bad_input;
-mod billing;
+pub mod billing;
 mod crashes;
 mod dates;
 mod edits;
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Makes a call that is safe to repeat, until its outcome is known.
-async fn call(api: &ApiClient, method: &str, path: &str, body: Value) -> ApiResponse {
+pub async fn call(api: &ApiClient, method: &str, path: &str, body: Value) -> ApiResponse {
     let mut known = None;
     until(&format!("{method} {path} is answered"), WAIT_MAX, async || {
         let answer = if method == "GET" { api.try_get(path).await } else { api.try_json(method, path, &body).await };
@@ -36,36 +36,36 @@ async fn call(api: &ApiClient, method: &str, path: &str, body: Value) -> ApiResp
     known.unwrap()
 }
 
-fn item(policy: &str, key: &str, cost: u64) -> Value {
+pub fn item(policy: &str, key: &str, cost: u64) -> Value {
     json!({ "policy": policy, "key": key, "cost": cost })
 }
 
 /// Sends a check with a new `request_id`.
-async fn check(api: &ApiClient, checks: Value) -> ApiResponse {
+pub async fn check(api: &ApiClient, checks: Value) -> ApiResponse {
     static IDS: AtomicU64 = AtomicU64::new(0);
     let id = IDS.fetch_add(1, Ordering::Relaxed).to_string();
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "checks": checks })).await
 }
 
-async fn reserve(api: &ApiClient, id: &str, lease_ms: u64, checks: Value) -> ApiResponse {
+pub async fn reserve(api: &ApiClient, id: &str, lease_ms: u64, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "lease_ms": lease_ms, "checks": checks })).await
 }
 
-async fn settle(api: &ApiClient, id: &str, checks: Value) -> ApiResponse {
+pub async fn settle(api: &ApiClient, id: &str, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/settle", json!({ "request_id": id, "checks": checks })).await
 }
 
-async fn assign(api: &ApiClient, policy: &str, key: &str, body: Value) {
+pub async fn assign(api: &ApiClient, policy: &str, key: &str, body: Value) {
     call(api, "PUT", &format!("/v1/limits/{policy}/{key}"), body).await.expect_status(200);
 }
 
 /// Returns these fields of a key's usage.
-async fn usage(api: &ApiClient, policy: &str, key: &str, fields: &[&str]) -> Value {
+pub async fn usage(api: &ApiClient, policy: &str, key: &str, fields: &[&str]) -> Value {
     let usage = call(api, "GET", &format!("/v1/limits/{policy}/{key}"), Value::Null).await.expect_status(200).json();
     fields.iter().map(|field| usage[field].clone()).collect()
 }
 
-async fn restart(cluster: &mut Cluster) {
+pub async fn restart(cluster: &mut Cluster) {
     cluster.kill_all();
     cluster.start_all();
     cluster.wait_all_ready().await;

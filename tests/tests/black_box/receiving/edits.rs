@@ -15,7 +15,7 @@ fn secret(letter: &str) -> String {
     format!("whsec_{letter}")
 }
 
-fn routes(text: &str) -> Value {
+pub fn routes(text: &str) -> Value {
     let routes = text.split("; ").map(|text| {
         let (path, secrets) = text.split_once(' ').unwrap();
         // Two spellings in one gate would have the same default inbox.
@@ -29,8 +29,37 @@ fn routes(text: &str) -> Value {
     routes.collect()
 }
 
+/// Returns the letters of the secrets that have signed a delivery.
+fn letters(got: &Delivery) -> String {
+    String::from_iter(('A'..='Z').filter(|letter| signed_at(got, &secret(&letter.to_string())).is_some()))
+}
+
+/// Resends the only event of a gate. Returns the path and the secrets with which `app` gets it, or `None` if no route
+/// may sign it.
+pub async fn next_delivery(api: &ApiClient, name: &str, app: &Receiver) -> Option<(String, String)> {
+    let inboxes = read(api, &format!("/v1/gates/{name}/inboxes")).await;
+    let inbox = inboxes["inboxes"].as_array().unwrap().iter().find(|inbox| inbox["stored"] == 1).unwrap();
+    let [id, endpoint] = ["app_id", "endpoint_id"].map(|member| inbox[member].as_str().unwrap());
+    let refusals = async || {
+        read(api, &format!("/api/v1/app/{id}/attempt/msg/1"))
+            .await
+            .to_string()
+            .matches("the event's path and its")
+            .count()
+    };
+    // One attempt may have begun before the last write.
+    let earlier = refusals().await + 1;
+    until(&format!("the event of {name} is tried"), WAIT_MAX, async || {
+        let _ = api.send("POST", &format!("/api/v1/app/{id}/msg/1/endpoint/{endpoint}/resend"), &[], Vec::new()).await;
+        app.received() > 0 || refusals().await > earlier
+    })
+    .await;
+
+    app.new_deliveries(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)))
+}
+
 async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
-    let (name, host, api) = (format!("case-{number}"), format!("case-{number}.test"), cluster.api(1));
+    let (name, host) = (format!("case-{number}"), format!("case-{number}.test"));
     let (app, last_app) = (Receiver::start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
     let mut was_forced = false;
@@ -43,28 +72,7 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
             cluster.gates()[0].send("POST", "/h/t", &headers, event("1")).await.unwrap().expect_status(200);
         }
     }
-    let inboxes = read(&api, &format!("/v1/gates/{name}/inboxes")).await;
-    let inbox = inboxes["inboxes"].as_array().unwrap().iter().find(|inbox| inbox["stored"] == 1).unwrap();
-    let [id, endpoint] = ["app_id", "endpoint_id"].map(|member| inbox[member].as_str().unwrap());
-    let refusals = async || {
-        read(&api, &format!("/api/v1/app/{id}/attempt/msg/1"))
-            .await
-            .to_string()
-            .matches("the event's path and its")
-            .count()
-    };
-    // One attempt may have begun before the last write.
-    let earlier = refusals().await + 1;
-    until(&format!("it is tried after {writes:?}"), WAIT_MAX, async || {
-        let _ = api.send("POST", &format!("/api/v1/app/{id}/msg/1/endpoint/{endpoint}/resend"), &[], Vec::new()).await;
-        last_app.received() > 0 || refusals().await > earlier
-    })
-    .await;
-
-    let letters = |got: &Delivery| {
-        String::from_iter(('A'..='Z').filter(|letter| signed_at(got, &secret(&letter.to_string())).is_some()))
-    };
-    let got = last_app.new_deliveries(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
+    let got = next_delivery(&cluster.api(1), &name, &last_app).await;
     assert_eq!(got.as_ref().map(|(path, letters)| (&**path, &**letters)), expected, "{writes:?}");
     assert!(was_forced || expected.is_some(), "no write was refused: {writes:?}");
     let allowed = |letter| letter == 'S' || letter == 'N' && writes[1].contains('N') || expected.is_some();
@@ -72,12 +80,6 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
         app.new_deliveries(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)),
         "{writes:?}"
     );
-}
-
-async fn check_all(builder: Builder, cases: &[Case<'_>]) {
-    let cluster = builder.nodes(1).start().await;
-    let cases = stream::iter(cases.iter().enumerate());
-    cases.for_each_concurrent(20, |(number, case)| check(&cluster, number, *case)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,20 +178,9 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S,D", "/h/t* N,D>E"], None),
         (&["/h/t* S", "/h/t* S; /b S", "/h/t* N; /b N"], None),
     ];
-    check_all(builder(), cases).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_5_distinguishes_a_secret_rotation_from_a_route_split_by_the_current_routes() {
-    let cases: &[Case] = &[
-        (&["/h/t* S", "/h/t/* N"], Some(("/h/t/", "N"))),
-        (&["/h/t* S", "/h/t* N", "/v* N"], Some(("/v", "N"))),
-        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], None),
-        (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
-        (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
-        (&["/h/t* S,D", "/d* D; /t T"], None),
-    ];
-    check_all(builder().set("node.max_format", 5), cases).await;
+    let cluster = builder().nodes(1).start().await;
+    let cases = stream::iter(cases.iter().enumerate());
+    cases.for_each_concurrent(20, |(number, case)| check(&cluster, number, *case)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

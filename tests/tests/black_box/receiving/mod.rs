@@ -4,7 +4,7 @@
 mod abandoned_ids;
 mod crashes;
 mod edit_model;
-mod edits;
+pub mod edits;
 mod limits;
 mod model;
 mod secrets;
@@ -58,7 +58,7 @@ async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResp
 }
 
 /// Writes a gate despite its hazards. Returns whether one of them was that waiting events lose their route or secret.
-async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) -> bool {
+pub async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) -> bool {
     let (mut is_forced, mut strands) = (false, false);
     until("all nodes have the gate", WAIT_MAX, async || {
         let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}?force={is_forced}"), gate).await;
@@ -207,8 +207,8 @@ async fn an_event_is_stored_once_and_forwarded_unchanged_with_a_new_signature() 
     api.webhooks("POST", &format!("/auth/app-portal-access/{id}"), &json!({})).await.expect_status(403);
 
     // A proxy that uses forward-auth would pass the event on without storing it.
-    let asking = [("x-forwarded-method", "POST"), ("x-forwarded-uri", "/hooks/stripe")];
-    api.send("GET", "/v1/gates/api/auth/caddy", &asking, Vec::new()).await.unwrap().expect_status(400);
+    let forwarded = [("x-forwarded-method", "POST"), ("x-forwarded-uri", "/hooks/stripe")];
+    api.send("GET", "/v1/gates/api/auth/caddy", &forwarded, Vec::new()).await.unwrap().expect_status(400);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,9 @@
-//! Tests of subscribers that the randomized tests leave out: order, splits that also change secrets, and events from
-//! before an upgrade.
+//! Tests of subscribers that the randomized tests leave out: order, and splits that also change secrets.
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
-
-use onceward_tests::providers::paddle;
 
 use super::*;
 
@@ -28,7 +25,7 @@ async fn failing_subscriber_blocks_no_other_and_keeps_its_order_through_a_secret
     let send = async |secret, id: &str| {
         send(gate, "/hooks", secret, json!({ "id": id, "customer": 7 }).to_string().into()).await.expect_status(200);
     };
-    let of = |secret| {
+    let accepted_with = |secret| {
         let own = accepted(&app, "/hooks").into_iter().filter(|got| signed_at(got, secret).is_some());
         let mut ids = Vec::from_iter(own.map(|got| id_of(&got)));
         ids.dedup();
@@ -44,14 +41,14 @@ async fn failing_subscriber_blocks_no_other_and_keeps_its_order_through_a_secret
     for (secret, id) in [(SECRET, "1"), (OTHER, "1"), (OTHER, "2")] {
         send(secret, id).await;
     }
-    until("the other subscriber has its events", WAIT_MAX, async || of(OTHER) == ["1", "2"]).await;
+    until("the other subscriber has its events", WAIT_MAX, async || accepted_with(OTHER) == ["1", "2"]).await;
     with(json!({ "secrets": [SECRET, OTHER, NEW], "successors": [{ "secret": SECRET, "successor": NEW }] })).await;
     send(NEW, "2").await;
     with(json!({ "secrets": [OTHER, NEW] })).await;
     send(NEW, "3").await;
     is_fixed.store(true, Relaxed);
-    until("the events flow", WAIT_MAX, async || of(NEW).len() == 3).await;
-    assert_eq!(of(NEW), ["1", "2", "3"]);
+    until("the events flow", WAIT_MAX, async || accepted_with(NEW).len() == 3).await;
+    assert_eq!(accepted_with(NEW), ["1", "2", "3"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -160,46 +157,6 @@ async fn after_a_route_split_an_event_is_signed_only_with_its_secret_or_a_succes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_5_event_follows_a_route_rename_with_a_rotation_but_not_a_split() {
-    let (mut cluster, app) = (builder().set("node.max_format", 5).start().await, Receiver::start().await);
-    app.behave_by_default(Behaviour::Answer(500));
-    let with = |path: &str, secrets: &[&str]| route(path, json!({ "inbox": path[1..2], "secrets": secrets }));
-    let routes = json!([with("/a/{name}", &["whsec_moved", OTHER]), with("/b/{name}", &[SECRET])]);
-    put_routes(&cluster, &app, routes).await.expect_status(201);
-    for (path, secret) in [("/a/t", "whsec_moved"), ("/b/t", SECRET)] {
-        send(&cluster.gates()[0], path, secret, event("1")).await.expect_status(200);
-    }
-    let id = inbox(&cluster.api(1), "a").await["app_id"].take();
-    let routes = json!([with("/a/{id}", &[NEW]), with("/t", &["whsec_moved"]), with("/b/{id}", &[NEW])]);
-    force_routes(&cluster, &app, routes).await;
-    cluster.kill_all();
-    cluster.start_all();
-    let is_signed = |path, secret| app.deliveries(path).iter().any(|got| signed_at(got, secret).is_some());
-    until("it has the new secret", WAIT_MAX, async || is_signed("/b/t", NEW)).await;
-    cluster.wait_ready(1).await;
-    wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
-        .await;
-    assert!(!is_signed("/a/t", NEW));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_4_event_follows_a_route_move_but_not_a_split() {
-    let (cluster, app) = (builder().nodes(1).set("node.max_format", 4).start().await, Receiver::start().await);
-    app.behave_by_default(Behaviour::Answer(404));
-    put_routes(&cluster, &app, json!([route("/hooks/{name}", json!({})), route("/old", json!({}))])).await;
-    for path in ["/hooks/test", "/old"] {
-        send(&cluster.gates()[0], path, SECRET, event("1")).await.expect_status(200);
-    }
-    let with = |path, inbox| route(path, json!({ "inbox": inbox, "secrets": [OTHER] }));
-    force_routes(&cluster, &app, json!([with("/hooks/deploy", "hooks-name"), with("/new", "old")])).await;
-    let id = inbox(&cluster.api(1), "hooks-name").await["app_id"].take();
-    wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
-        .await;
-    app.wait("/new", 1, WAIT_MAX).await;
-    assert_eq!(app.count("/hooks/deploy"), 0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_secret_applies_only_to_the_route_that_names_it() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
     let gate = cluster.gates().remove(0);
@@ -214,28 +171,4 @@ async fn successor_secret_applies_only_to_the_route_that_names_it() {
     for (path, is_duplicate) in [("/a", "true"), ("/b", "false")] {
         assert_eq!(send(&gate, path, NEW, event("1")).await.header("onceward-duplicate"), Some(is_duplicate));
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_5_event_ids_stay_deduplicated_and_successor_secrets_need_the_upgrade() {
-    let (mut cluster, app) = (builder().nodes(1).set("node.max_format", 5).start().await, Receiver::start().await);
-    let with = |successors: Value| {
-        json!([route("/hooks", json!({ "provider": "paddle", "secrets": [SECRET, OTHER], "successors": successors }))])
-    };
-    let named = json!([{ "secret": SECRET, "successor": OTHER }]);
-    put_routes(&cluster, &app, with(named.clone())).await.expect_status(409);
-    put_routes(&cluster, &app, with(json!([]))).await.expect_status(201);
-    let gate = cluster.gates().remove(0);
-    let is_duplicate = async |secret| {
-        let body = json!({ "event_id": "evt_1", "notification_id": "ntf_1" }).to_string().into_bytes();
-        let signature = paddle(secret, now_s(), &body);
-        let answer = gate.send("POST", "/hooks?a", &[("paddle-signature", &signature)], body).await.unwrap();
-        answer.expect_status(200).header("onceward-duplicate") == Some("true")
-    };
-    assert!(!is_duplicate(SECRET).await);
-    crate::growing::restart_with(&mut cluster, 1, "node.max_format", 6);
-    cluster.wait_ready(1).await;
-    wait_for_output(&cluster, &["upgrade", "finish"], "format 6").await;
-    assert_eq!([is_duplicate(SECRET).await, is_duplicate(OTHER).await, is_duplicate(OTHER).await], [true, false, true]);
-    put_routes(&cluster, &app, with(named)).await.expect_status(200);
 }

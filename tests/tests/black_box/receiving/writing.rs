@@ -50,26 +50,3 @@ async fn invalid_receiving_route_is_rejected_with_a_hint_at_what_is_allowed() {
     }
     cluster.api(1).get("/v1/gates/api/inboxes").await.expect_status(404);
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn receiving_routes_are_rejected_until_the_format_upgrade() {
-    let (cluster, app) = (builder().nodes(1).set("node.max_format", 3).start().await, Receiver::start().await);
-    let refused = put_routes(&cluster, &app, json!([route("/hooks", json!({}))])).await.expect_status(409);
-    assert!(refused.body.contains("onceward upgrade finish"), "{refused:?}");
-    put_routes(&cluster, &app, json!([{ "path": "/**", "exempt": true }])).await.expect_status(201);
-    assert_eq!(read(&cluster.api(1), "/v1/gates/api/inboxes").await, json!({ "inboxes": [] }));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn schemes_and_providers_unknown_to_format_4_are_rejected_until_the_upgrade() {
-    let (cluster, app) = (builder().nodes(1).set("node.max_format", 4).start().await, Receiver::start().await);
-    let own = json!({ "path": "/hooks", "receive": { "scheme": { "token": "basic" }, "secrets": ["a:b"] } });
-    let with = |more| route("/hooks", more);
-    for route in [own, with(json!({ "provider": "zendesk" })), with(json!({ "secrets": ["a", "b", "c"] }))] {
-        put_routes(&cluster, &app, json!([route])).await.expect_status(409);
-    }
-    put_routes(&cluster, &app, json!([with(json!({}))])).await.expect_status(201);
-    send(&cluster.gates()[0], "/hooks", SECRET, event("1")).await.expect_status(200);
-    assert!(signed_at(&app.wait("/hooks", 1, WAIT_MAX).await[0], SECRET).is_some());
-    wait_for_output(&cluster, &["inbox", "wake", "api", "hooks"], "onceward upgrade finish").await;
-}

@@ -7,7 +7,11 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use onceward_tests::{client::ApiClient, cluster::Cluster, wall_clocks::WallClocks};
+use onceward_tests::{
+    client::ApiClient,
+    cluster::{Builder, Cluster},
+    wall_clocks::WallClocks,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,10 +20,14 @@ use crate::{WAIT_MAX, until};
 /// These fields count down, or add a countdown to the node's clock, so they depend on the moment of the call.
 const COUNTDOWNS: [&str; 5] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms", "ends_at"];
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub struct RecordedExpectations {
     made_unix_s: i64,
-    /// The newest fencing token of the account `shop`, before the load.
+    pub cluster_id: String,
+    nodes: Option<u16>,
+    data_shards: Option<u16>,
+    /// The newest fencing token of the account `shop`, before any load.
     pub token: u64,
     pub former_secret: String,
     /// The key that encrypts the secrets of endpoints, if the release had one.
@@ -49,18 +57,23 @@ impl RecordedExpectations {
 
 impl ReleaseFixture {
     pub fn unpack(name: &str) -> ReleaseFixture {
+        ReleaseFixture::unpack_with(name, |builder| builder)
+    }
+
+    pub fn unpack_with(name: &str, configure: impl FnOnce(Builder) -> Builder) -> ReleaseFixture {
         let (clocks, unpacked) = (WallClocks::new(), tempfile::tempdir().unwrap());
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("releases/data/{name}.tar.gz"));
         let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&unpacked).status();
         assert!(tar.unwrap().success());
         let expected: RecordedExpectations =
             serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
-        let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
-        let mut cluster = builder.with_gates().set("webhooks.keys", expected.keys()).prepare();
+        let builder = clocks.builder_of(expected.nodes.unwrap_or(3)).data_shards(expected.data_shards.unwrap_or(2));
+        let builder = builder.with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
+        let mut cluster = configure(builder.set("webhooks.keys", expected.keys())).prepare();
         if name.ends_with("backup") {
             fs::rename(unpacked.path().join("backup"), cluster.dir().join("backup")).unwrap();
         } else {
-            for node in 1..=3 {
+            for node in cluster.ids() {
                 fs::rename(unpacked.path().join(node.to_string()), &cluster.node(node).data_dir).unwrap();
             }
         }
@@ -71,7 +84,20 @@ impl ReleaseFixture {
 
     pub fn set_clocks(&self, seconds_later: i64) {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
-        (1..=3).for_each(|node| self.clocks.set(node, self.expected.made_unix_s + seconds_later - now_s));
+        self.cluster.ids().for_each(|node| self.clocks.set(node, self.expected.made_unix_s + seconds_later - now_s));
+    }
+
+    /// Starts all nodes, and waits until they serve at the format to which they upgrade by themselves.
+    pub async fn start(&mut self) {
+        self.cluster.start_all();
+        self.cluster.wait_all_ready().await;
+        self.cluster.wait_linked().await;
+        self.wait_format(8).await;
+    }
+
+    /// Returns a time that is within a few minutes of the nodes' wall clocks while a short test runs.
+    pub fn now_s(&self) -> u64 {
+        self.expected.made_unix_s as u64 + 60
     }
 
     pub async fn assert_answers(&self, api: &ApiClient) {
@@ -97,9 +123,11 @@ impl ReleaseFixture {
 
     pub async fn wait_format(&self, format: u64) {
         for api in self.cluster.apis() {
-            until("all shards rise", WAIT_MAX, async || {
+            until("all shards are upgraded", WAIT_MAX, async || {
                 let status = api.get("/v1/cluster").await.json();
-                status["shards"].as_array().unwrap().iter().all(|shard| shard["format"] == format)
+                // Among more than three nodes, each lacks some shards.
+                let is_held = |shard: &&Value| self.cluster.ids().count() <= 3 || !shard["term"].is_null();
+                status["shards"].as_array().unwrap().iter().filter(is_held).all(|shard| shard["format"] == format)
             })
             .await;
         }

@@ -11,6 +11,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use super::{SOON, cluster, until};
+use crate::WAIT_MAX;
 
 /// Unusual account names. The last ones look like ids: of a message, of a deleted application of shard 1, and of an
 /// application at Svix.
@@ -28,7 +29,7 @@ fn in_path(account: &str) -> String {
     account.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-pub fn with_gates() -> Builder {
+fn with_gates() -> Builder {
     cluster()
         .with_gates()
         .set("http.trusted_proxies", vec!["127.0.0.0/8"])
@@ -36,7 +37,7 @@ pub fn with_gates() -> Builder {
 }
 
 /// Stores a gate whose upstream announces an event with each response.
-pub async fn put_gate(api: &ApiClient, upstream: &Receiver) {
+async fn put_gate(api: &ApiClient, upstream: &Receiver) {
     let headers = vec![("onceward-event".to_owned(), "paid".to_owned())];
     upstream.behave("/pay", Behaviour::AnswerWith { status: 200, headers, body: br#"{"paid":true}"#.to_vec() });
     let idempotency = json!({"required": true, "on_lease_expiry": "hold", "events": ["paid"]});
@@ -46,7 +47,7 @@ pub async fn put_gate(api: &ApiClient, upstream: &Receiver) {
 }
 
 /// Sends a request through the gate, as soon as the node has it.
-pub async fn pay(gate: &ApiClient, account: &str, key: &str) {
+async fn pay(gate: &ApiClient, account: &str, key: &str) {
     let headers = [("x-user", account), ("idempotency-key", key)];
     until("the gate answers", SOON, async || {
         gate.send("POST", "/pay", &headers, b"{}".to_vec()).await.unwrap().status == 200
@@ -55,7 +56,7 @@ pub async fn pay(gate: &ApiClient, account: &str, key: &str) {
 }
 
 /// Begins a key, and completes it with a message.
-pub async fn complete(api: &ApiClient, account: &str, payload: &Value) -> ApiResponse {
+async fn complete(api: &ApiClient, account: &str, payload: &Value) -> ApiResponse {
     let begin = json!({"account": account, "key": "direct", "fingerprint": "f"});
     let token = api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"].take();
     let (response, messages) = (json!({"status": 200}), json!([{"eventType": "done", "payload": payload}]));
@@ -140,4 +141,27 @@ async fn any_account_name_gets_an_application_reachable_by_gates_completions_and
     pay(&gates[0], &id, "second").await;
     assert_eq!(api.webhooks_get(&format!("/app/{id}")).await.expect_status(200).json()["uid"], id);
     with_token(api, link["token"].as_str().unwrap()).webhooks_get(&format!("/app/{id}")).await.expect_status(401);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unusual_uid_is_accepted_for_a_new_application_and_is_not_reported_missing_before_the_node_serves() {
+    let mut cluster = cluster().nodes(1).data_shards(1).prepare();
+    let api = cluster.api(1);
+    cluster.start(1);
+    until("the node answers", WAIT_MAX, async || api.try_get("/livez").await.is_ok()).await;
+    api.webhooks_get("/app/auth0%7C123").await.expect_status(503);
+    cluster.kill(1);
+    cluster.node(1).init();
+    cluster.start(1);
+    cluster.wait_all_ready().await;
+    for (method, path, body, status) in [
+        ("POST", "/app", json!({"name": "x", "uid": "auth0|123"}), 201),
+        ("POST", "/app", json!({"name": "x", "uid": "ep_0000000000000000000000000Ab"}), 201),
+        ("PUT", "/app/msg_0000000000000000000000000Ab", json!({"name": "x"}), 201),
+        ("PUT", "/app/shop", json!({"name": "x"}), 201),
+        ("PATCH", "/app/shop", json!({"uid": "a b"}), 422),
+        ("POST", "/app/auth0%7C123/msg", json!({"eventType": "t", "payload": {}}), 202),
+    ] {
+        api.webhooks(method, path, &body).await.expect_status(status);
+    }
 }

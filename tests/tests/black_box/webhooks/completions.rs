@@ -172,7 +172,7 @@ async fn completion_and_its_messages_stay_atomic_under_random_kills() {
     for (account, secret) in &secrets {
         let path = format!("/{account}");
         let expected: Vec<AcceptedMessage> =
-            accepted.iter().filter(|(of, _)| of == account).map(|(_, message)| message.clone()).collect();
+            accepted.iter().filter(|(owner, _)| owner == account).map(|(_, message)| message.clone()).collect();
         until(&format!("{} at {path}", expected.len()), 3 * SOON, async || receiver.distinct(&path) >= expected.len())
             .await;
         assert_deliveries(&path, &receiver.deliveries(&path), &expected, secret);

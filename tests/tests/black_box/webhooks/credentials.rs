@@ -8,7 +8,7 @@ use super::cluster;
 const PLAIN: &str = "http://127.0.0.1:9/";
 
 /// Tries each call that could bring the two together, for an application and for operational endpoints.
-pub async fn assert_both_credentials_are_refused(api: &ApiClient) {
+async fn assert_both_credentials_are_refused(api: &ApiClient) {
     api.create_app("pair").await;
     let (header, refusal) = (json!({"authoriZation": "Bearer x"}), "both credentials in its URL and an Authorization");
     let owners = ["/app/pair/endpoint", "/operational-webhook/endpoint"];

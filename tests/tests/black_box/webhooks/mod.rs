@@ -7,7 +7,6 @@ mod completions;
 mod confidential;
 mod credentials;
 mod deliveries;
-mod formats;
 mod groups;
 mod messages;
 mod neighbours;

@@ -352,15 +352,6 @@ async fn endpoint_in_flight_max_limits_concurrent_deliveries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_options_of_endpoints_wait_for_the_end_of_the_upgrade() {
-    let cluster = cluster().nodes(1).data_shards(1).set("node.max_format", 6).start().await;
-    let api = cluster.api(1);
-    api.create_app("shop").await;
-    api.webhooks("PUT", ENDPOINT, &json!({ "polling": true, "filter": { "a": 1 } })).await.expect_status(409);
-    api.webhooks("PUT", ENDPOINT, &json!({ "polling": true, "filter": null })).await.expect_status(201);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_filters_match_like_hookdecks_matcher() {
     require!(JAVASCRIPT);
     let mut script = Command::new("node");

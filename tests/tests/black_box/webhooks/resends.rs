@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use super::{SOON, cluster, until};
 
 /// A message whose first attempt has failed, in an application of its own.
-pub struct FailingMessage<'a> {
+struct FailingMessage<'a> {
     api: &'a ApiClient,
     app: &'a str,
     message: String,
 }
 
 impl<'a> FailingMessage<'a> {
-    pub async fn new(api: &'a ApiClient, receiver: &Receiver, app: &'a str, mut endpoint: Value) -> FailingMessage<'a> {
+    async fn new(api: &'a ApiClient, receiver: &Receiver, app: &'a str, mut endpoint: Value) -> FailingMessage<'a> {
         let path = format!("/{app}");
         receiver.behave(&path, Behaviour::Answer(500));
         endpoint["uid"] = "ep".into();
@@ -27,7 +27,7 @@ impl<'a> FailingMessage<'a> {
         FailingMessage { api, app, message }
     }
 
-    pub async fn delivery(&self) -> Value {
+    async fn delivery(&self) -> Value {
         let path = format!("/app/{}/msg/{}/endpoint", self.app, self.message);
         self.api.webhooks_get(&path).await.expect_status(200).json()["data"][0].take()
     }
@@ -39,7 +39,7 @@ impl<'a> FailingMessage<'a> {
     }
 
     /// Resends the message, and waits for the outcome.
-    pub async fn resend(&self) {
+    async fn resend(&self) {
         let before = self.attempts(1).await;
         let path = format!("/app/{}/msg/{}/endpoint/ep/resend", self.app, self.message);
         self.api.webhooks("POST", &path, &Value::Null).await.expect_status(202);
@@ -89,4 +89,13 @@ async fn a_failed_resend_neither_uses_up_nor_moves_a_retry() {
 
     until("the schedule ends", SOON, async || soon.delivery().await["statusText"] == "fail").await;
     assert_eq!(soon.attempts(0).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_replay_accepts_a_class_of_status_codes() {
+    let (cluster, receiver) = (cluster().nodes(1).data_shards(1).start().await, Receiver::start().await);
+    let api = cluster.api(1);
+    let failing = FailingMessage::new(&api, &receiver, "shop", json!({"retryScheduleSeconds": [3_600]})).await;
+    let by_class = json!({"since": failing.delivery().await["createdAt"], "statusCodeClass": 500});
+    api.webhooks("POST", "/app/shop/endpoint/ep/bulk-replay", &by_class).await.expect_status(202);
 }

@@ -140,15 +140,3 @@ async fn second_signature_can_have_the_headers_that_deliveries_do_not_use() {
     let taken = json!({ "secondSignature": { "scheme": { "signature_header": "Svix-Signature" }, "secret": "key" } });
     assert!(api.webhooks("PATCH", ENDPOINT, &taken).await.expect_status(422).body.contains("header_prefixes"));
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn second_signature_and_oauth_resource_are_rejected_until_the_upgrade_is_finished() {
-    let cluster = cluster().nodes(1).data_shards(1).set("node.max_format", 7).start().await;
-    let (api, url) = (cluster.api(1), "http://127.0.0.1:9/");
-    api.create_app("shop").await;
-    let stripe = json!({ "url": url, "secondSignature": { "provider": "stripe", "secret": "s" } });
-    let oauth = json!({ "tokenUrl": url, "clientId": "a", "clientSecret": "s", "resource": "https://api.example" });
-    for body in [&stripe, &json!({ "url": url, "oauth": oauth })] {
-        assert!(api.webhooks("PUT", ENDPOINT, body).await.expect_status(409).body.contains("secondSignature"));
-    }
-}

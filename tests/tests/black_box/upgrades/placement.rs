@@ -1,5 +1,5 @@
-//! Tests of which shard has a bucket. A policy from format 2 places it by policy and key, and a newer one by its key
-//! alone.
+//! Tests of which shard has a bucket. A policy that was stored at format 2 places it by policy and key, and a newer one
+//! by its key alone.
 
 use onceward_core::placement::Placement;
 use onceward_tests::{
@@ -9,10 +9,10 @@ use onceward_tests::{
 };
 use serde_json::json;
 
+use super::fixture::ReleaseFixture;
 use crate::{
-    WAIT_MAX,
-    attempts::{ATTEMPTS, LIMIT, admit, attempt, left, same, same_left, window, with_status},
-    command, fixed, item, until,
+    attempts::{LIMIT, admit, attempt, left, same, same_left, window, with_status},
+    fixed, item,
 };
 
 /// With five nodes, each voter of the system shard lacks two of these shards. Nodes 4 and 5 only follow the system
@@ -37,20 +37,13 @@ async fn written(cluster: &Cluster, step: impl Future<Output = Result<(), String
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_policies_shard_by_key_old_ones_keep_their_shards_and_no_check_is_misplaced() {
-    let builder = Cluster::builder().nodes(5).data_shards(SHARDS).network(NetworkKind::Proxies);
-    let mut cluster = builder.set("node.max_format", 2).start().await;
+    require!("faketime");
+    let mut stored =
+        ReleaseFixture::unpack_with("cases/format-2-placement", |builder| builder.network(NetworkKind::Proxies));
+    stored.start().await;
+    let cluster = &mut stored.cluster;
+    // The archive has charged 30 to each of the first eight keys.
     let key = key_where(|key| former_shard("old", key) != cluster.shard_of("old", key));
-    cluster.api(1).put_policy_until_in_force("old", fixed(100)).await;
-    cluster.api(1).check_items(&[item("old", &key, 30)], "enforce").await.expect_status(200);
-    for n in 0..ATTEMPTS {
-        cluster.api(1).put_policy_until_in_force(&format!("replaced-{n}"), window()).await;
-    }
-
-    cluster.kill_all();
-    cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 3));
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
 
     for burst in [100, 200] {
         cluster.api(1).put_policy_until_in_force("old", fixed(burst)).await;
@@ -64,13 +57,12 @@ async fn new_policies_shard_by_key_old_ones_keep_their_shards_and_no_check_is_mi
     }
     attempt("the older policy", &cluster.apis(), async |_| {
         let check = async { with_status(cluster.api(2).check("old", &key).await, 200).map(drop) };
-        same(written(&cluster, check).await?, vec![former_shard("old", &key)])
+        same(written(cluster, check).await?, vec![former_shard("old", &key)])
     })
     .await;
-    one_keys_limits_are_decided_on_one_shard(&cluster).await;
+    one_keys_limits_are_decided_on_one_shard(cluster).await;
     attempt("a stale view", &cluster.apis(), async |n| {
-        let outcome =
-            node_with_a_stale_policy_still_counts_on_the_right_shard(&mut cluster, &format!("replaced-{n}")).await;
+        let outcome = node_with_a_stale_policy_still_counts_on_the_right_shard(cluster, &format!("replaced-{n}")).await;
         cluster.network().heal();
         outcome
     })
