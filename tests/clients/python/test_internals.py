@@ -58,3 +58,12 @@ def test_the_page_lists_each_name_that_is_checked() -> None:
     rows = re.findall(r"^\| `([\w.]+)` \| (.*?) \| (.*?) \|", page, re.MULTILINE)
     listed = {(module, place.strip("`"), *re.findall(r"`(\w+)`", names)) for module, place, names in rows}
     assert listed == {(one.module, one.place, *one.names.split()) for one in INTERNALS}
+
+
+def test_the_app_for_receipts_refuses_a_django_without_composite_keys() -> None:
+    setup = """
+import django; from django.conf import settings
+django.VERSION = (5, 1, 9, "final", 0); settings.configure(INSTALLED_APPS=["onceward_client.receipts"]); django.setup()
+"""
+    errors = subprocess.run([sys.executable, "-c", setup], capture_output=True, text=True).stderr
+    assert "ImproperlyConfigured: onceward_client.receipts needs Django 5.2" in errors

@@ -1,4 +1,9 @@
+import django
 from django.apps import AppConfig
+from django.core.exceptions import ImproperlyConfigured
+
+if django.VERSION < (5, 2):
+    raise ImproperlyConfigured("onceward_client.receipts needs Django 5.2 or newer, for its model's composite primary key")
 
 
 class ReceiptsConfig(AppConfig):

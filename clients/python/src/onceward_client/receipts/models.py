@@ -6,16 +6,12 @@ from typing import Any
 from django.contrib.admin import AdminSite
 from django.db import models
 
-# Django 5.2 has brought composite keys. For older ones, the model names one column, and the table keeps its own key.
-HAS_COMPOSITE_KEYS = hasattr(models, "CompositePrimaryKey")
-
 
 class Receipt(models.Model):
-    if HAS_COMPOSITE_KEYS:
-        pk: Any = models.CompositePrimaryKey("scope", "account", "key")
+    pk: Any = models.CompositePrimaryKey("scope", "account", "key")
     scope: Any = models.TextField()
     account: Any = models.TextField()
-    key: Any = models.TextField(primary_key=not HAS_COMPOSITE_KEYS)
+    key: Any = models.TextField()
     fingerprint: Any = models.TextField()
     response: Any = models.TextField()
     unsent: Any = models.TextField(null=True)
@@ -24,17 +20,6 @@ class Receipt(models.Model):
     class Meta:
         db_table = "onceward_receipts"
         default_permissions = ()
-        unique_together = () if HAS_COMPOSITE_KEYS else (("scope", "account", "key"),)
-
-    def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
-        """Leaves the same key of other accounts alone."""
-        rows = Receipt.objects.using(using or self._state.db)
-        return rows.filter(scope=self.scope, account=self.account, key=self.key).delete()
-
-    def _do_update(self, rows: Any, *arguments: Any) -> Any:
-        """`loaddata` must not take the same key of another account for this row."""
-        inherited: Any = super()
-        return inherited._do_update(rows.filter(scope=self.scope, account=self.account), *arguments)
 
 
 def _keep_out_of_admin() -> None:
@@ -52,5 +37,4 @@ def _keep_out_of_admin() -> None:
     AdminSite.register = register_others  # type: ignore[method-assign, assignment]
 
 
-if HAS_COMPOSITE_KEYS:
-    _keep_out_of_admin()
+_keep_out_of_admin()

@@ -3,7 +3,6 @@ from django.db.migrations.state import ModelState
 
 from onceward_client.receipts.models import Receipt
 
-# The model depends on the version of Django, and the table doesn't.
 state = ModelState.from_model(Receipt)
 
 
