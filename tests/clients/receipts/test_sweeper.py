@@ -1,9 +1,11 @@
 """Python's sweep in the background. No cron and no retry helps it."""
 
 import asyncio
+import json
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -126,6 +128,22 @@ def test_a_public_sweep_leaves_a_table_to_the_process_that_has_it_in_its_search_
     with Onceward(NODES) as client, session_of(database) as session:
         leave_event(database, other)
         assert client.sweep(session).published == 0
+
+
+@pytest.mark.parametrize("key", ["k", "..", '"a/b\\ %41?', "k" * 255], ids=["plain", "dots", "quote", "long"])
+def test_a_public_sweep_leaves_the_events_of_another_cluster_in_other_schemas(postgres: Postgres, key: str) -> None:
+    database = postgres("flask")
+    tenant, stranger = add_tenant(database), add_tenant(database)
+    own, foreign, expired = leave_event(database, tenant), leave_event(database, stranger), leave_event(database, tenant)
+    for schema, account in (tenant, own), (stranger, foreign):
+        database.rows(f"UPDATE {schema}.onceward_receipts SET key = '{key}', expires_at = 1e10 WHERE account = '{account}'")
+    with Onceward(NODES) as client, session_of(database) as session:
+        begin = {"account": own, "key": json.dumps(key), "fingerprint": "f", "on_lease_expiry": "takeover", "lease_ms": 100}
+        client.request("POST", "/v1/idempotency/begin", begin).raise_for_status()
+        time.sleep(0.2)
+        assert client.sweep(session) == receipts.Swept(published=2, deleted=1)
+    assert [messages(account) for account in (own, expired, foreign)] == [[{"n": 1}], [{"n": 1}], []]
+    assert database.rows(f"SELECT account FROM {stranger}.onceward_receipts WHERE unsent IS NOT NULL") == [(foreign,)]
 
 
 def test_a_sweep_waits_for_no_row_of_a_frozen_one(postgres: Postgres) -> None:

@@ -34,15 +34,18 @@ def sweep(nodes: Nodes, database: Any) -> Steps[Swept]:
         transaction.schema = schema
         # A table that has a sweep of its own may belong to another cluster.
         if is_own or not (yield transaction.aside(_table.HAS_OWN_SWEEP)):
-            yield from sweep_table(nodes, transaction, swept)
+            yield from sweep_table(nodes, transaction, swept, is_own)
     return swept
 
 
-def sweep_table(nodes: Nodes, transaction: Transaction, swept: Swept) -> Steps[None]:
+def sweep_table(nodes: Nodes, transaction: Transaction, swept: Swept, is_own: bool = True) -> Steps[None]:
     names = {"scope": "", "account": "", "key": ""}
     while rows := (yield transaction.aside(_table.UNSENT, **names)):
-        for scope, account, key, unsent in rows:
+        for scope, account, key, unsent, is_expired in rows:
             names, left = {"scope": scope, "account": account, "key": key}, []
+            # A cluster keeps the key of a receipt until that expires, so an unknown key is that of another cluster's app.
+            if not (is_own or is_expired) and (yield from _is_unknown(nodes, account, key)):
+                continue
             for message in json.loads(unsent):
                 if (yield from _publish(nodes, account, message)):
                     swept.published += 1
@@ -67,6 +70,13 @@ def _mark(transaction: Transaction) -> Steps[None]:
     except Exception as error:
         if not is_conflict(error):
             raise
+
+
+def _is_unknown(nodes: Nodes, account: str, key: str) -> Steps[bool]:
+    # In quotes, a key may be ".." or begin with a quote.
+    path = f"/v1/idempotency/{quote(account, safe='')}/{quote(json.dumps(key), safe='')}"
+    response = yield from nodes.request(Call("GET", path))
+    return response.status_code == 404
 
 
 def _publish(nodes: Nodes, account: str, message: dict[str, Any]) -> Steps[bool]:

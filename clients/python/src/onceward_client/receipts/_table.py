@@ -70,7 +70,7 @@ MARK_SENT = (
 # No account is empty, so the row with empty names can say that a table has a sweep of its own.
 HAS_OWN_SWEEP = "SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND response = ''"
 UNSENT = (
-    "SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL "
+    "SELECT scope, account, key, unsent, expires_at < {now} FROM onceward_receipts WHERE unsent IS NOT NULL "
     "AND (scope, account, key) > (:scope, :account, :key) ORDER BY scope, account, key LIMIT 100"
 )
 _EXPIRED = "FROM onceward_receipts WHERE expires_at < {now} AND unsent IS NULL"
