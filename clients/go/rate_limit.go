@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"onceward/internal/router"
 	"onceward/internal/transport"
 )
 
@@ -87,12 +88,15 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		ctx, costs := contextWithCosts(r.Context(), l.reserves)
 		a.request, a.costs = r.WithContext(ctx), costs
 	}
-	items := a.items()
-	if len(items) == 0 {
+	items, err := a.items()
+	if err == nil && len(items) == 0 {
 		next.ServeHTTP(w, a.request)
 		return
 	}
-	decision, err := a.check(items)
+	var decision Decision
+	if err == nil {
+		decision, err = a.check(items)
+	}
 	if !decision.Allowed && !(errors.Is(err, transport.ErrOutage) && a.failsOpen(items, err)) {
 		a.charges.giveBack()
 		waive(r.Context())
@@ -164,18 +168,20 @@ func (a *admission) reportFailOpen(items []item) {
 }
 
 // items also chooses the key.
-func (a *admission) items() (items []item) {
+func (a *admission) items() (items []item, err error) {
 	r, cost, plan := a.request, int64(1), ""
 	if a.When != nil && !a.When(r) {
-		return nil
+		return nil, nil
 	}
 	if a.Cost != nil {
 		cost = a.Cost(r)
 	}
 	if cost == 0 && len(a.Slots)+len(a.reserves) == 0 {
-		return nil
+		return nil, nil
 	}
-	a.chooseKey()
+	if err := a.chooseKey(); err != nil {
+		return nil, err
+	}
 	if a.Plan != nil {
 		plan = a.Plan(r)
 	}
@@ -203,16 +209,21 @@ func (a *admission) items() (items []item) {
 		// Without a reservation, the real cost could not be settled.
 		add(policy, cmp.Or(a.Reserve[policy](r), 1))
 	}
-	return items
+	return items, nil
 }
 
-func (a *admission) chooseKey() {
+var errUntrustedProxy = errors.New("a proxy has forwarded this request, and all of its clients would share one limit: " +
+	"configure the framework's trusted proxies, or let the option Key return the client's address")
+
+func (a *admission) chooseKey() error {
 	if a.Key != nil {
 		a.key = a.Key(a.request)
 	}
 	if a.isOwnKey = a.key != ""; !a.isOwnKey {
-		if a.key = AddressKey(a.request.RemoteAddr); a.key == unknownAddress && a.logged.noAddress.isDue(logEvery) {
+		if a.key = AddressKey(router.Address(a.request)); a.key == unknownAddress && a.logged.noAddress.isDue(logEvery) {
 			a.client.log().WarnContext(a.request.Context(), "onceward: a request has neither a Key nor an address, and all such requests share one bucket")
+		} else if isUntrustedProxy(a.key, a.request.Header) {
+			return errUntrustedProxy
 		}
 	}
 	if a.Scope != "" {
@@ -221,6 +232,7 @@ func (a *admission) chooseKey() {
 	if len(a.key) > keyBytesMax || !utf8.ValidString(a.key) {
 		a.key = digest([]byte(a.key))
 	}
+	return nil
 }
 
 var errDeniedWithoutShard = errors.New("a policy denies while its shard is unavailable")
@@ -264,6 +276,11 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 		maps.Copy(refusal.header, limitHeaders(w.Header(), decision))
 		refusal.send(w)
 	case errors.Is(err, errDeniedWithoutShard):
+		unavailable(err.Error()).reply().send(w)
+	case errors.Is(err, errUntrustedProxy):
+		if l.logged.mistake.isDue(logEvery) {
+			l.client.log().ErrorContext(ctx, "onceward: a limit can't be checked", "error", err)
+		}
 		unavailable(err.Error()).reply().send(w)
 	case refusalIn(err).Status != 0:
 		// A limit that can never be checked must not let everything pass.

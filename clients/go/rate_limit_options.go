@@ -16,7 +16,8 @@ const checksMax = 16
 type RateLimitOptions struct {
 	// Limits are names of policies, rates like "100/minute", or lists like "200 per day; 50 per hour".
 	Limits []string
-	// Key names the request's bucket. The default is [AddressKey] of RemoteAddr, also if Key returns "".
+	// Key names the request's bucket. The default is [AddressKey] of RemoteAddr, also if Key returns "". With the
+	// default, a request from a proxy gets 503, unless Gin or Echo is set to trust that proxy.
 	Key func(*http.Request) string
 	// Cost returns the tokens that a request takes from Limits. 0 skips them. The default is 1.
 	Cost func(*http.Request) int64

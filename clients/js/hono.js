@@ -23,7 +23,7 @@ export function rateLimit(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (context, next) => {
-    const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
+    const verdict = await limiter.admit(recognizeContext(context), addressOf(context), headersOf(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -119,3 +119,6 @@ function setResponse(context, response) {
 
 /** @type {(context: Context) => string | undefined} Only Hono's server for Node.js has this binding. */
 const addressOf = (context) => context.env?.incoming?.socket?.remoteAddress;
+
+/** @type {(context: Context<any>) => import("node:http").IncomingHttpHeaders | undefined} */
+const headersOf = (context) => context.env?.incoming?.headers;

@@ -10,6 +10,7 @@ import (
 	"github.com/labstack/echo/v5"
 
 	"onceward"
+	"onceward/internal/router"
 )
 
 type contextKey struct{}
@@ -28,7 +29,7 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c *echo.Context) (err error) {
 			request, response := c.Request(), c.Response()
-			copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
+			copied := request.WithContext(router.WithAddress(context.WithValue(request.Context(), contextKey{}, c), clientAddress))
 			isWatched := false
 			defer func() {
 				// net/http removes only the uploads of the original request.
@@ -57,4 +58,12 @@ func Wrap(middleware func(http.Handler) http.Handler) echo.MiddlewareFunc {
 			return err
 		}
 	}
+}
+
+// clientAddress returns what the app's IPExtractor finds, or "" if it has none. Without one, anybody may be able to forge RealIP.
+func clientAddress(r *http.Request) string {
+	if extract := Context(r).Echo().IPExtractor; extract != nil {
+		return extract(r)
+	}
+	return ""
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 
 	"github.com/gin-gonic/gin"
+
+	"onceward/internal/router"
 )
 
 type contextKey struct{}
@@ -24,7 +26,7 @@ func Context(r *http.Request) *gin.Context {
 func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		request, outer := c.Request, c.Writer
-		copied := request.WithContext(context.WithValue(request.Context(), contextKey{}, c))
+		copied := request.WithContext(router.WithAddress(context.WithValue(request.Context(), contextKey{}, c), clientAddress))
 		given := &givenWriter{ResponseWriter: outer, c: c, errorsBefore: len(c.Errors)}
 		var hasPassed, hasReturned, isWatched, isFinal bool
 		defer func() {
@@ -52,6 +54,22 @@ func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 			outer.WriteHeaderNow()
 		}
 	}
+}
+
+// stranger is an address that no proxy has (RFC 5737).
+const stranger = "192.0.2.1"
+
+// clientAddress returns Gin's ClientIP, or "" if anybody can forge that, as they can without SetTrustedProxies. Gin doesn't
+// reveal its trusted proxies, so this asks whether it would believe the same headers from a stranger.
+func clientAddress(r *http.Request) string {
+	c, forged := Context(r), *r
+	forged.RemoteAddr = stranger + ":1"
+	probe := c.Copy()
+	probe.Request = &forged
+	if address := c.ClientIP(); address != stranger && probe.ClientIP() == stranger {
+		return address
+	}
+	return ""
 }
 
 // serveRest runs the later handlers, and passes on a status that they have set without a body. It returns whether earlier

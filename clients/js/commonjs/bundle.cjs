@@ -4061,6 +4061,9 @@ var Refusals = class {
 };
 
 // src/middleware/addresses.js
+var FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
+var LOOPBACK = /^(127\.|::\/64)/;
+var PRIVATE = /^((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01])|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7]))\.|f([cd].|e[89ab]).:)/;
 var plain = /* @__PURE__ */ __name((text) => new URL(`http://[${text}]`).hostname.slice(1, -1), "plain");
 function addressKey(reported) {
   if (!reported?.includes(":")) return reported || "unknown";
@@ -4077,6 +4080,14 @@ function addressKey(reported) {
   }
 }
 __name(addressKey, "addressKey");
+function isUntrustedProxy(key, headers) {
+  const values2 = FORWARDING_HEADERS.flatMap((name) => headers?.[name] ?? []);
+  const isLoopback = LOOPBACK.test(key);
+  if (values2.length === 0 || !(isLoopback || PRIVATE.test(key))) return false;
+  const named = values2.join().toLowerCase().split(/[,;]/).map((part) => addressKey(part.trim().replace(/^for=|"/g, "")));
+  return !named.some((other) => other === key || isLoopback && LOOPBACK.test(other));
+}
+__name(isUntrustedProxy, "isUntrustedProxy");
 
 // src/middleware/limit-options.js
 var CHECKS_MAX2 = 16;
@@ -4210,6 +4221,7 @@ var PLAIN_KEY = new RegExp(`^[ -~]{0,${KEY_BYTES_MAX}}$`);
 var QUEUE_TIMEOUTS = 30;
 var RENEW_MAX_MS2 = 36e5;
 var NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
+var UNTRUSTED_PROXY = "a proxy has forwarded this request, and all of its clients would share one limit: configure the framework's trusted proxies, or let the option key return the client's address";
 var Limiter = class {
   static {
     __name(this, "Limiter");
@@ -4237,14 +4249,20 @@ var Limiter = class {
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
    * @param {string} [address] The client's address, as the framework reports it.
+   * @param {IncomingHttpHeaders} [headers]
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address) {
+  async admit(request, address, headers) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address);
+    const limits = await this.#limits(request, admission, address, headers);
+    if (!Array.isArray(limits)) {
+      attemptOf(request)?.release();
+      await waive(request);
+      return limits;
+    }
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve: reserve2 }) => reserve2) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : void 0;
     const call2 = lease?.call ?? checkCall(limits);
@@ -4294,9 +4312,10 @@ var Limiter = class {
    * @param {R} request
    * @param {Admission} admission
    * @param {string} [address]
-   * @returns {Promise<Limit[]>}
+   * @param {IncomingHttpHeaders} [headers]
+   * @returns {Promise<Limit[] | Reply>}
    */
-  async #limits(request, admission, address) {
+  async #limits(request, admission, address, headers) {
     const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
@@ -4313,6 +4332,10 @@ var Limiter = class {
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf2?.(request), "key");
     const own = chosen ?? addressKey(address);
+    if (chosen === void 0 && isUntrustedProxy(own, headers)) {
+      this.#logs.mistake(UNTRUSTED_PROXY);
+      return unavailable(UNTRUSTED_PROXY);
+    }
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
     if (this.#options.resets) {
@@ -4383,7 +4406,7 @@ __name(bucketOf, "bucketOf");
 function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (request, response, next) => {
-    const admitted = limiter.admit(request, request.ip).then((verdict) => {
+    const admitted = limiter.admit(request, request.ip, request.headers).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
       setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));
@@ -4422,7 +4445,7 @@ __export(fastify_exports, {
 function rateLimit2(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit2);
   return async (request, reply) => {
-    const verdict = await limiter.admit(request, request.ip);
+    const verdict = await limiter.admit(request, request.ip, request.headers);
     if (verdict instanceof Reply) send2(reply, verdict);
     else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();
@@ -4639,7 +4662,7 @@ function rateLimit4(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
   const limiter = new Limiter(onceward, limit, options, rateLimit4);
   return async (context, next) => {
-    const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
+    const verdict = await limiter.admit(recognizeContext(context), addressOf(context), headersOf(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch2(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -4702,6 +4725,7 @@ function setResponse(context, response) {
 }
 __name(setResponse, "setResponse");
 var addressOf = /* @__PURE__ */ __name((context) => context.env?.incoming?.socket?.remoteAddress, "addressOf");
+var headersOf = /* @__PURE__ */ __name((context) => context.env?.incoming?.headers, "headersOf");
 
 // index.js
 var index_exports = {};

@@ -1,5 +1,11 @@
 // The default key of a limit: the client's IP address.
 
+const FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
+/** The keys of loopback addresses. */
+const LOOPBACK = /^(127\.|::\/64)/;
+/** The keys of private, link-local and shared (100.64.0.0/10) addresses. */
+const PRIVATE = /^((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01])|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7]))\.|f([cd].|e[89ab]).:)/;
+
 /** @type {(text: string) => string} A URL has one spelling for each IPv6 address. */
 const plain = (text) => new URL(`http://[${text}]`).hostname.slice(1, -1);
 
@@ -21,4 +27,19 @@ export function addressKey(reported) {
   } catch {
     return address.replace(/:\d+$/, "");
   }
+}
+
+/**
+ * Returns whether the key of a request's address is that of its proxy, which all of the proxy's clients would share.
+ * A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
+ * @param {string} key
+ * @param {import("node:http").IncomingHttpHeaders} [headers]
+ * @returns {boolean}
+ */
+export function isUntrustedProxy(key, headers) {
+  const values = FORWARDING_HEADERS.flatMap((name) => headers?.[name] ?? []);
+  const isLoopback = LOOPBACK.test(key);
+  if (values.length === 0 || !(isLoopback || PRIVATE.test(key))) return false;
+  const named = values.join().toLowerCase().split(/[,;]/).map((part) => addressKey(part.trim().replace(/^for=|"/g, "")));
+  return !named.some((other) => other === key || (isLoopback && LOOPBACK.test(other)));
 }

@@ -9,7 +9,7 @@ import { rareLog } from "../log.js";
 import { Call, refusal } from "../nodes.js";
 import { isRate } from "../rates.js";
 import { refundOf } from "../refunds.js";
-import { addressKey } from "./addresses.js";
+import { addressKey, isUntrustedProxy } from "./addresses.js";
 import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitOptions } from "./limit-options.js";
@@ -17,6 +17,7 @@ import { nameOf, nodesOf } from "./options.js";
 import { claimRates } from "./rate-claims.js";
 import { tooMany, unavailable } from "./replies.js";
 
+/** @import { IncomingHttpHeaders } from "node:http" */
 /** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
 /** @import { Undecided } from "../batches/queue.js" */
 /** @import { Reply } from "./replies.js" */
@@ -30,6 +31,7 @@ const QUEUE_TIMEOUTS = 30;
 /** How long a lease is renewed. After that, the slot of a response that never ends is free again. */
 const RENEW_MAX_MS = 3_600_000;
 const NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
+const UNTRUSTED_PROXY = "a proxy has forwarded this request, and all of its clients would share one limit: configure the framework's trusted proxies, or let the option key return the client's address";
 
 /** @template {object} R The framework's request. */
 export class Limiter {
@@ -58,14 +60,20 @@ export class Limiter {
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
    * @param {string} [address] The client's address, as the framework reports it.
+   * @param {IncomingHttpHeaders} [headers]
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address) {
+  async admit(request, address, headers) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address);
+    const limits = await this.#limits(request, admission, address, headers);
+    if (!Array.isArray(limits)) {
+      attemptOf(request)?.release();
+      await waive(request);
+      return limits;
+    }
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
     const call = lease?.call ?? checkCall(limits);
@@ -118,9 +126,10 @@ export class Limiter {
    * @param {R} request
    * @param {Admission} admission
    * @param {string} [address]
-   * @returns {Promise<Limit[]>}
+   * @param {IncomingHttpHeaders} [headers]
+   * @returns {Promise<Limit[] | Reply>}
    */
-  async #limits(request, admission, address) {
+  async #limits(request, admission, address, headers) {
     const { when, cost: costOf, plan: planOf, key: keyOf, scope, policies, slots, reserve, reserves, counts } = this.#options;
     if (when && !(await when(request))) return [];
     const cost = typeof costOf === "function" ? await costOf(request) : costOf;
@@ -140,6 +149,10 @@ export class Limiter {
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf?.(request), "key");
     const own = chosen ?? addressKey(address);
+    if (chosen === undefined && isUntrustedProxy(own, headers)) {
+      this.#logs.mistake(UNTRUSTED_PROXY);
+      return unavailable(UNTRUSTED_PROXY);
+    }
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
     // Anybody could clear the count of an address by logging in to an account of their own.

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::{
     Attempt, InnerService, RequestFn,
-    address::key_of_address,
+    address::{is_untrusted_proxy, key_of_address},
     admission::{Admission, request_admissions, waive_charges},
     call_inner,
     checker::LimitChecker,
@@ -31,6 +31,8 @@ use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline
 const KEY_BYTES_MAX: usize = 512;
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
+const UNTRUSTED_PROXY: &str = "a proxy has forwarded this request, and all of its clients would share one limit: let \
+                               the option key return the client's address";
 
 /// A function that builds the response to a denied request.
 type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
@@ -115,7 +117,7 @@ impl RateLimit {
     }
 
     /// Sets the function that returns a request's rate-limit key. If it returns `None`, the key is the client's
-    /// address.
+    /// address, and a request from a proxy gets 503.
     pub fn key(self, key: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
         RateLimit { key: Some(Arc::new(key)), ..self.changed() }
     }
@@ -339,16 +341,22 @@ impl RateLimit {
         self.key.as_ref()?(head).filter(|key| !key.is_empty())
     }
 
-    fn request_key(&self, head: &Parts) -> Result<String, Problem> {
-        let client = || {
-            let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
-            Some(key_of_address(real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0))?.ip()))
-        };
-        let key = self.custom_key(head).or_else(client).ok_or_else(|| {
-            self.checker.report_misconfigured(
+    fn default_key(&self, head: &Parts) -> Result<String, Problem> {
+        let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+        let Some(client) = real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0)) else {
+            return Err(self.checker.report_misconfigured(
                 "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()",
-            )
-        })?;
+            ));
+        };
+        if is_untrusted_proxy(client.ip(), &head.headers) {
+            self.checker.report_misconfigured(UNTRUSTED_PROXY);
+            return Err(Problem::unavailable(UNTRUSTED_PROXY));
+        }
+        Ok(key_of_address(client.ip()))
+    }
+
+    fn request_key(&self, head: &Parts) -> Result<String, Problem> {
+        let key = self.custom_key(head).map_or_else(|| self.default_key(head), Ok)?;
         let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
         Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
     }

@@ -11,6 +11,7 @@ mod log;
 mod mock;
 mod options;
 mod outages;
+mod proxies;
 mod warnings;
 mod work;
 

@@ -13,6 +13,7 @@ use super::{
 pub async fn run_all(app: &App, node: ApiClient) {
     burst_gets_429_with_retry_after(app).await;
     unusual_client_keys_cannot_bypass_a_limit(app).await;
+    untrusted_proxy_is_refused_only_by_a_limit_on_addresses(app).await;
     a_payment_posted_twice_is_made_once(app).await;
     idempotency_key_is_bound_to_one_request_and_one_account(app).await;
     only_one_of_eight_concurrent_requests_runs(app).await;
@@ -61,6 +62,18 @@ async fn unusual_client_keys_cannot_bypass_a_limit(app: &App) {
         assert_eq!(send(app.ping("address")).await.status, status, "{}", app.name);
     }
     app.expect(&send(app.ping("missing")).await, 503, "unavailable");
+}
+
+async fn untrusted_proxy_is_refused_only_by_a_limit_on_addresses(app: &App) {
+    // No application here trusts this header. uvicorn would trust `X-Forwarded-For` from a loopback address.
+    let forwarded = |limit| app.ping(limit).header("x-user", app.name).header("x-real-ip", "203.0.113.9");
+    app.expect(&send(forwarded("hourly")).await, 200, "");
+    // These two are `fetch` handlers, which have no address.
+    if !matches!(app.name, "hono" | "next") {
+        let refused = send(forwarded("address")).await;
+        app.expect(&refused, 503, "unavailable");
+        assert!(refused.json()["detail"].as_str().unwrap().contains("a proxy has forwarded"), "{}", app.name);
+    }
 }
 
 async fn a_payment_posted_twice_is_made_once(app: &App) {

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Mapping
 from functools import lru_cache
 
 _WITH_PORT = re.compile(r"\[([^]]+)\](?::[0-9]*)?|([^:]+|.*\.[0-9]+|(?:[^:]+:){7}[^:]+):[0-9]+")
 # Nothing longer is an address, and the cache must stay small.
 _CHARACTERS_MAX = 100
+_FORWARDING_HEADERS = ("x-forwarded-for", "forwarded", "x-real-ip")
+# The keys of loopback addresses, and those of private, link-local and shared (100.64.0.0/10) ones.
+_LOOPBACK = re.compile(r"127\.|::/64")
+_PRIVATE = re.compile(
+    r"(10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01])|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7]))\.|f([cd].|e[89ab]).:"
+)
 
 
 def address_key(client: str | None) -> str:
@@ -16,6 +23,18 @@ def address_key(client: str | None) -> str:
     if not client:
         return "unknown"
     return _normalized(client) if ":" in client and len(client) <= _CHARACTERS_MAX else client
+
+
+def is_untrusted_proxy(key: str, headers: Mapping[str, str]) -> bool:
+    """Whether the key of a request's address is that of its proxy, which all of the proxy's clients would share.
+
+    A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
+    """
+    values = [headers[name] for name in _FORWARDING_HEADERS if name in headers]
+    if not values or not ((is_loopback := _LOOPBACK.match(key)) or _PRIVATE.match(key)):
+        return False
+    named = (address_key(part.strip().removeprefix("for=").strip('"')) for part in re.split("[,;]", ",".join(values).lower()))
+    return not any(other == key or (is_loopback and _LOOPBACK.match(other)) for other in named)
 
 
 @lru_cache(maxsize=4_096)

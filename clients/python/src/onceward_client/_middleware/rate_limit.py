@@ -21,7 +21,7 @@ from .._nodes import Call, Nodes
 from .._plain_json import plain_json
 from .._warnings import Warnings
 from . import cors
-from .addresses import address_key
+from .addresses import address_key, is_untrusted_proxy
 from .admission import COST, Admission, handling_of, state_of, waive
 from .attempt import Attempt
 from .checker import Checker, Undecided
@@ -46,6 +46,10 @@ NOT_RESET = (
 NO_ADDRESS = (
     "a request has no key and no client address, as on a Unix socket, so all such requests share one bucket; "
     "set the option key, or let your server take the address from your proxy"
+)
+UNTRUSTED_PROXY = (
+    "a proxy has forwarded this request, and all of its clients would share one limit: "
+    "configure the framework's trusted proxies, or let the option key return the client's address"
 )
 
 NOT_CHECKED = unavailable("the limit can't be checked now")
@@ -173,7 +177,7 @@ class Limiter:
             waive(request)
             return preflight
         limits = yield from self._limits(request, route, admission)
-        verdict = (yield from self._decide(limits, admission)) if limits else None
+        verdict = limits if isinstance(limits, Reply) else (yield from self._decide(limits, admission)) if limits else None
         if verdict is None:
             if admission.charge is not None:
                 admission.handling, admission.timeout = handling_of(request), self.timeout
@@ -184,7 +188,7 @@ class Limiter:
         reply = verdict if isinstance(verdict, Reply) else (yield from self._refuse(request, verdict))
         return (yield from cors.readable(reply, request, self.layer))
 
-    def _limits(self, request: Request, route: str, admission: Admission) -> Steps[list[Fields]]:
+    def _limits(self, request: Request, route: str, admission: Admission) -> Steps[list[Fields] | Reply]:
         cost = (yield from _value(self.cost, request)) if callable(self.cost) else self.cost
         costs = [(policy, cost, self.counts is not None) for policy in self._policies] if cost != 0 else []
         if self.has_leases:
@@ -200,6 +204,9 @@ class Limiter:
             name = address_key(request.client)
             if not request.client:
                 self._warnings.once(NO_ADDRESS)
+            elif is_untrusted_proxy(name, request.headers):
+                self._warnings.once(UNTRUSTED_PROXY)
+                return unavailable(UNTRUSTED_PROXY)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
         key_of_rates = _bucket(route, name) if route and self.scope is None else key
