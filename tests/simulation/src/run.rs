@@ -221,7 +221,7 @@ async fn start_workloads(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()
         };
         match workload {
             Workload::Limits => limits::start(load, rate, &mut clients).await,
-            Workload::Idempotency => idempotency::start(load, rate, &mut clients, true),
+            Workload::Idempotency => idempotency::start(load, rate, &mut clients),
             Workload::Publishing => publishing::start(load, rate, &mut clients).await,
             Workload::Webhooks => drop(webhooks::start(load, rate, &mut clients).await),
             Workload::Registers => registers::start(load, rate, &mut clients).await,
@@ -234,8 +234,8 @@ async fn start_workloads(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()
             Workload::Billing => billing::start(load, rate, &mut clients).await,
             Workload::Bans => bans::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
-            Workload::Batches => batches::start(load, rate, &mut clients, true).await,
-            Workload::Local => local::start(load, rate, &mut clients, true).await,
+            Workload::Batches => batches::start(load, rate, &mut clients).await,
+            Workload::Local => local::start(load, rate, &mut clients).await,
             Workload::Hostile | Workload::Gates | Workload::Receiving | Workload::Replays | Workload::Polling => {
                 unreachable!("it is not simulated")
             }
