@@ -67,12 +67,12 @@ pub async fn reencrypt(
         || Problem::new(Code::Conflict, "this node has no key to encrypt with: set webhooks.keys on all nodes");
     let key = app.vault.current_key_id().ok_or_else(no_key)?;
     let unreadable = AtomicU32::new(0);
-    let encrypt = |of: SecretPurpose, value: &SealedSecret| {
+    let encrypt = |purpose: SecretPurpose, value: &SealedSecret| {
         if app.vault.is_current(value) {
             return None;
         }
-        let clear = app.vault.open(of, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
-        Some(app.vault.seal(of, &clear.ok()?))
+        let clear = app.vault.open(purpose, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
+        Some(app.vault.seal(purpose, &clear.ok()?))
     };
     let ReencryptProgress { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
     let unreadable = unreadable.load(Ordering::Relaxed);

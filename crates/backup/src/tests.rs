@@ -106,8 +106,8 @@ impl TestLocation {
         take_backup(&self.plan(&FakeCluster { cluster, hour, ..FakeCluster::default() }), pending()).await.unwrap()
     }
 
-    fn file(&self, of: &Manifest, name: &str) -> PathBuf {
-        self.dir.join(&of.id).join(name)
+    fn file(&self, manifest: &Manifest, name: &str) -> PathBuf {
+        self.dir.join(&manifest.id).join(name)
     }
 
     async fn ids(&self) -> Vec<String> {
@@ -225,9 +225,9 @@ async fn newest_complete_backup_is_chosen_unless_it_is_damaged_or_ambiguous() {
     fs::write(store.file(&newer, "manifest.json"), "{}").unwrap();
     assert!(store.verify_error(None).await.contains("is damaged"));
     let (other, newest) = (store.take(2, 4).await, store.take(1, 5).await);
-    for of in [&other, &newest] {
-        assert_eq!(&store.location.select_backup(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
-        assert!(store.verify_error(None).await.contains(&of.cluster_id));
+    for manifest in [&other, &newest] {
+        assert_eq!(&store.location.select_backup(None, Some(&manifest.cluster_id)).await.unwrap().manifest, manifest);
+        assert!(store.verify_error(None).await.contains(&manifest.cluster_id));
     }
     assert!(store.verify_error(None).await.contains("backups of 2 clusters"));
     assert_eq!(store.verify(Some(&older.id)).await, Ok(older));

@@ -61,12 +61,12 @@ impl PerformanceGoal {
             Some(rate) => Some(&results.latency.get(&rate)?.get(&system)?[..]),
             None => results.samples(self.workload, connections, system),
         };
-        let of =
+        let median_of =
             |system, figure: fn(&Sample) -> f64| Some(median(samples(system)?, figure)).filter(|value| !value.is_nan());
         let figure: fn(&Sample) -> f64 = if self.rate.is_some() { |it| it.p99_ms } else { |it| it.per_s };
         let written = |system| {
-            let per_s = format_thousands(of(system, |sample| sample.per_s)?);
-            Some(match of(system, figure)? {
+            let per_s = format_thousands(median_of(system, |sample| sample.per_s)?);
+            Some(match median_of(system, figure)? {
                 _ if self.rate.is_none() => format!("{per_s}/s"),
                 ms if ms.is_finite() => format!("{ms:.1} ms at {per_s}/s"),
                 _ => format!("does not keep up with {per_s}/s"),
@@ -76,8 +76,9 @@ impl PerformanceGoal {
             let ratio = Ratio::from_figure(samples(System::Onceward)?, samples(system)?, figure);
             ratio.median.is_normal().then(|| ratio.to_string())
         };
-        let app_cpu = [System::Onceward, self.rival, System::Nothing]
-            .map(|system| of(system, |sample| sample.app_cpu_us).map_or("–".to_owned(), |us| format!("{us:.0}")));
+        let app_cpu = [System::Onceward, self.rival, System::Nothing].map(|system| {
+            median_of(system, |sample| sample.app_cpu_us).map_or("–".to_owned(), |us| format!("{us:.0}"))
+        });
         let (what, bound) = match self.rate {
             Some(rate) => (format!("p99 of {} at {rate}", self.workload.name()), "≤"),
             None => (self.workload.name().to_owned(), "≥"),

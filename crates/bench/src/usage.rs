@@ -74,7 +74,7 @@ fn sum_or_nan(values: impl Iterator<Item = f64>) -> f64 {
 
 impl MeterReading {
     pub fn usage_until(&self, later: &MeterReading) -> ResourceUsage {
-        let more = |of: fn(&ResourceUsage) -> f64| of(&later.so_far) - of(&self.so_far);
+        let more = |figure: fn(&ResourceUsage) -> f64| figure(&later.so_far) - figure(&self.so_far);
         ResourceUsage {
             elapsed: later.at - self.at,
             cpu_us: more(|spent| spent.cpu_us),

@@ -28,7 +28,7 @@ pub enum KeyCommand {
     /// Stores the outcome of the work. Every retry gets it.
     Complete {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
@@ -40,7 +40,7 @@ pub enum KeyCommand {
     /// Frees a key, because its work had no effect.
     Abandon {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
@@ -50,7 +50,7 @@ pub enum KeyCommand {
     /// Shows a key's record.
     Get {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         #[command(flatten)]
         reading: ReadOptions,
         #[command(flatten)]
@@ -61,7 +61,7 @@ pub enum KeyCommand {
     /// Stores the outcome of an indeterminate key whose work was done.
     Settle {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         #[command(flatten)]
         response: StoredResponseArgs,
         #[command(flatten)]
@@ -70,21 +70,21 @@ pub enum KeyCommand {
     /// Frees an indeterminate key whose work was not done. A key in any other state stays as it is.
     Release {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         #[command(flatten)]
         target: ClusterOptions,
     },
     /// Deletes a key's record, even a completed one. The next retry does the work again.
     Free {
         #[command(flatten)]
-        key: AccountAndKey,
+        key: IdempotencyKeyArgs,
         #[command(flatten)]
         target: ClusterOptions,
     },
 }
 
 #[derive(Args)]
-pub struct AccountAndKey {
+pub struct IdempotencyKeyArgs {
     /// On whose behalf the work is done. Accounts never see each other's keys.
     account: String,
     key: String,
@@ -107,7 +107,7 @@ pub struct StoredResponseArgs {
 #[derive(Args)]
 pub struct BeginArgs {
     #[command(flatten)]
-    key: AccountAndKey,
+    key: IdempotencyKeyArgs,
     /// A hash of the request. The same key with another one is refused.
     #[arg(long, value_name = "HASH", default_value = "-", allow_hyphen_values = true)]
     fingerprint: String,
@@ -241,27 +241,27 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
     let (api_request, target, done) = match command {
         KeyCommand::Begin(args) => return begin(args).await,
         KeyCommand::List(args) => return list(args).await,
-        KeyCommand::Get { key: AccountAndKey { account, key }, reading, target } => {
+        KeyCommand::Get { key: IdempotencyKeyArgs { account, key }, reading, target } => {
             let api_request = ApiRequest::get(&["v1", "idempotency", &account, &key]);
             return reading.fetch_and_print(&target.client()?, api_request, render_record).await;
         }
-        KeyCommand::Complete { key: AccountAndKey { account, key }, fencing_token, response, target } => {
+        KeyCommand::Complete { key: IdempotencyKeyArgs { account, key }, fencing_token, response, target } => {
             let fields = json!({ "account": account, "key": key, "token": fencing_token });
             (response.into_request("complete", fields)?, target, format!("completed {key}"))
         }
-        KeyCommand::Abandon { key: AccountAndKey { account, key }, fencing_token, target } => {
+        KeyCommand::Abandon { key: IdempotencyKeyArgs { account, key }, fencing_token, target } => {
             let body = json!({ "account": account, "key": key, "token": fencing_token });
             (ApiRequest::post(&["v1", "idempotency", "abandon"], body), target, format!("{key} is free again"))
         }
-        KeyCommand::Settle { key: AccountAndKey { account, key }, response, target } => {
+        KeyCommand::Settle { key: IdempotencyKeyArgs { account, key }, response, target } => {
             let fields = json!({ "account": account, "key": key });
             (response.into_request("settle", fields)?, target, format!("completed {key}"))
         }
-        KeyCommand::Release { key: AccountAndKey { account, key }, target } => {
+        KeyCommand::Release { key: IdempotencyKeyArgs { account, key }, target } => {
             let api_request = ApiRequest::new(Method::POST, &["v1", "idempotency", &account, &key, "release"], None);
             (api_request, target, format!("{key} is free again"))
         }
-        KeyCommand::Free { key: AccountAndKey { account, key }, target } => {
+        KeyCommand::Free { key: IdempotencyKeyArgs { account, key }, target } => {
             let api_request = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
             (api_request, target, format!("{key} is free again"))
         }
@@ -272,8 +272,15 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
 }
 
 async fn begin(args: BeginArgs) -> Result<ExitCode, CliError> {
-    let BeginArgs { key: AccountAndKey { account, key }, fingerprint, lease, on_lease_expiry, wait, format, target } =
-        args;
+    let BeginArgs {
+        key: IdempotencyKeyArgs { account, key },
+        fingerprint,
+        lease,
+        on_lease_expiry,
+        wait,
+        format,
+        target,
+    } = args;
     let body = json!({
         "account": account, "key": key, "fingerprint": fingerprint,
         "lease_ms": lease, "on_lease_expiry": on_lease_expiry, "wait_ms": wait,

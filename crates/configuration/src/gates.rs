@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     fields::{changed_fields, comparable_json, secret_placeholder},
-    policies::PoliciesBeforeAndAfter,
+    policies::PolicyChangeSet,
     report::{Action, Change, DiffReport, Section, SectionEntries, check_size, entry_name_error},
 };
 
@@ -30,7 +30,7 @@ pub async fn compare(
     (app, gateway): (&App, &Gateway),
     stored: &[Gate],
     listed: Option<SectionEntries<RawObject>>,
-    policies: &PoliciesBeforeAndAfter,
+    policies: &PolicyChangeSet,
     deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
     let (mut steps, mut after, mut deleted) = (Vec::<GateChange>::new(), Vec::new(), Vec::new());
@@ -119,7 +119,7 @@ fn parse_entry(
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that
 /// they would newly cause for the gate.
-fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &PoliciesBeforeAndAfter) {
+fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &PolicyChangeSet) {
     if !policies.refused.is_empty() {
         return;
     }

@@ -19,7 +19,7 @@ use crate::{
 const SECTION: Section = Section::Policies;
 
 /// The policies before and after the changes, against which gates are validated.
-pub struct PoliciesBeforeAndAfter {
+pub struct PolicyChangeSet {
     pub before: Vec<Policy>,
     pub after: Vec<Policy>,
     /// The names of the configuration's valid policy entries.
@@ -34,7 +34,7 @@ pub async fn compare(
     before: Vec<Policy>,
     listed: Option<SectionEntries<RawObject>>,
     deadline: impl Fn() -> Instant,
-) -> Result<PoliciesBeforeAndAfter, Problem> {
+) -> Result<PolicyChangeSet, Problem> {
     let (mut after, mut refused, mut new) = (Vec::new(), Vec::new(), 0);
     for policy in &before {
         let name = policy.name.as_str();
@@ -83,13 +83,13 @@ pub async fn compare(
     }
     report.check_capacity(SECTION, before.len(), new);
     let listed = after[kept..].iter().map(|policy| policy.name.clone()).collect();
-    Ok(PoliciesBeforeAndAfter { before, after, listed, refused })
+    Ok(PolicyChangeSet { before, after, listed, refused })
 }
 
 pub async fn warn_of_unsubscribed_events(
     report: &mut DiffReport,
     app: &App,
-    policies: &PoliciesBeforeAndAfter,
+    policies: &PolicyChangeSet,
     planned: Option<&[EndpointSpec]>,
 ) {
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {

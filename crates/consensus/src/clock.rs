@@ -53,7 +53,10 @@ impl StoredClockPair {
         let row = store.get(Family::RaftMeta, &keys::uptime(shard))?;
         let row: Option<(ShardAndWallTime, Uptime)> =
             row.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?;
-        Ok(Some(StoredClockPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
+        Ok(Some(StoredClockPair {
+            pair,
+            uptime: row.filter(|(row_pair, _)| *row_pair == pair).map(|(_, uptime)| uptime),
+        }))
     }
 
     /// Adds the pair to `set`. The uptime goes into a separate row, which older releases ignore. They overwrite only

@@ -71,7 +71,7 @@ impl LaggingFollowers {
             if needs >= gone {
                 needed = needed.min(needs);
             }
-            snapshot_sent.retain(|of, index| of != member || *index > *matched);
+            snapshot_sent.retain(|recipient, index| recipient != member || *index > *matched);
         }
         if needed == wanted || may_wait(needed)? {
             return Ok(needed);

@@ -274,8 +274,8 @@ mod tests {
             let members = Members::new_with_defaults(vec![voters.into()], []);
             metrics.membership_config = Arc::new(StoredMembers::new(None, members));
             let matched = [(me, 1000), (near, near_at), (far, far_at)];
-            metrics.replication = Some(matched.map(|(of, index)| (of.to_u64(), Some(log_id(1, index)))).into());
-            metrics.heartbeat = Some(voters.map(|of| (of, Some(SerdeInstant::new(responded)))).into());
+            metrics.replication = Some(matched.map(|(member, index)| (member.to_u64(), Some(log_id(1, index)))).into());
+            metrics.heartbeat = Some(voters.map(|member| (member, Some(SerdeInstant::new(responded)))).into());
             best_successor(&metrics, me, responded_since, |_| true)
         };
         assert_eq!(best(999, 998, responded), Some(near));

@@ -16,8 +16,8 @@ pub use onceward_core::webhooks::SecretPurpose;
 use sha2::Sha256;
 
 /// Returns the associated data that binds a ciphertext to its purpose.
-fn associated_data(of: SecretPurpose) -> &'static [u8] {
-    match of {
+fn associated_data(purpose: SecretPurpose) -> &'static [u8] {
+    match purpose {
         SecretPurpose::Signing => b"signing",
         SecretPurpose::Header => b"header",
         SecretPurpose::Password => b"password",
@@ -89,23 +89,23 @@ impl Vault {
         Vault { keys: keys.into_iter().map(|(id, secret)| VaultKey::new(id, secret)).collect() }
     }
 
-    pub fn seal(&self, of: SecretPurpose, value: &[u8]) -> SealedSecret {
+    pub fn seal(&self, purpose: SecretPurpose, value: &[u8]) -> SealedSecret {
         let Some(VaultKey { id, cipher, for_nonces, .. }) = self.keys.first() else {
             return SealedSecret::Clear(Bytes::copy_from_slice(value));
         };
         let mut nonce = [0; 24];
-        nonce.copy_from_slice(&mac(for_nonces, &[associated_data(of), value])[..24]);
-        let text = cipher.encrypt(&nonce.into(), Payload { msg: value, aad: associated_data(of) });
+        nonce.copy_from_slice(&mac(for_nonces, &[associated_data(purpose), value])[..24]);
+        let text = cipher.encrypt(&nonce.into(), Payload { msg: value, aad: associated_data(purpose) });
         SealedSecret::Encrypted { key: *id, nonce, text: text.expect("values are short").into() }
     }
 
-    pub fn open(&self, of: SecretPurpose, sealed: &SealedSecret) -> Result<Bytes, VaultError> {
+    pub fn open(&self, purpose: SecretPurpose, sealed: &SealedSecret) -> Result<Bytes, VaultError> {
         let (id, nonce, text) = match sealed {
             SealedSecret::Clear(value) => return Ok(value.clone()),
             SealedSecret::Encrypted { key, nonce, text } => (*key, *nonce, text),
         };
         let key = self.keys.iter().find(|key| key.id == id).ok_or(VaultError::UnknownKey(id))?;
-        let value = key.cipher.decrypt(&nonce.into(), Payload { msg: text, aad: associated_data(of) });
+        let value = key.cipher.decrypt(&nonce.into(), Payload { msg: text, aad: associated_data(purpose) });
         value.map(Bytes::from).map_err(|_| VaultError::Damaged)
     }
 
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn encryption_is_deterministic_per_value_and_purpose() {
         let vault = Vault::new([OLD]);
-        let seal = |of, value: &[u8]| vault.seal(of, value);
+        let seal = |purpose, value: &[u8]| vault.seal(purpose, value);
         assert_eq!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Signing, b"a"));
         assert_ne!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Signing, b"b"));
         assert_ne!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Password, b"a"));

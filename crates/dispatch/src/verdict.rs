@@ -90,7 +90,7 @@ mod tests {
 
     const SECOND_US: u64 = 1_000_000;
 
-    fn of(status: u16, tries: u16, retry_after_s: Option<u64>) -> DeliveryVerdict {
+    fn verdict_for(status: u16, tries: u16, retry_after_s: Option<u64>) -> DeliveryVerdict {
         let response = AttemptResponse {
             status,
             retry_after: retry_after_s.map(Duration::from_secs),
@@ -109,21 +109,21 @@ mod tests {
     fn delivery_is_exhausted_after_the_last_scheduled_retry() {
         let pauses_s = [5, 300, 1_800, 7_200, 18_000, 36_000, 50_400, 72_000, 86_400];
         for (tries, pause_s) in (0..).zip(pauses_s) {
-            assert_eq!(of(500, tries, None), retry_s(pause_s));
+            assert_eq!(verdict_for(500, tries, None), retry_s(pause_s));
         }
         for tries in [9, 10, u16::MAX] {
-            assert_eq!(of(500, tries, None), DeliveryVerdict::Exhausted);
+            assert_eq!(verdict_for(500, tries, None), DeliveryVerdict::Exhausted);
         }
     }
 
     #[test]
     fn complete_2xx_response_means_success_and_410_means_gone() {
         for status in [200, 204, 299] {
-            assert_eq!(of(status, 9, None), DeliveryVerdict::Succeeded);
+            assert_eq!(verdict_for(status, 9, None), DeliveryVerdict::Succeeded);
         }
-        assert_eq!(of(410, 0, None), DeliveryVerdict::Gone);
+        assert_eq!(verdict_for(410, 0, None), DeliveryVerdict::Gone);
         for status in [0, 100, 199, 300, 301, 302, 304, 307, 400, 404, 409, 429, 500, 503] {
-            assert_eq!(of(status, 0, None), retry_s(5), "{status}");
+            assert_eq!(verdict_for(status, 0, None), retry_s(5), "{status}");
         }
         for status in [200, 410] {
             let cut = AttemptResponse { status, failure: Some(AttemptFailure::Closed), ..AttemptResponse::default() };
@@ -133,21 +133,24 @@ mod tests {
 
     #[test]
     fn retry_after_extends_the_delay_up_to_a_day_but_never_shortens_it() {
-        assert_eq!(of(503, 0, Some(60)), retry_s(60));
-        assert_eq!(of(429, 1, Some(60)), retry_s(300));
-        assert_eq!(of(503, 0, Some(u64::MAX)), retry_s(86_400));
-        assert_eq!(of(503, 9, Some(60)), DeliveryVerdict::Exhausted);
+        assert_eq!(verdict_for(503, 0, Some(60)), retry_s(60));
+        assert_eq!(verdict_for(429, 1, Some(60)), retry_s(300));
+        assert_eq!(verdict_for(503, 0, Some(u64::MAX)), retry_s(86_400));
+        assert_eq!(verdict_for(503, 9, Some(60)), DeliveryVerdict::Exhausted);
     }
 
     #[test]
     fn receiver_can_abort_one_message_or_disable_the_endpoint() {
-        let of = |status, directive| {
+        let verdict_for = |status, directive| {
             let response = AttemptResponse { status, directive: Some(directive), ..AttemptResponse::default() };
             verdict(&response, 0, &DispatchConfig::default().schedule, 0)
         };
-        assert_eq!([200, 500].map(|status| of(status, ReceiverDirective::Disable)), [DeliveryVerdict::Gone; 2]);
         assert_eq!(
-            [200, 500].map(|status| of(status, ReceiverDirective::Abort)),
+            [200, 500].map(|status| verdict_for(status, ReceiverDirective::Disable)),
+            [DeliveryVerdict::Gone; 2]
+        );
+        assert_eq!(
+            [200, 500].map(|status| verdict_for(status, ReceiverDirective::Abort)),
             [DeliveryVerdict::Succeeded, DeliveryVerdict::Refused]
         );
     }

@@ -121,15 +121,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("failpoints.toml");
         assert_eq!(read_faults(&file), Ok(Faults::default()));
-        let of = |text: &str| {
+        let parsed = |text: &str| {
             fs::write(&file, text).unwrap();
             read_faults(&file)
         };
-        assert_eq!(of(""), Ok(Faults::default()));
-        assert_eq!(of("free_bytes = 7"), Ok(Faults { free_bytes: Some(7), ..Faults::default() }));
-        assert_eq!(of("wall_offset_ms = -3_600_000"), Ok(Faults { wall_offset_ms: -3_600_000, ..Faults::default() }));
+        assert_eq!(parsed(""), Ok(Faults::default()));
+        assert_eq!(parsed("free_bytes = 7"), Ok(Faults { free_bytes: Some(7), ..Faults::default() }));
+        assert_eq!(
+            parsed("wall_offset_ms = -3_600_000"),
+            Ok(Faults { wall_offset_ms: -3_600_000, ..Faults::default() })
+        );
         for refused in ["monotonic_rate_ppm = 10_001", "wall_offset = 1", "sync_delay_ms = -1", "sync_fails ="] {
-            assert!(of(refused).is_err(), "{refused}");
+            assert!(parsed(refused).is_err(), "{refused}");
         }
     }
 }

@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn openraft_warnings_are_hidden_unless_debug_logging_is_on() {
-        let says = |level, target, of| level_filter(level).would_enable(target, &of);
+        let says = |level, target, event_level| level_filter(level).would_enable(target, &event_level);
         assert!(!says(LogLevel::Info, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Debug, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Info, "rocksdb", Level::WARN));

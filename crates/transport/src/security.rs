@@ -61,9 +61,9 @@ impl fmt::Debug for PeerAuth {
 /// `node-N.onceward`, where N is the node in the peer's Hello. Revocation lists are not read: to revoke a certificate,
 /// replace the CA.
 #[derive(Clone)]
-pub struct PeerTls(Arc<ArcSwap<TlsAcceptorAndConnector>>);
+pub struct PeerTls(Arc<ArcSwap<PeerTlsConfig>>);
 
-struct TlsAcceptorAndConnector {
+struct PeerTlsConfig {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
@@ -79,7 +79,7 @@ impl PeerTls {
             roots.add(certificate).map_err(|error| tls_error(format!("authority: {error}")))?;
         }
         let roots = Arc::new(roots);
-        Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsAcceptorAndConnector {
+        Ok(PeerTls(Arc::new(ArcSwap::from_pointee(PeerTlsConfig {
             acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone())?,
             connector: connector(chain, key, roots)?,
         }))))

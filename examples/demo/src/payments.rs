@@ -47,10 +47,10 @@ fn order(amount_cents: u64) -> Value {
 }
 
 fn show(key: &str, reply: &PaymentResponse) {
-    let mark = if reply.is_replayed() { "  (replayed)" } else { "" };
+    let suffix = if reply.is_replayed() { "  (replayed)" } else { "" };
     let body: Value = reply.json().unwrap_or_default();
     let gist = ["id", "code"].iter().find_map(|member| body[member].as_str()).unwrap_or_default();
-    println!("  {key:<14} → {} {gist}{mark}", reply.status);
+    println!("  {key:<14} → {} {gist}{suffix}", reply.status);
 }
 
 fn expect_status(reply: &PaymentResponse, status: u16) -> Result<()> {

@@ -89,7 +89,7 @@ impl Service {
         };
         faults.reached(Step::Committed).await;
 
-        let message = event::of(&answer.response);
+        let message = event::for_response(&answer.response);
         match self.onceward.complete(&attempt.account, &key.quoted(), token, &answer.response, message).await {
             Ok(Ended::Done) => {}
             // A newer attempt finds our response in the ledger and completes the key with it.

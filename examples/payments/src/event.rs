@@ -7,7 +7,7 @@ use onceward_client::StoredResponse;
 use serde_json::{Value, json};
 
 /// Returns the message for a response, or `None` if no payment was made. Then only the client gets a response.
-pub fn of(response: &StoredResponse) -> Option<Value> {
+pub fn for_response(response: &StoredResponse) -> Option<Value> {
     if response.status != 201 {
         return None;
     }
@@ -30,11 +30,11 @@ mod tests {
     fn a_payment_is_told_with_its_own_id_and_a_refusal_is_not() {
         let body = json!({ "id": "pay_1", "amount_cents": 100 });
         let paid = StoredResponse::new(StatusCode::CREATED.as_u16(), "application/json", body.to_string());
-        let message = of(&paid).unwrap();
+        let message = for_response(&paid).unwrap();
         assert_eq!((&message["eventId"], &message["payload"]["data"]), (&json!("pay_1"), &body));
-        assert_eq!(of(&paid), Some(message), "always the same");
+        assert_eq!(for_response(&paid), Some(message), "always the same");
         let declined =
             StoredResponse::new(StatusCode::PAYMENT_REQUIRED.as_u16(), "application/problem+json", "{}".into());
-        assert_eq!(of(&declined), None);
+        assert_eq!(for_response(&declined), None);
     }
 }

@@ -43,12 +43,12 @@ impl ShadowTask {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
             None => None,
         };
-        let mark = BanOrShadowStatus::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
+        let status = BanOrShadowStatus::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
         let result = shadow_result.unwrap_or_else(|| {
             let limit = app.service.cached_policy(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
         });
-        ItemResult { allowed: true, retry_after_us: Some(0), ban_or_shadow: mark, ..result }
+        ItemResult { allowed: true, retry_after_us: Some(0), ban_or_shadow: status, ..result }
     }
 }
 

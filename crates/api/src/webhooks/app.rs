@@ -29,7 +29,7 @@ use super::{
     fields::{BodyKind, MetadataIn, parse_removable},
     invalid_field_problem,
     openapi_types::{
-        AppNotFoundResponse, AppPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery,
+        AppNotFoundResponse, AppPath, InvalidRequestResponse, InvalidWriteResponse, IteratorQuery, LimitQuery,
         OutcomeUnknownResponse,
     },
     page::{ListBody, QueryParameters},
@@ -240,7 +240,7 @@ pub async fn list_apps(
         (status = 200, description = "the application existed already", body = AppOut),
         (status = 201, description = "created", body = AppOut),
         (status = 409, description = "conflict: the uid is taken, or needs an upgrade that is not finished"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )

@@ -22,8 +22,8 @@ use super::{
     message,
     message::MessageOut,
     openapi_types::{
-        AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidOrKeyMismatchResponse,
-        InvalidRequestResponse, IteratorQuery, LimitQuery, MessagePath, OutcomeUnknownResponse,
+        AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidRequestResponse,
+        InvalidWriteResponse, IteratorQuery, LimitQuery, MessagePath, OutcomeUnknownResponse,
     },
     page::{ListBody, QueryParameters, parse_digits},
     request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
@@ -300,7 +300,7 @@ pub async fn get_attempt(
         (status = 202, description = "it will be sent", body = EmptyOut),
         (status = 400, description = "missing_payload: the payload is no longer kept"),
         (status = 404, description = "not_found: no such application, message or endpoint"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )

@@ -29,9 +29,7 @@ use super::{
     fields,
     fields::{BodyKind, RemovableFieldPatch, SetIn, parse_removable},
     not_found_problem,
-    openapi_types::{
-        InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery, OutcomeUnknownResponse,
-    },
+    openapi_types::{InvalidRequestResponse, InvalidWriteResponse, IteratorQuery, LimitQuery, OutcomeUnknownResponse},
     page::{ListBody, QueryParameters},
     refusal_problem,
     request::{EVENT_TYPE_SCOPE, PathParam, WriteRequest, run_query, submit_action},
@@ -332,7 +330,7 @@ fn escape_cursor(name: &str) -> String {
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 409, description = "event_type_exists"),
         (status = 413, description = "too_large: the schemas or the body"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )

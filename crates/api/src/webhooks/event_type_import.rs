@@ -36,7 +36,7 @@ use utoipa::ToSchema;
 use self::{content::take_schemas_and_examples, document::LazyDocument, webhook::DocumentError};
 use super::{
     event_type, invalid_field_problem,
-    openapi_types::InvalidOrKeyMismatchResponse,
+    openapi_types::InvalidWriteResponse,
     refusal_problem,
     request::{EVENT_TYPE_SCOPE, WriteRequest},
 };
@@ -151,7 +151,7 @@ struct EventTypeWrite {
         (status = 200, description = "the event types that were written, or would be", body = ImportOut),
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 413, description = "too_large: the body"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         (status = 503, description = "unavailable: at least one event type was not written"),
         (status = 504, description = "outcome_unknown: some may have been written; retrying is safe"),
     )

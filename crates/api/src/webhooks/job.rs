@@ -20,8 +20,8 @@ use super::{
     fields::{BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
     not_found_problem,
     openapi_types::{
-        AppPath, EndpointNotFoundResponse, EndpointPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse,
-        IteratorQuery, LimitQuery, OutcomeUnknownResponse,
+        AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse, InvalidWriteResponse, IteratorQuery,
+        LimitQuery, OutcomeUnknownResponse,
     },
     page::{ListBody, QueryParameters, days_ago_ms},
     request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
@@ -242,7 +242,7 @@ async fn start_job(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )
@@ -272,7 +272,7 @@ pub async fn recover(
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         SafeToRepeat,
     )
@@ -309,7 +309,7 @@ pub async fn wake(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )
@@ -344,7 +344,7 @@ pub async fn replay_missing(
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         EndpointNotFoundResponse,
         (status = 409, description = "conflict: statusCodeClass needs an upgrade that is not finished"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )

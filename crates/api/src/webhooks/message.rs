@@ -35,7 +35,7 @@ use super::{
     fields::SetIn,
     invalid_field_problem,
     openapi_types::{
-        AppNotFoundResponse, AppPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery,
+        AppNotFoundResponse, AppPath, InvalidRequestResponse, InvalidWriteResponse, IteratorQuery, LimitQuery,
         MessagePath,
     },
     page::{ListBody, QueryParameters},
@@ -301,7 +301,7 @@ pub(super) fn to_message_out(message: MessageView, with_content: bool) -> Messag
         AppNotFoundResponse,
         (status = 409, description = "conflict: the eventId was used with other content"),
         (status = 413, description = "too_large: the payload or the body"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         (status = 504, description = "outcome_unknown: retry with the same eventId or idempotency-key"),
     )

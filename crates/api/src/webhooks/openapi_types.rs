@@ -56,7 +56,7 @@ pub struct InvalidRequestResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 422, description = "invalid_request, fingerprint_mismatch")]
-pub struct InvalidOrKeyMismatchResponse;
+pub struct InvalidWriteResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 404, description = "not_found: no such application or endpoint")]

@@ -30,7 +30,7 @@ use super::{
     fields, invalid_field_problem, message,
     message::MessageOut,
     not_found_problem,
-    openapi_types::{AppPath, EndpointPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, LimitQuery},
+    openapi_types::{AppPath, EndpointPath, InvalidRequestResponse, InvalidWriteResponse, LimitQuery},
     page::{QueryParameters, parse_digits},
     request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, submit_action},
 };
@@ -215,18 +215,25 @@ pub async fn poll_as_consumer(
 ) -> Result<Json<PolledOut>, Problem> {
     let wanted = parse_poll_params(&mut parameters);
     parameters.finish(())?;
-    let of = (owner, endpoint);
+    let polled_endpoint = (owner, endpoint);
     let from = match wanted.iterator {
         Some(number) => {
-            set_consumer_offset(&app, of.clone(), consumer.clone(), ConsumerPosition::Committed(number), deadline)
-                .await?;
+            set_consumer_offset(
+                &app,
+                polled_endpoint.clone(),
+                consumer.clone(),
+                ConsumerPosition::Committed(number),
+                deadline,
+            )
+            .await?;
             PollStart::Number(number)
         }
         None => PollStart::Consumer(consumer.clone()),
     };
-    let polled = poll_messages(&app, of.clone(), from, MessageFilter::default(), wanted, deadline).await?;
+    let polled = poll_messages(&app, polled_endpoint.clone(), from, MessageFilter::default(), wanted, deadline).await?;
     if faults::active(Fault::CommitOnRead) {
-        set_consumer_offset(&app, of, consumer, ConsumerPosition::Committed(polled.reached), deadline).await?;
+        set_consumer_offset(&app, polled_endpoint, consumer, ConsumerPosition::Committed(polled.reached), deadline)
+            .await?;
     }
     Ok(Json(to_polled_out(&app, polled)?))
 }
@@ -348,7 +355,7 @@ pub struct SeekOut {
         (status = 200, description = "moved", body = SeekOut),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         SafeToRepeat,
     )

@@ -29,9 +29,7 @@ use utoipa::ToSchema;
 use super::{
     confidential::{decrypt_signing_key, encrypt_signing_key},
     fields::BodyKind,
-    openapi_types::{
-        AppPath, EndpointNotFoundResponse, EndpointPath, InvalidOrKeyMismatchResponse, OutcomeUnknownResponse,
-    },
+    openapi_types::{AppPath, EndpointNotFoundResponse, EndpointPath, InvalidWriteResponse, OutcomeUnknownResponse},
     request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::App;
@@ -172,7 +170,7 @@ pub async fn newest_secret(
         (status = 200, description = "the newest secret", body = SecretOut),
         (status = 400, description = "limit_reached: too many previous secrets are still valid"),
         EndpointNotFoundResponse,
-        InvalidOrKeyMismatchResponse,
+        InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,
     )
@@ -199,9 +197,9 @@ pub async fn rotate(
     request: Option<RequestIdempotencyKey>,
     deadline: Instant,
 ) -> Result<String, Problem> {
-    let (of, secret) = (owner.clone(), encrypt_signing_key(app, &secret));
+    let (account, secret) = (owner.clone(), encrypt_signing_key(app, &secret));
     let (grace_us, retention_us) = (grace_s * 1_000_000, app.webhooks.retention_us());
-    let rotate = RotateSecret { app: of, endpoint: endpoint.clone(), secret, grace_us, retention_us };
+    let rotate = RotateSecret { app: account, endpoint: endpoint.clone(), secret, grace_us, retention_us };
     submit_action::<()>(app, WebhookAction::RotateSecret(rotate), request, deadline).await?;
     // Read the secret back, because a retried call doesn't store the one that it generated. If the read fails, the
     // rotation has still happened, so don't respond with 503.

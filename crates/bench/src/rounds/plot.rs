@@ -50,7 +50,7 @@ fn throughput_panel(results: &BenchmarkResults, workload: Workload) -> Panel {
     let by_connections: Vec<(usize, &SamplesBySystem)> = results
         .throughput
         .iter()
-        .filter(|((of, _), _)| *of == workload)
+        .filter(|((plotted, _), _)| *plotted == workload)
         .map(|((_, connections), systems)| (*connections, systems))
         .collect();
     let systems: BTreeSet<System> = by_connections.iter().flat_map(|(_, systems)| systems.keys().copied()).collect();

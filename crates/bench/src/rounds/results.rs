@@ -97,8 +97,8 @@ impl Sample {
     }
 }
 
-pub fn median<T>(samples: &[T], of: fn(&T) -> f64) -> f64 {
-    let mut values: Vec<f64> = samples.iter().map(of).collect();
+pub fn median<T>(samples: &[T], figure: fn(&T) -> f64) -> f64 {
+    let mut values: Vec<f64> = samples.iter().map(figure).collect();
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
@@ -122,9 +122,9 @@ impl BenchmarkResults {
             .system_by_workload_table("Onceward's operations/s over theirs", |workload, connections, system| {
                 Some(self.throughput_ratio(workload, connections, system)?.to_string())
             });
-        let medians = |what: &str, decimals: usize, of: fn(&Sample) -> f64| {
+        let medians = |what: &str, decimals: usize, figure: fn(&Sample) -> f64| {
             self.system_by_workload_table(what, |workload, connections, system| {
-                let value = median(self.samples(workload, connections, system)?, of);
+                let value = median(self.samples(workload, connections, system)?, figure);
                 value.is_finite().then(|| format!("{value:.decimals$}"))
             })
         };
@@ -132,8 +132,8 @@ impl BenchmarkResults {
             "p50, p99 and maximum in ms under this load",
             |workload, connections, system| {
                 let samples = self.samples(workload, connections, system)?;
-                let [p50, p99, max] =
-                    [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.max_ms].map(|of| median(samples, of));
+                let [p50, p99, max] = [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.max_ms]
+                    .map(|figure| median(samples, figure));
                 max.is_finite().then(|| format!("{p50:.1}, {p99:.1}, {max:.1}"))
             },
         );
@@ -225,10 +225,10 @@ impl BenchmarkResults {
 
     fn latency_table(&self) -> Option<String> {
         let systems: BTreeSet<System> = self.latency.values().flat_map(BTreeMap::keys).copied().collect();
-        let cell = |(rate, of): (&Rate, &BTreeMap<System, Vec<Sample>>), system| {
-            let samples = of.get(&system)?;
-            let [p50, p99, p999] =
-                [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.p999_ms].map(|of| median(samples, of));
+        let cell = |(rate, by_system): (&Rate, &BTreeMap<System, Vec<Sample>>), system| {
+            let samples = by_system.get(&system)?;
+            let [p50, p99, p999] = [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.p999_ms]
+                .map(|figure| median(samples, figure));
             let latencies = match p999.is_finite() {
                 true => format!("{p50:.1} / {p99:.1} / {p999:.1}"),
                 false => "does not keep up".to_owned(),
@@ -330,14 +330,14 @@ mod tests {
     fn tables_show_medians_ratios_and_systems_that_fell_behind() {
         let mut results = BenchmarkResults::default();
         for connections in [64, 256] {
-            let of = results.throughput.entry((Workload::OneKey, connections)).or_default();
-            of.insert(System::Onceward, samples(&[30_000.0, 1.0, 31_000.0]));
-            of.insert(System::Redis, samples(&[20_000.0]));
+            let by_system = results.throughput.entry((Workload::OneKey, connections)).or_default();
+            by_system.insert(System::Onceward, samples(&[30_000.0, 1.0, 31_000.0]));
+            by_system.insert(System::Redis, samples(&[20_000.0]));
         }
         results.throughput.entry((Workload::Pairs, 64)).or_default().insert(System::Onceward, samples(&[5_000.0]));
-        let of = results.latency.entry(Rate::PerSecond(1_000)).or_default();
-        of.insert(System::Onceward, samples(&[2_000.0]));
-        of.insert(System::Redis, vec![Sample::too_slow(1_000.0)]);
+        let by_system = results.latency.entry(Rate::PerSecond(1_000)).or_default();
+        by_system.insert(System::Onceward, samples(&[2_000.0]));
+        by_system.insert(System::Redis, vec![Sample::too_slow(1_000.0)]);
         let of = results.latency.entry(Rate::HalfOfMaximum).or_default();
         of.insert(System::Onceward, samples(&[2_000.0]));
         assert_eq!(

@@ -198,8 +198,8 @@ fn request_length(bytes: &[u8]) -> io::Result<Option<usize>> {
 /// Extracts the endpoint number and the message number from a delivery.
 fn endpoint_and_message_numbers(request: &[u8]) -> Option<(u32, usize)> {
     let path = request.strip_prefix(b"POST /")?.split(|byte| *byte == b' ').next()?;
-    let mark = NUMBER_PREFIX.as_bytes();
-    let at = request.windows(mark.len()).position(|window| window == mark)? + mark.len();
+    let prefix = NUMBER_PREFIX.as_bytes();
+    let at = request.windows(prefix.len()).position(|window| window == prefix)? + prefix.len();
     let number = std::str::from_utf8(request.get(at..at + NUMBER_DIGITS)?).ok()?;
     Some((std::str::from_utf8(path).ok()?.parse().ok()?, number.parse().ok()?))
 }

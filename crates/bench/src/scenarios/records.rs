@@ -22,8 +22,8 @@ pub async fn live_bytes(target: &TargetCluster) -> f64 {
     let mut sum = 0.0;
     for api in &target.apis {
         let text = api.get("/metrics").await.expect_status(200).body;
-        let of = |family: &str| metric(&text, &format!("onceward_store_live_bytes{{family=\"{family}\"}}"));
-        sum += of("state") + of("expiry");
+        let bytes_of = |family: &str| metric(&text, &format!("onceward_store_live_bytes{{family=\"{family}\"}}"));
+        sum += bytes_of("state") + bytes_of("expiry");
     }
     sum
 }

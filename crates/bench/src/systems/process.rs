@@ -161,10 +161,11 @@ impl Drop for Process {
 
 /// Returns the CPU time of a process and its children, including those that have exited.
 pub fn cpu_time_with_children(pid: u32) -> Duration {
-    let of = |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| parse_cpu_ticks(&stat));
+    let cpu_ticks =
+        |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| parse_cpu_ticks(&stat));
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     let children = children.split_whitespace().filter_map(|pid| pid.parse().ok());
-    let ticks: u64 = std::iter::once(pid).chain(children).filter_map(of).sum();
+    let ticks: u64 = std::iter::once(pid).chain(children).filter_map(cpu_ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 

@@ -7,7 +7,7 @@ use hyper::Method;
 use onceward_duration::format_exact_duration;
 use serde_json::json;
 
-use super::{PolicyAndKey, policy_path_segment, reset::KeyUsage};
+use super::{BucketArgs, policy_path_segment, reset::KeyUsage};
 use crate::{
     client::ApiRequest, error::CliError, escape, output::print, policy, target::ClusterOptions,
     times::bounded_duration_parser,
@@ -16,7 +16,7 @@ use crate::{
 #[derive(Args)]
 pub struct BanArgs {
     #[command(flatten)]
-    bucket: PolicyAndKey,
+    bucket: BucketArgs,
     /// How long the ban lasts, from 1s to 365d. `onceward limit reset` lifts it earlier.
     #[arg(long = "for", value_name = "DURATION", value_parser = bounded_duration_parser("1s", "365d"))]
     ban_ms: u64,
@@ -25,7 +25,7 @@ pub struct BanArgs {
 }
 
 pub async fn run(
-    BanArgs { bucket: PolicyAndKey { policy, key }, ban_ms, target }: BanArgs,
+    BanArgs { bucket: BucketArgs { policy, key }, ban_ms, target }: BanArgs,
 ) -> Result<ExitCode, CliError> {
     let (client, policy) = (target.client()?, policy_path_segment(&policy));
     let before = KeyUsage::fetch(&client, &policy, &key).await;

@@ -7,7 +7,7 @@ use onceward_duration::format_duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{PolicyAndKey, is_inline_rate, key_warnings};
+use super::{BucketArgs, is_inline_rate, key_warnings};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
@@ -23,7 +23,7 @@ use crate::{
 #[derive(Args)]
 struct LimitSelection {
     #[command(flatten)]
-    bucket: PolicyAndKey,
+    bucket: BucketArgs,
     /// Another policy for the same key, optionally with a cost: slots, or tokens=4000. Can be repeated.
     #[arg(long, value_name = "POLICY[=COST]", value_parser = parse_policy_and_cost)]
     and: Vec<(String, Option<u64>)>,
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     fn shown(status: u16, result: serde_json::Value) -> (String, ExitCode) {
-        let bucket = PolicyAndKey { policy: "api".to_owned(), key: "alice".to_owned() };
+        let bucket = BucketArgs { policy: "api".to_owned(), key: "alice".to_owned() };
         LimitSelection { bucket, and: Vec::new() }
             .render_check(&ApiResponse { status, etag: None, text: json!({ "results": [result] }).to_string() }, false)
             .unwrap()

@@ -62,7 +62,7 @@ pub enum LimitCommand {
 }
 
 #[derive(Args)]
-pub struct PolicyAndKey {
+pub struct BucketArgs {
     /// The name of a policy, or a rate like 100/min.
     policy: String,
     /// The key to limit: a customer, a login, an address.

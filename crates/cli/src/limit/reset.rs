@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Deserialize;
 
-use super::{PolicyAndKey, policy_path_segment};
+use super::{BucketArgs, policy_path_segment};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Args)]
 pub struct ResetArgs {
     #[command(flatten)]
-    bucket: PolicyAndKey,
+    bucket: BucketArgs,
     #[command(flatten)]
     target: ClusterOptions,
 }
@@ -57,7 +57,7 @@ impl KeyUsage {
     }
 }
 
-pub async fn run(ResetArgs { bucket: PolicyAndKey { policy, key }, target }: ResetArgs) -> Result<ExitCode, CliError> {
+pub async fn run(ResetArgs { bucket: BucketArgs { policy, key }, target }: ResetArgs) -> Result<ExitCode, CliError> {
     let (client, policy) = (target.client()?, policy_path_segment(&policy));
     let before = KeyUsage::fetch(&client, &policy, &key).await;
     let response = client.send(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;

@@ -136,8 +136,11 @@ pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<LogPos
         }
         check_index(last).map_err(read("the log"))?;
         if stored.bytes_through < purged_bytes {
-            let (bytes, of) = (stored.bytes_through, purged_bytes);
-            return Err(corrupt("the log", format!("its {bytes} bytes are fewer than the {of} that were purged")));
+            let bytes = stored.bytes_through;
+            return Err(corrupt(
+                "the log",
+                format!("its {bytes} bytes are fewer than the {purged_bytes} that were purged"),
+            ));
         }
         positions.last = Some(log_id(stored.term, last));
         positions.last_bytes = stored.bytes_through;

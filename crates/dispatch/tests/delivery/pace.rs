@@ -83,8 +83,8 @@ fn fixed_window(count: u32, length_s: f64) -> StatusRule {
     })
 }
 
-fn hash(of: (u64, u64)) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(of)
+fn hash(pair: (u64, u64)) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(pair)
 }
 
 fn refuse_if(mut is_refused: impl FnMut(f64, u64) -> bool + Send + 'static) -> StatusRule {

@@ -237,10 +237,10 @@ impl WildcardValue {
 }
 
 impl EnvoyLimit {
-    fn new(read: RateLimitIn, of: &DescriptorIn, warnings: &mut Warnings) -> Result<EnvoyLimit, ConfigError> {
+    fn new(read: RateLimitIn, descriptor: &DescriptorIn, warnings: &mut Warnings) -> Result<EnvoyLimit, ConfigError> {
         const UNITS: &str = "second, minute, hour, day, week, month or year";
         read.warn_of_misplaced(warnings)?;
-        let wrong = |what: &str| Err(ConfigError(with_location(&of.key, what)));
+        let wrong = |what: &str| Err(ConfigError(with_location(&descriptor.key, what)));
         let rate = match (read.unlimited.unwrap_or_default(), read.unit.as_deref().and_then(TimeUnit::parse)) {
             // Configuration generators write the unit `UNKNOWN` for an unlimited rate.
             (true, None) => None,
@@ -257,7 +257,8 @@ impl EnvoyLimit {
             };
             replaces.push(replaced);
         }
-        let (is_shadow, is_quota) = (of.shadow_mode.unwrap_or_default(), of.quota_mode.unwrap_or_default());
+        let (is_shadow, is_quota) =
+            (descriptor.shadow_mode.unwrap_or_default(), descriptor.quota_mode.unwrap_or_default());
         Ok(EnvoyLimit { rate, name, replaces, is_shadow, is_quota })
     }
 }

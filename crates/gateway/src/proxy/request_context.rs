@@ -193,7 +193,7 @@ impl<'v> RequestContext<'v> {
     fn require_client_address(&self, matched: &RouteMatch<'_, '_>, plan: &RequestPlan<'_>) -> Result<(), Problem> {
         let doubted = plan.limits.iter().enumerate().filter(|_| self.sender.doubt.is_some());
         for (at, limit) in doubted.filter(|(_, limit)| !matched.is_shadow(limit)) {
-            if limit.key.uses_part(&KeyPart::Client) || plan.missing.iter().any(|(of, _)| *of == at) {
+            if limit.key.uses_part(&KeyPart::Client) || plan.missing.iter().any(|(index, _)| *index == at) {
                 self.sender.require_known_client()?;
             }
         }

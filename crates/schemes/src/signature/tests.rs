@@ -117,9 +117,10 @@ fn twilio_signs_the_url_with_or_without_its_port_and_other_bodies_by_their_hash(
 
 #[test]
 fn a_scheme_is_accepted_only_if_it_verifies_its_own_signatures() {
-    let of = |more: &str| SignedBy::Scheme(format!(r#"{{"signature_header": "x-sig", {more}}}"#));
-    let stamped = |header: &str| of(&format!(r#""signed": "{{timestamp}}{{body}}", "timestamp_header": "{header}""#));
-    let listed = |prefix: &str| of(&format!(r#""separator": ",", "signature_prefix": "{prefix}""#));
+    let scheme_with = |more: &str| SignedBy::Scheme(format!(r#"{{"signature_header": "x-sig", {more}}}"#));
+    let stamped =
+        |header: &str| scheme_with(&format!(r#""signed": "{{timestamp}}{{body}}", "timestamp_header": "{header}""#));
+    let listed = |prefix: &str| scheme_with(&format!(r#""separator": ",", "signature_prefix": "{prefix}""#));
     for signed_by in [stamped("x-time"), listed("v1=")] {
         let (scheme, mut headers) = (SigningScheme::resolve(&signed_by).unwrap(), headers("x-sig: v1=00"));
         let keys = [scheme.decode_key(SECRET).unwrap()];

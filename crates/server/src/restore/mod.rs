@@ -102,7 +102,7 @@ fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings)
     loop {
         let page = restoration.endpoint_secrets_page(shard, after).map_err(to_process_error)?;
         for (endpoint, values) in &page.endpoints {
-            if let Some(why) = values.iter().find_map(|(of, value)| vault.open(*of, value).err()) {
+            if let Some(why) = values.iter().find_map(|(purpose, value)| vault.open(*purpose, value).err()) {
                 let endpoint = endpoint.endpoint;
                 return Err(to_process_error(format!(
                     "webhooks.keys can't decrypt a secret of the endpoint {endpoint}: {why}"

@@ -275,8 +275,8 @@ async fn client_that_never_reads_its_responses_is_disconnected() {
     let mut stream = server.connect().await;
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1_000);
     // Keep sending until the responses, and then the requests, have filled all buffers. After that, no more bytes move.
-    let asking = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
-    timeout(WAIT_MAX, asking).await.expect("the server closes the connection");
+    let sending = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
+    timeout(WAIT_MAX, sending).await.expect("the server closes the connection");
 }
 
 #[tokio::test]

@@ -135,8 +135,8 @@ impl Shard {
         let leadership = group.leadership();
         let (row_watchers, endpoint_changes) = (Arc::<RowWatchers>::default(), Arc::<EndpointChangeTracker>::default());
         let (wake, touch, stats) = (row_watchers.clone(), endpoint_changes.clone(), context.stats.clone());
-        let seat = ShardIdAndCount { shard: id, data_shards: context.manifest.data_shards };
-        let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
+        let shard_and_count = ShardIdAndCount { shard: id, data_shards: context.manifest.data_shards };
+        let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), shard_and_count)));
         let (led, changes) = (buckets.clone(), leadership.clone());
         group.set_on_change(Box::new(move |moved| {
             if let StateChange::Limits { term, applied } = moved {

@@ -20,23 +20,23 @@ pub struct CommonSettings {
 }
 
 impl CommonSettings {
-    /// Returns an error message if these settings, which belong to the node `of`, are missing one of the `wanted`
+    /// Returns an error message if these settings, which belong to `node`, are missing one of the `wanted`
     /// encryption keys of the node `owner`.
     fn missing_key_error<'k>(
         &self,
-        of: NodeId,
+        node: NodeId,
         owner: NodeId,
         wanted: impl IntoIterator<Item = &'k (u32, u64)>,
     ) -> Option<String> {
         let (id, _) = wanted.into_iter().find(|key| !self.keys.contains(key))?;
         let what = if self.keys.iter().any(|(own, _)| own == id) { "has another secret for" } else { "lacks" };
-        Some(format!("webhooks.keys of node {of} {what} the key {id} of node {owner}"))
+        Some(format!("webhooks.keys of node {node} {what} the key {id} of node {owner}"))
     }
 
-    /// Returns an error message if the node `of` can't decrypt what the node `other` encrypts. That never happens
+    /// Returns an error message if `node` can't decrypt what the node `other` encrypts. That never happens
     /// during a key rotation that follows the manual.
-    fn decryption_error(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
-        self.missing_key_error(of, other, theirs.keys.first())
+    fn decryption_error(&self, node: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
+        self.missing_key_error(node, other, theirs.keys.first())
     }
 
     /// Returns an error message if this node can't decrypt what a majority of the members encrypt. A minority doesn't

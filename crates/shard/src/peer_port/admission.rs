@@ -62,8 +62,8 @@ impl PeerAuthorizer for PeerRequestHandler {
         self.node.upgrade().inspect(|node| node.handshakes.record(*peer, node.config.clock.as_ref()));
     }
 
-    fn start_seen(&self, of: NodeId) -> Option<NodeStart> {
-        self.node.upgrade()?.starts.seen(of)
+    fn start_seen(&self, node: NodeId) -> Option<NodeStart> {
+        self.node.upgrade()?.starts.seen(node)
     }
 
     fn on_admitted(&self, peer: &Hello) -> BoxFuture<'_, Result<(), String>> {

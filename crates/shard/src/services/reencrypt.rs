@@ -41,7 +41,7 @@ pub(crate) async fn reencrypt_page(
         Some((last, _)) => ReencryptCursor { shard, after: Some(*last) },
         None => ReencryptCursor { shard: ShardId(shard.0 + 1), after: None },
     };
-    let replacement = |(of, old)| Some(SecretReplacement { purpose: of, new: encrypt(of, &old)?, old });
+    let replacement = |(purpose, old)| Some(SecretReplacement { purpose, new: encrypt(purpose, &old)?, old });
     let endpoints =
         page.endpoints.into_iter().map(|(key, values)| (key, values.into_iter().filter_map(replacement).collect()));
     let endpoints = endpoints.filter(|(_, values): &(_, Vec<_>)| !values.is_empty()).collect();

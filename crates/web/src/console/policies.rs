@@ -49,7 +49,7 @@ struct NotSaved {
 }
 
 impl NotSaved {
-    fn asking(feedback: Markup) -> NotSaved {
+    fn needs_confirmation(feedback: Markup) -> NotSaved {
         NotSaved { feedback, problem: Problem::new(Code::Conflict, "nothing is saved yet") }
     }
 }
@@ -131,7 +131,7 @@ async fn store_if_confirmed(
     let risks = Risks::of_write(&console.api, before, &after, deadline).await?;
     if !risks.are_confirmed_by(form.first_value("drops")) {
         let button = if before.is_some() { "Save anyway" } else { "Create anyway" };
-        return Err(NotSaved::asking(pages::policy_form::render_risks(&risks, button)));
+        return Err(NotSaved::needs_confirmation(pages::policy_form::render_risks(&risks, button)));
     }
     Ok(policies::replace_policy(&console.api, (before, after), true, deadline).await?.map(|(status, _)| status))
 }
@@ -277,7 +277,7 @@ async fn edit(
             && let Some((merged, changes)) = form_merge::merge(form, &policy_form::from_policy(&as_json(&before)))
         {
             let feedback = pages::policy_form::render_concurrent_edit_warning(&changes);
-            break (before, Some(merged), Err(NotSaved::asking(feedback)));
+            break (before, Some(merged), Err(NotSaved::needs_confirmation(feedback)));
         }
         let outcome = match wanted {
             Err(problem) => Err(problem.into()),

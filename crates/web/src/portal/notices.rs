@@ -33,19 +33,20 @@ pub struct Pressed {
     pub done: String,
     /// What the button acted on: the id of a message or an endpoint, the name of a header, or ids of jobs with commas
     /// between them.
-    pub of: String,
+    #[serde(rename = "of")]
+    pub subject: String,
 }
 
 impl Pressed {
-    pub fn new(done: &str, of: impl ToString) -> Pressed {
-        Pressed { done: done.to_owned(), of: of.to_string() }
+    pub fn new(done: &str, subject: impl ToString) -> Pressed {
+        Pressed { done: done.to_owned(), subject: subject.to_string() }
     }
 
     /// Returns the query of a URL with its `?`, or nothing if no button was pressed.
     pub fn query(&self) -> String {
         match self.done.is_empty() {
             true => String::new(),
-            false => format!("?{}", query_string(&[("done", &self.done), ("of", &self.of)])),
+            false => format!("?{}", query_string(&[("done", &self.done), ("of", &self.subject)])),
         }
     }
 
@@ -73,7 +74,7 @@ impl Pressed {
 
     /// Reads and renders the notice for the list of endpoints.
     pub async fn deletion_notice(&self, app: &App, owner: AppId, deadline: Instant) -> Result<Markup, Problem> {
-        let Some(id) = EndpointId::parse(&self.of).filter(|_| self.done == "deleted") else { return Ok(html! {}) };
+        let Some(id) = EndpointId::parse(&self.subject).filter(|_| self.done == "deleted") else { return Ok(html! {}) };
         let query = WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint: EndpointRef::Id(id) };
         let found: Option<EndpointView> = if_found(run_query(app, query, deadline).await)?;
         Ok(html! { @if found.is_none() { (notice(Tone::Good, "The endpoint is deleted.")) } })
@@ -82,7 +83,7 @@ impl Pressed {
     async fn header_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
         let (owner, endpoint) = reader.app_and_endpoint_refs();
         let stored = fetch_headers(reader.app, owner, endpoint, reader.deadline).await?;
-        let name = stored.headers.keys().chain(&stored.sensitive).find(|name| name.eq_ignore_ascii_case(&self.of));
+        let name = stored.headers.keys().chain(&stored.sensitive).find(|name| name.eq_ignore_ascii_case(&self.subject));
         Ok(match (self.done == "set-header", name) {
             (true, Some(name)) => notice(Tone::Good, format!("The header {name} is saved.")),
             (true, None) => notice(Tone::Warning, "The header has been removed since."),
@@ -93,7 +94,7 @@ impl Pressed {
 
     async fn recovery_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
         let mut jobs: Vec<JobView> = Vec::new();
-        for job in self.of.split(',').filter_map(JobId::parse).take(JOBS_MAX) {
+        for job in self.subject.split(',').filter_map(JobId::parse).take(JOBS_MAX) {
             jobs.extend(if_found::<JobView>(run_query(reader.app, WebhookQuery::Job { job }, reader.deadline).await)?);
         }
         jobs.retain(|job| (job.app, job.endpoint) == (reader.owner, reader.endpoint.id));
@@ -122,7 +123,7 @@ impl Pressed {
 
     /// Reads and renders the notice about the message that the URL names, for a page that lists many.
     pub async fn named_message_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
-        let Some(message) = MessageId::parse(&self.of) else { return Ok(html! {}) };
+        let Some(message) = MessageId::parse(&self.subject) else { return Ok(html! {}) };
         let delivery = reader.find_delivery(MessageRef::Id(message)).await?;
         Ok(self.message_notice(reader.endpoint, delivery.as_ref()))
     }

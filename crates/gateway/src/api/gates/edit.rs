@@ -49,8 +49,8 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
     let warn = |to: &InboxRoute| {
         let from = find_route_by_path(&to.path, &written, &stored)?;
         let last = |secret: &u32| to.secrets.subscriber_of(*secret);
-        let lacks_link = |of: &InboxRoute, other: &InboxRoute| {
-            of.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
+        let lacks_link = |route: &InboxRoute, other: &InboxRoute| {
+            route.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
         };
         let what = match (lacks_link(to, from), lacks_link(from, to)) {
             (true, _) => "gets a secret that succeeds no other, so it counts as another subscriber, with its own order",

@@ -255,7 +255,7 @@ impl DryRun<'_> {
                 .filter(|more| at < plan.may_reset || more.resets.is_empty())
                 .map(|more| more.counts.clone())
                 .unwrap_or_default(),
-            missing: plan.missing.iter().filter(|(of, _)| *of == at).map(|(_, part)| part.to_string()).collect(),
+            missing: plan.missing.iter().filter(|(index, _)| *index == at).map(|(_, part)| part.to_string()).collect(),
             guessed: plan.guessed.contains(&at),
         });
         said.limits = limits.collect();

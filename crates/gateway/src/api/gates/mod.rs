@@ -44,7 +44,7 @@ pub use response::{GateAnswerBody, warnings};
 use serde::Serialize;
 use tracing::info;
 use utoipa::ToSchema;
-use yaml::JsonOrYaml;
+use yaml::GateDocument;
 
 use super::node_numbers;
 use crate::Gateway;
@@ -161,7 +161,7 @@ pub async fn put_gate(
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
     Force(is_forced): Force,
-    JsonOrYaml(body): JsonOrYaml,
+    GateDocument(body): GateDocument,
 ) -> Result<Response, Problem> {
     let name = parse_gate_name(&gate)?;
     let here = gateway.api.service.local_gates();

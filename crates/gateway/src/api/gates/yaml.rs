@@ -23,21 +23,21 @@ const DEPTH_MAX: usize = 16;
 static PARSE_PERMIT: Semaphore = Semaphore::const_new(1);
 
 /// A request body as JSON, converted from YAML if necessary.
-pub struct JsonOrYaml(pub Bytes);
+pub struct GateDocument(pub Bytes);
 
-impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
+impl<S: Send + Sync> FromRequest<S> for GateDocument {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, state: &S) -> Result<JsonOrYaml, Problem> {
+    async fn from_request(request: Request, state: &S) -> Result<GateDocument, Problem> {
         let given = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let given = given.and_then(|value| value.split(';').next()).unwrap_or_default().trim();
         if !MEDIA_TYPES.iter().any(|yaml| given.eq_ignore_ascii_case(yaml)) {
-            return Ok(JsonOrYaml(JsonBody::from_request(request, state).await?.0));
+            return Ok(GateDocument(JsonBody::from_request(request, state).await?.0));
         }
         let TextBody(text) = TextBody::from_request(request, state).await?;
         let permit = PARSE_PERMIT.acquire().await;
         let read = spawn_blocking(move || (to_json(&text), permit)).await;
-        read.map_err(|_| Problem::unavailable("not applied: the node is stopping"))?.0.map(JsonOrYaml)
+        read.map_err(|_| Problem::unavailable("not applied: the node is stopping"))?.0.map(GateDocument)
     }
 }
 

@@ -33,8 +33,8 @@ impl IdempotentRequest {
             Some(id) => Name::parse(&String::from_utf8_lossy(id.as_bytes()))
                 .map_err(|error| format!("Onceward-Event-Id {error}"))?,
             None => {
-                let of = [self.account.as_str(), self.key.as_str(), &token.to_string()].join("\n");
-                Name::parse(&hex(&Sha256::digest(of)[..16])).expect("hex digits are a name")
+                let attempt = [self.account.as_str(), self.key.as_str(), &token.to_string()].join("\n");
+                Name::parse(&hex(&Sha256::digest(attempt)[..16])).expect("hex digits are a name")
             }
         };
         let message = NewMessage {

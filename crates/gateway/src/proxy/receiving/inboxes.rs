@@ -112,12 +112,12 @@ impl LocalInboxes {
     }
 
     pub fn verification_stats(&self) -> Vec<VerificationStats> {
-        let of = |(inbox, local): (&QualifiedInboxName, &Arc<LocalInboxState>)| VerificationStats {
+        let to_stats = |(inbox, local): (&QualifiedInboxName, &Arc<LocalInboxState>)| VerificationStats {
             inbox: inbox.clone(),
             last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
             refusals: local.refusals.lock().clone(),
         };
-        self.known.lock().iter().map(of).collect()
+        self.known.lock().iter().map(to_stats).collect()
     }
 
     pub fn refusals(&self, inbox: &QualifiedInboxName) -> RejectionsByCause {

@@ -44,16 +44,16 @@ async fn republishing_an_event_id_returns_the_first_message_or_409() {
 #[tokio::test]
 async fn oversized_payload_gets_413_and_too_deeply_nested_one_gets_422() {
     let api = with_endpoint().await;
-    let of = |bytes: usize| format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes - 8));
+    let payload_of_size = |bytes: usize| format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes - 8));
     let send = async |payload: String| {
         let body = format!(r#"{{"eventType": "a", "payload": {payload}}}"#);
         api.call("POST", "/api/v1/app/acme/msg?with_content=false", body).await
     };
-    assert_eq!(send(of(PAYLOAD_BYTES_MAX)).await.status, 202);
-    let answer = send(of(PAYLOAD_BYTES_MAX + 1)).await;
+    assert_eq!(send(payload_of_size(PAYLOAD_BYTES_MAX)).await.status, 202);
+    let answer = send(payload_of_size(PAYLOAD_BYTES_MAX + 1)).await;
     answer.assert_error(413, "too_large");
     assert!(answer.detail().contains("payload has 1048577 bytes"), "{}", answer.detail());
-    send(of(2 * PAYLOAD_BYTES_MAX)).await.assert_error(413, "too_large");
+    send(payload_of_size(2 * PAYLOAD_BYTES_MAX)).await.assert_error(413, "too_large");
     let deep = |levels: usize| format!("{}1{}", r#"{"a["#.repeat(0) + &r#"{"[":"#.repeat(levels), "}".repeat(levels));
     assert_eq!(send(deep(PAYLOAD_DEPTH_MAX)).await.status, 202);
     for levels in [PAYLOAD_DEPTH_MAX + 1, 20_000] {

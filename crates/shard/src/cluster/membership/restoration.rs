@@ -147,8 +147,9 @@ impl Restoration {
         }
         let copies = rewrite_system_shard(&mut system, &manifest, &layout, copied, &restored)?;
         for shard in self.shards().skip(1) {
-            let (mut state, seat) = (self.open_shard(shard)?, ShardIdAndCount { shard, data_shards: self.data_shards });
-            let mut rewrite = DataShardRewriter::begin(&mut state, seat, &restored, &copies)?;
+            let (mut state, shard_and_count) =
+                (self.open_shard(shard)?, ShardIdAndCount { shard, data_shards: self.data_shards });
+            let mut rewrite = DataShardRewriter::begin(&mut state, shard_and_count, &restored, &copies)?;
             restored.indeterminate += loop {
                 match rewrite.next_batch(&mut state)? {
                     Some(done) => break done.indeterminate,

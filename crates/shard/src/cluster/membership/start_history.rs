@@ -68,8 +68,8 @@ impl StartHistory {
         Ok(starts)
     }
 
-    pub(crate) fn seen(&self, of: NodeId) -> Option<NodeStart> {
-        self.row.lock().seen.get(&of).copied()
+    pub(crate) fn seen(&self, node: NodeId) -> Option<NodeStart> {
+        self.row.lock().seen.get(&node).copied()
     }
 
     /// Fails if the peer has seen a start of this node that the directory doesn't list, in which case the node must

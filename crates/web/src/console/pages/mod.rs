@@ -157,11 +157,11 @@ fn pause_button() -> Markup {
 }
 
 /// Renders the button that opens an application's portal. `id` keeps the focus on it when its list is reloaded.
-fn open_portal_button(id: impl Render, app: impl Render, of: &str) -> Markup {
+fn open_portal_button(id: impl Render, app: impl Render, name: &str) -> Markup {
     html! {
         form method="post" action="/console/webhooks/open" {
             input type="hidden" name="app" value=(app);
-            button.small id=(id) aria-label=(format!("Open portal of {of}")) { "Open portal" }
+            button.small id=(id) aria-label=(format!("Open portal of {name}")) { "Open portal" }
         }
     }
 }
