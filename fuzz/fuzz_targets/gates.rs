@@ -24,14 +24,15 @@ use onceward_core::{
 };
 use onceward_dispatch::Vault;
 use onceward_fuzz::{assert_bounded, memory_bytes_max};
-use onceward_gateway::{
-    api::gates::{
+use onceward_gates::{
+    definition::{
         body,
         receive::{SecretContext, SecretMasker},
     },
     envoy::rules::DomainConfig,
-    proxy::{receiving::fuzzing::receive, upstreams::UpstreamClient},
+    upstreams::UpstreamClient,
 };
+use onceward_gateway::proxy::receiving::fuzzing::receive;
 use onceward_settings::{SettingOverride, SettingsSources, load};
 
 static UPSTREAMS: LazyLock<UpstreamClient> = LazyLock::new(|| {

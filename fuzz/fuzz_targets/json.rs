@@ -7,10 +7,9 @@ use std::{collections::BTreeMap, fmt::Debug};
 
 use libfuzzer_sys::fuzz_target;
 use onceward_api::{
-    idempotency::{abandon, begin, complete, extend, settle},
-    limits::{batch, check, refund, reset},
-    policies,
-    webhooks::{app, endpoint, event_type, headers, message, portal_access, secret},
+    idempotency::{abandon, begin, complete, extend},
+    limits::{batch, check, refund},
+    webhooks::{app, event_type, headers, message, portal_access, secret},
 };
 use onceward_core::{
     codec,
@@ -41,6 +40,12 @@ use onceward_core::{
 };
 use onceward_fuzz::{assert_bounded, memory_bytes_max};
 use onceward_http::{auth::Caller, bounds::FIELD_ERRORS_MAX, problem::Problem};
+use onceward_services::{
+    idempotency::settle,
+    limits::reset,
+    policies,
+    webhooks::{endpoint, event_type::parse_put, headers::parse_patch as parse_headers_patch},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The default retention.
@@ -197,7 +202,7 @@ fn endpoint_headers(body: &[u8]) {
     if let Some(headers) = accepted(headers::parse(body)) {
         assert_headers(headers.iter().map(|(name, value)| (name.as_str(), value.as_deref().expect("it is set"))));
     }
-    if let Some(headers) = accepted(headers::parse_patch(body)) {
+    if let Some(headers) = accepted(parse_headers_patch(body)) {
         assert!(headers.len() <= 2 * HEADERS_MAX);
     }
 }
@@ -238,7 +243,7 @@ fn event_type(body: &[u8]) {
         assert!(spec.schemas.as_ref().is_none_or(|schemas| schemas.len() <= SCHEMAS_BYTES_MAX));
         assert_round_trips(&spec);
     }
-    if let Some(spec) = accepted(event_type::parse_put(body)) {
+    if let Some(spec) = accepted(parse_put(body)) {
         assert!(spec.description.len() <= DESCRIPTION_BYTES_MAX);
     }
     if let Some(patch) = accepted(event_type::parse_patch(body)) {

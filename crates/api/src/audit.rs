@@ -7,11 +7,7 @@ use axum::{
     http::header::CONTENT_TYPE,
     response::{IntoResponse, Response},
 };
-use onceward_core::{
-    audit::{AuditCursor, AuditEntry, AuditPage, AuditQuery, AuditSection, PAGE_MAX},
-    cluster::ShardId,
-    query,
-};
+use onceward_core::audit::{AuditCursor, AuditEntry, AuditQuery, AuditSection, PAGE_MAX};
 use onceward_http::{
     Routes,
     audit::AuditMode::Unaudited,
@@ -22,14 +18,13 @@ use onceward_http::{
     problem::Problem,
     routes,
 };
+use onceward_services::{Services, audit::read_page, instant::Instant};
 use onceward_settings::Permission;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, instant::Instant};
-
-pub(crate) fn routes(app: &App) -> Routes {
-    routes! { app; export_audit_log => Unbound(Permission::Cluster), Unaudited; }
+pub(crate) fn routes(services: &Services) -> Routes {
+    routes! { services; export_audit_log => Unbound(Permission::Cluster), Unaudited; }
 }
 
 /// One line of the audit log.
@@ -140,20 +135,11 @@ fn parse_query(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
     )
 )]
 async fn export_audit_log(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
     let lines: String =
-        read_page(&app, parse_query(&parameters)?, deadline).await?.iter().map(format_json_line).collect();
+        read_page(&services, parse_query(&parameters)?, deadline).await?.iter().map(format_json_line).collect();
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
-}
-
-pub async fn read_page(
-    app: &App,
-    query: AuditQuery,
-    deadline: tokio::time::Instant,
-) -> Result<Vec<AuditEntry>, Problem> {
-    let answer = app.service.query(ShardId::SYSTEM, query::Query::Audit(query), deadline).await?;
-    Ok(AuditPage::try_from(answer)?.0)
 }

@@ -28,18 +28,17 @@ use onceward_http::{
     problem::Problem,
     routes,
 };
+use onceward_services::{Services, bounds::LIMITS_BODY_BYTES_MAX, now_ms};
 use onceward_settings::Permission;
 use onceward_shard::{BackupStatus, ShardExport};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use utoipa::ToSchema;
 
-use crate::{App, bounds::LIMITS_BODY_BYTES_MAX, now_ms};
-
 const ID_BYTES_MAX: usize = 64;
 
-pub(crate) fn routes(app: &App) -> Routes {
-    routes! { app;
+pub(crate) fn routes(services: &Services) -> Routes {
+    routes! { services;
         backup_status => Unbound(Permission::Backups), Unaudited;
         export_shard => Unbound(Permission::Backups), Secret(AuditSection::Cluster);
         note_backup => Unbound(Permission::Backups), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
@@ -81,11 +80,14 @@ pub struct BackupBody {
         NotAppliedResponse,
     )
 )]
-pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<StatusBody>, Problem> {
-    let BackupStatus { cluster_id, data_shards, last } = app.service.backup_status(deadline).await?;
+pub async fn backup_status(
+    State(services): State<Services>,
+    Deadline(deadline): Deadline,
+) -> Result<Json<StatusBody>, Problem> {
+    let BackupStatus { cluster_id, data_shards, last } = services.node.backup_status(deadline).await?;
     Ok(Json(StatusBody {
         cluster_id: format!("{cluster_id:032x}"),
-        format: app.service.format().0,
+        format: services.node.format().0,
         data_shards,
         now_ms: now_ms(),
         last: last.map(|CompletedBackup { id, began_ms, bytes }| BackupBody { id, began_ms, bytes }),
@@ -106,13 +108,13 @@ pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline)
     )
 )]
 pub async fn export_shard(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(shard): PathSegments<String>,
 ) -> Result<Response, Problem> {
     let no_shard = || Problem::not_found("there is no such shard; GET /v1/cluster/backup tells how many there are");
     let shard = ShardId(shard.parse().map_err(|_| no_shard())?);
-    let export = app.service.export_shard(shard, app.backup_bytes_per_s, deadline).await?;
+    let export = services.node.export_shard(shard, services.backup_bytes_per_s, deadline).await?;
     let ShardExport { cluster_id, term, index, chunks } = export.ok_or_else(no_shard)?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -121,7 +123,7 @@ pub async fn export_shard(
         (HeaderName::from_static("onceward-term"), term.to_string()),
         (HeaderName::from_static("onceward-index"), index.to_string()),
     ];
-    let chunks = chunks.take_until(app.frontend.stopping.clone().cancelled_owned()).map(move |chunk| {
+    let chunks = chunks.take_until(services.frontend.stopping.clone().cancelled_owned()).map(move |chunk| {
         chunk.inspect_err(|error| warn!(%shard, error, "a shard was not sent to its end")).map_err(io::Error::other)
     });
     Ok((headers, Body::from_stream(chunks)).into_response())
@@ -139,7 +141,7 @@ pub async fn export_shard(
     )
 )]
 pub async fn note_backup(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<StatusCode, Problem> {
@@ -155,6 +157,6 @@ pub async fn note_backup(
     // A time in the future would silence the alert about an overdue backup.
     let backup = CompletedBackup { id, began_ms: began_ms.min(now_ms()), bytes };
     let note = SystemCommand::Backup(BackupCommand::Record { backup, scheduled_by: None });
-    app.service.submit(ShardId::SYSTEM, Command::System(note), deadline).await?;
+    services.node.submit(ShardId::SYSTEM, Command::System(note), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,4 @@
-//! Limits on the sizes of request bodies and on numbers in the API, each with its reason.
+//! Limits on the request bodies and batches that only this API reads, each with its reason.
 
 use std::time::Duration;
 
@@ -8,27 +8,14 @@ use onceward_core::{
 };
 pub use onceward_http::bounds::BATCH_REQUESTS_MAX;
 
-/// The maximum body size of a rate-limit call. In the worst case, 16 checks with keys of 512 bytes, each byte written
-/// as a six-byte escape, take 52 KiB.
-pub const LIMITS_BODY_BYTES_MAX: usize = 64 * 1024;
-
 /// The maximum body size of a batch, chosen so that its checks fit into one message to a leader.
 pub const BATCH_BODY_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of batched checks in flight on a node, which is a fraction of a second's work. A single caller
-/// may use half of them.
-pub const BATCH_CHECKS_IN_FLIGHT_MAX: usize = 64_000;
-/// The maximum number of batched `begin` and `complete` requests in flight on a node. It is lower than the limit for
-/// checks, because each response line may carry a replay.
-pub const BATCH_KEYS_IN_FLIGHT_MAX: usize = 8_000;
 /// The maximum size of a replay in a batch response. With the limit above, it bounds the memory of lines that are
 /// not read yet, which don't count against the budget for large bodies.
 pub const BATCH_KEY_LINE_BYTES_MAX: u32 = 16 << 10;
 /// How long the first lines of a batch response wait for the remaining ones. A response in a single chunk is cheaper
 /// for both sides.
 pub const BATCH_FIRST_LINES_DELAY_MAX: Duration = Duration::from_millis(5);
-
-/// The maximum body size of a call that writes a policy or a gate. `http.max_body_bytes` may be lower.
-pub const POLICY_BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum body size of a `complete` call: the largest response that can be stored, in the least compact JSON
 /// encoding. Each byte of its body is a six-byte escape. Each byte of its headers is a separate value in a list, with
@@ -47,17 +34,3 @@ const MESSAGE_OVERHEAD_BYTES_MAX: usize = 14 * 1024;
 /// The maximum body size of a call that publishes a message: the largest payload, plus an application to create along
 /// with it.
 pub const MESSAGE_BODY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 64 * 1024;
-
-/// The maximum body size of the other webhook calls. An endpoint's 100 event types of 256 characters, each written as a
-/// six-byte escape, take 153 KiB.
-pub const WEBHOOKS_BODY_BYTES_MAX: usize = 256 * 1024;
-
-/// The maximum nesting depth of a payload. Common JSON parsers reject deeper documents, so receivers would too.
-pub const PAYLOAD_DEPTH_MAX: usize = 128;
-
-/// The latest reset time, in seconds since 1970: the end of the year 9999, the last one that common date types support.
-pub const RESET_S_MAX: u64 = 253_402_300_799;
-
-/// The largest integer that an HTTP structured field can hold (RFC 9651, section 3.3.1). Every JSON client also reads
-/// it exactly.
-pub const INTEGER_MAX: u64 = 999_999_999_999_999;

@@ -14,12 +14,11 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::Services;
 use onceward_shard::{ClusterStatus, UpgradeOutcome};
 use serde::Serialize;
 use tracing::warn;
 use utoipa::ToSchema;
-
-use crate::App;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Cluster)]
@@ -131,7 +130,7 @@ pub struct StateHashBody {
     hash: String,
 }
 
-fn cluster_body(app: &App, status: ClusterStatus) -> ClusterBody {
+fn cluster_body(services: &Services, status: ClusterStatus) -> ClusterBody {
     let layout = status.layout.as_deref();
     let member = |id| layout?.nodes.get(&id);
     let replicas = |shard| layout.iter().flat_map(|layout| &layout.shard(shard).replicas).map(replica_body).collect();
@@ -174,7 +173,7 @@ fn cluster_body(app: &App, status: ClusterStatus) -> ClusterBody {
         format: status.format.map(|format| format.0),
         warnings: status.warnings,
         notices: status.notices,
-        needs_first_backup: status.never_backed_up && app.warns_without_backup,
+        needs_first_backup: status.never_backed_up && services.warns_without_backup,
         broken_links: status.broken_links,
         nodes: nodes.collect(),
         shards: shards.collect(),
@@ -213,13 +212,16 @@ pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, Problem> {
         (status = 400, description = "invalid_request"),
     )
 )]
-pub async fn cluster(State(app): State<App>, RawQuery(query): RawQuery) -> Result<Json<ClusterBody>, Problem> {
+pub async fn cluster(
+    State(services): State<Services>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<ClusterBody>, Problem> {
     let state_hash = match query.as_deref() {
         None | Some("" | "state_hash=false") => false,
         Some("state_hash=true") => true,
         Some(_) => return Err(Problem::invalid("the query must be state_hash=true or state_hash=false")),
     };
-    Ok(Json(cluster_body(&app, app.service.cluster_status(state_hash).await)))
+    Ok(Json(cluster_body(&services, services.node.cluster_status(state_hash).await)))
 }
 
 /// The progress of a replacement.
@@ -248,13 +250,13 @@ pub struct ReplacementBody {
     )
 )]
 pub async fn replace_node(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
     let node = parse_node_id(&id)?;
     let refused = |why| Problem::new(Code::Conflict, format!("node {node} must keep its data directory: {why}"));
-    let body = replacement_body(node, app.service.replace_node(node, deadline).await?.map_err(refused)?)?;
+    let body = replacement_body(node, services.node.replace_node(node, deadline).await?.map_err(refused)?)?;
     warn!(%node, "the node may come back with an empty data directory");
     Ok(body)
 }
@@ -272,12 +274,12 @@ pub async fn replace_node(
     )
 )]
 pub async fn cancel_replacement(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
     let node = parse_node_id(&id)?;
-    replacement_body(node, app.service.cancel_replacement(node, deadline).await?)
+    replacement_body(node, services.node.cancel_replacement(node, deadline).await?)
 }
 
 fn replacement_body(node: NodeId, reply: NodeReply) -> Result<Json<ReplacementBody>, Problem> {
@@ -319,10 +321,10 @@ pub struct UpgradeBody {
     )
 )]
 pub async fn finish_upgrade(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<UpgradeBody>, Problem> {
-    match app.service.finish_upgrade(deadline).await? {
+    match services.node.finish_upgrade(deadline).await? {
         UpgradeOutcome::Finished { from, to } => Ok(Json(UpgradeBody { former_format: from.0, format: to.0 })),
         UpgradeOutcome::Blocked { to, members } => {
             let reasons = members.into_iter().map(|(node, build)| match build {

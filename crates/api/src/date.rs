@@ -7,11 +7,10 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::{Services, instant::Instant};
 use onceward_shard::time_zones;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::{App, instant::Instant};
 
 #[derive(ToSchema)]
 #[schema(as = DateRequest)]
@@ -45,7 +44,7 @@ pub struct DateAnswerBody {
     )
 )]
 pub async fn set_date(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Json<DateAnswerBody>, Problem> {
@@ -59,7 +58,7 @@ pub async fn set_date(
         validator.reject("today", format!("must be {ALLOWED}, not {:?}", truncate_for_error(today)));
     }
     let requested_ms = validator.finish(noon)?.wall_ms;
-    match app.service.set_quota_date(requested_ms, deadline).await? {
+    match services.node.set_quota_date(requested_ms, deadline).await? {
         Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::from_wall_ms(wall_ms) })),
         Err(wall_ms) => {
             let clocks = Instant::from_wall_ms(wall_ms);

@@ -6,12 +6,6 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use onceward_core::{
-    cluster::ShardId,
-    limits::{PolicyName, bounds::RESTORABLE_US},
-    query,
-    system::DeletedPolicy,
-};
 use onceward_http::{
     audit,
     call::{Deadline, PathSegments},
@@ -19,17 +13,18 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, policy_not_found},
 };
-use onceward_shard::{PolicyRemoval, ServiceError};
+use onceward_services::{
+    Services,
+    deleted_policies::{DeletedPolicyBody, deleted_generations},
+    policies::{self, PolicyAnswerBody, parse_policy_name, put_outcome_response, shard_numbers, stored_policy},
+};
+use onceward_shard::PolicyRemoval;
 use serde::Serialize;
 use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
-use crate::{
-    App, instant,
-    policies::{PolicyAnswerBody, parse_policy_name, put_outcome_response, shard_numbers, stored_policy},
-    preconditions::{self, Precondition},
-};
+use crate::preconditions::Precondition;
 
 /// A deletion that has not reached all shards yet.
 #[derive(Serialize, ToSchema)]
@@ -40,53 +35,10 @@ pub struct DeletionAnswerBody {
 }
 
 #[derive(Serialize, ToSchema)]
-#[schema(as = DeletedPolicy)]
-pub struct DeletedPolicyBody {
-    /// The revision that created it.
-    pub(crate) id: u64,
-    #[schema(value_type = String, format = DateTime)]
-    deleted_at: instant::Instant,
-    #[schema(value_type = String, format = DateTime)]
-    restorable_until: instant::Instant,
-    /// It was deleted because an earlier policy of its name was restored.
-    replaced: bool,
-    /// No policy that had the name after it has been deleted. It is false if a version before 0.5.0 deleted it.
-    last: bool,
-}
-
-#[derive(Serialize, ToSchema)]
 #[schema(as = DeletedPolicies)]
 pub struct DeletedPoliciesBody {
     /// Oldest first.
     deleted: Vec<DeletedPolicyBody>,
-}
-
-pub(crate) async fn deleted_generations(
-    app: &App,
-    name: &PolicyName,
-    deadline: Instant,
-) -> Result<Vec<DeletedPolicyBody>, Problem> {
-    let query = query::Query::DeletedPolicies { name: name.clone() };
-    let answer = app.service.query(ShardId::SYSTEM, query, deadline).await?;
-    let all: Vec<DeletedPolicy> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    let body = |DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last }| DeletedPolicyBody {
-        id: created_revision,
-        deleted_at: instant::Instant::from_wall_ms(deleted_wall_ms),
-        restorable_until: instant::Instant::from_wall_ms(deleted_wall_ms + RESTORABLE_US / 1_000),
-        replaced: was_replaced,
-        last: is_last,
-    };
-    Ok(all.into_iter().map(body).collect())
-}
-
-/// Returns the warning for a new policy that has the name of a deleted one.
-pub async fn reused_name_warning(app: &App, name: &PolicyName, deadline: Instant) -> Result<Option<String>, Problem> {
-    let Some(last) = deleted_generations(app, name, deadline).await?.pop() else { return Ok(None) };
-    Ok(Some(format!(
-        "this policy starts empty; the counts, credits, periods and assigned plans of the deleted one come back with \
-         `onceward policy restore {name}`, until {}",
-        last.restorable_until
-    )))
 }
 
 pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {
@@ -94,12 +46,12 @@ pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {
 }
 
 async fn remove_policy(
-    app: &App,
+    services: &Services,
     policy: &str,
     removal: PolicyRemoval,
     deadline: Instant,
 ) -> Result<Option<Response>, Problem> {
-    let pending = app.service.delete_policy(parse_policy_name(policy)?, removal, deadline).await?;
+    let pending = services.node.delete_policy(parse_policy_name(policy)?, removal, deadline).await?;
     Ok(pending.inspect(|_| info!(policy, ?removal, "policy deleted")).map(|shards| match shards.is_empty() {
         true => StatusCode::NO_CONTENT.into_response(),
         false => {
@@ -132,7 +84,7 @@ async fn remove_policy(
     )
 )]
 pub async fn delete_policy(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
     Query(parameters): Query<Vec<(String, String)>>,
@@ -149,11 +101,11 @@ pub async fn delete_policy(
         }
     };
     if let Some(condition) = condition
-        && !condition.is_satisfied_by(Some(&stored_policy(&app, &policy, deadline).await?))
+        && !condition.is_satisfied_by(Some(&stored_policy(&services, &policy, deadline).await?))
     {
-        return Err(preconditions::precondition_failed());
+        return Err(policies::precondition_failed());
     }
-    remove_policy(&app, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
+    remove_policy(&services, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
 }
 
 /// Lists the deleted policies of this name that can be restored.
@@ -162,11 +114,13 @@ pub async fn delete_policy(
     responses((status = 200, description = "all of them, perhaps none", body = DeletedPoliciesBody), NoQuorumResponse)
 )]
 pub async fn list_deleted_policies(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Json<DeletedPoliciesBody>, Problem> {
-    Ok(Json(DeletedPoliciesBody { deleted: deleted_generations(&app, &parse_policy_name(&policy)?, deadline).await? }))
+    Ok(Json(DeletedPoliciesBody {
+        deleted: deleted_generations(&services, &parse_policy_name(&policy)?, deadline).await?,
+    }))
 }
 
 /// Restores a deleted policy, with its settings and its data.
@@ -188,14 +142,14 @@ pub async fn list_deleted_policies(
     )
 )]
 pub async fn restore_policy(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<(StatusCode, Json<PolicyAnswerBody>), Problem> {
     let (name, id) = (parse_policy_name(&policy)?, id.parse().map_err(|_| deleted_policy_not_found(&policy))?);
     let write =
-        app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))?;
-    put_outcome_response(&app, write).await.map(|(status, body)| (status, Json(body)))
+        services.node.restore_policy(name, id, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))?;
+    put_outcome_response(&services, write).await.map(|(status, body)| (status, Json(body)))
 }
 
 /// Removes the data of all deleted policies of this name.
@@ -214,11 +168,11 @@ pub async fn restore_policy(
     )
 )]
 pub async fn purge_deleted_policies(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    remove_policy(&app, &policy, PolicyRemoval::PurgeDeleted, deadline)
+    remove_policy(&services, &policy, PolicyRemoval::PurgeDeleted, deadline)
         .await?
         .ok_or_else(|| deleted_policy_not_found(&policy))
 }
@@ -240,12 +194,12 @@ pub async fn purge_deleted_policies(
     )
 )]
 pub async fn purge_deleted_policy(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
-    remove_policy(&app, &policy, PolicyRemoval::PurgeOne(id), deadline)
+    remove_policy(&services, &policy, PolicyRemoval::PurgeOne(id), deadline)
         .await?
         .ok_or_else(|| deleted_policy_not_found(&policy))
 }

@@ -7,10 +7,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_http::problem::{Problem, ProblemMembers};
+use onceward_services::Services;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::App;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Alive)]
@@ -58,12 +57,12 @@ pub struct NotReadyBody<'a> {
         (status = 503, description = "not ready, or stopping", body = NotReadyBody),
     )
 )]
-pub async fn readyz(State(app): State<App>, uri: Uri) -> Response {
-    let mut readiness = app.service.readiness();
+pub async fn readyz(State(services): State<Services>, uri: Uri) -> Response {
+    let mut readiness = services.node.readiness();
     if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "for=gates")) {
-        readiness.ready = app.service.local_gates().is_some();
+        readiness.ready = services.node.local_gates().is_some();
     }
-    let stopping = app.frontend.stopping.is_cancelled();
+    let stopping = services.frontend.stopping.is_cancelled();
     if readiness.ready && !stopping {
         return Json(ReadyBody { ready: true, detail: readiness.detail }).into_response();
     }
@@ -78,12 +77,12 @@ pub async fn readyz(State(app): State<App>, uri: Uri) -> Response {
     get, path = "/metrics", tag = "node",
     responses((status = 200, description = "all metrics", body = String, content_type = "application/openmetrics-text"))
 )]
-pub async fn metrics(State(app): State<App>) -> Response {
+pub async fn metrics(State(services): State<Services>) -> Response {
     const OPEN_METRICS: HeaderValue =
         HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
-    for inbox in app.service.local_gates().iter().flat_map(|gates| gates.inboxes()) {
-        app.frontend.metrics.init_inbox_counters(inbox.as_str());
+    for inbox in services.node.local_gates().iter().flat_map(|gates| gates.inboxes()) {
+        services.frontend.metrics.init_inbox_counters(inbox.as_str());
     }
-    let text = app.frontend.metrics.render(&app.service.stats(), &app.dispatch_stats());
+    let text = services.frontend.metrics.render(&services.node.stats(), &services.dispatch_stats());
     ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()
 }

@@ -14,12 +14,13 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::Services;
 use onceward_settings::is_host_port;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::{App, cluster::parse_node_id};
+use crate::cluster::parse_node_id;
 
 /// The length of the longest DNS name, plus a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
@@ -82,7 +83,7 @@ pub struct ReplicasAnswerBody {
     )
 )]
 pub async fn join_node(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
     JsonBody(body): JsonBody,
@@ -103,7 +104,7 @@ pub async fn join_node(
     audit::add_event_detail("address", &peer_address);
     Ok(Json(membership_body(
         node,
-        &submit_layout_change(&app, LayoutChange::Join { node, peer_address }, deadline).await?,
+        &submit_layout_change(&services, LayoutChange::Join { node, peer_address }, deadline).await?,
     )))
 }
 
@@ -122,14 +123,14 @@ pub async fn join_node(
     )
 )]
 pub async fn drain_node(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<StandingBody>, Problem> {
     let node = parse_node_id(&id)?;
     Ok(Json(membership_body(
         node,
-        &submit_layout_change(&app, LayoutChange::Drain { nodes: vec![node] }, deadline).await?,
+        &submit_layout_change(&services, LayoutChange::Drain { nodes: vec![node] }, deadline).await?,
     )))
 }
 
@@ -148,7 +149,7 @@ pub async fn drain_node(
     )
 )]
 pub async fn drain_nodes(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Json<Vec<StandingBody>>, Problem> {
@@ -168,8 +169,8 @@ pub async fn drain_nodes(
     audit::add_event_detail("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
     let mut members = named.clone();
     loop {
-        match app
-            .service
+        match services
+            .node
             .change_layout(LayoutChange::Drain { nodes: members.iter().copied().collect() }, deadline)
             .await?
         {
@@ -194,7 +195,7 @@ pub async fn drain_nodes(
     )
 )]
 pub async fn put_replicas(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Json<ReplicasAnswerBody>, Problem> {
@@ -207,12 +208,12 @@ pub async fn put_replicas(
     }
     let replicas = validator.finish(replicas)?;
     audit::add_event_detail("replicas", replicas);
-    let layout = submit_layout_change(&app, LayoutChange::Replicas(replicas), deadline).await?;
+    let layout = submit_layout_change(&services, LayoutChange::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }
 
-async fn submit_layout_change(app: &App, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
-    app.service.change_layout(order, deadline).await?.map_err(|refusal| layout_change_problem(&refusal))
+async fn submit_layout_change(services: &Services, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
+    services.node.change_layout(order, deadline).await?.map_err(|refusal| layout_change_problem(&refusal))
 }
 
 fn layout_change_problem(refusal: &LayoutChangeError) -> Problem {

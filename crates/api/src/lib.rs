@@ -1,183 +1,25 @@
 //! The HTTP API for rate limits, idempotency keys, policies and the cluster, and the Svix-compatible API for webhooks.
 //!
-//! Handlers validate and translate a request, and call the [`NodeService`]. They make no decisions about limits, keys or
-//! messages. [`routes()`] lists all operations. The other front ends call the plain functions behind the handlers.
+//! Handlers validate and translate a request, and call the node through [`onceward_services::Services`]. They make no
+//! decisions about limits, keys or messages. [`routes()`] lists all operations. What another front end needs too is in
+//! `onceward_services`, in a module of the same name.
 
-pub mod audit;
+mod audit;
 mod backups;
 mod batches;
 pub mod bounds;
-pub(crate) mod capabilities;
-pub mod cluster;
+mod cluster;
 mod date;
-pub mod deleted_policies;
-pub mod hazards;
-pub mod health;
+mod deleted_policies;
+mod health;
 pub mod idempotency;
-pub mod instant;
 mod layout;
 pub mod limits;
-pub mod lost_counts;
-pub mod policies;
-mod policy_changes;
-pub mod policy_warnings;
-pub mod preconditions;
-pub mod reencrypt;
+mod policies;
+mod preconditions;
+mod reencrypt;
 mod restored;
 mod routes;
 pub mod webhooks;
 
-use std::{
-    ops::Deref,
-    sync::{Arc, OnceLock},
-    time::{SystemTime, UNIX_EPOCH},
-};
-
-use batches::permits::BatchLimiter;
-use limits::{key_warnings::ExemptDenialLogger, shadows::SHADOW_TASKS_MAX};
-use onceward_core::{
-    limits::{CheckItem, CheckMode, DenialReason, ItemResult, PlanChoice},
-    seams::Clock,
-};
-use onceward_dispatch::{DispatchService, DispatchStats, Vault};
-use onceward_http::FrontendState;
-use onceward_settings::{Settings, WebhookSettings};
-use onceward_shard::{CheckDecision, Degraded, NodeService};
-use onceward_traffic::{CheckOutcome, CheckedItem, TrafficStats};
 pub use routes::routes;
-use tokio::sync::Semaphore;
-use webhooks::{UrlGuard, schemas::SchemaCache};
-
-/// A cheaply cloned handle to the state that all API handlers share.
-#[derive(Clone)]
-pub struct App(Arc<ApiState>);
-
-pub struct ApiState {
-    pub frontend: Arc<FrontendState>,
-    pub service: Arc<dyn NodeService>,
-    /// Statistics of the recent rate-limit checks on this node.
-    pub traffic: TrafficStats,
-    /// When this node began to collect `traffic`, in milliseconds since 1970.
-    started_ms: u64,
-    check_permits: BatchLimiter,
-    /// Batches of idempotency keys wait for the log, so they don't share permits with batches of checks.
-    key_permits: BatchLimiter,
-    shadow_tasks: Arc<Semaphore>,
-    exemption_log: ExemptDenialLogger,
-    pub webhooks: WebhookSettings,
-    /// The JSON schemas against which the messages of some event types are validated.
-    pub schemas: SchemaCache,
-    /// This node's webhook dispatcher. It is set once the dispatcher has started.
-    pub dispatch: Arc<OnceLock<DispatchService>>,
-    /// Encrypts and decrypts the confidential parts of endpoints, and the secrets of gates.
-    pub vault: Vault,
-    /// The rate limit for backups that are streamed through this node.
-    backup_bytes_per_s: u64,
-    /// The setting `backup.warn_if_none`.
-    pub warns_without_backup: bool,
-    /// Decides which URLs endpoints may have.
-    url_guard: Arc<dyn UrlGuard>,
-    /// The source of the timestamps for signing polled messages and verifying received ones.
-    pub clock: Arc<dyn Clock>,
-}
-
-impl App {
-    pub fn new(
-        settings: &Settings,
-        frontend: Arc<FrontendState>,
-        service: Arc<dyn NodeService>,
-        url_guard: Arc<dyn UrlGuard>,
-        clock: Arc<dyn Clock>,
-    ) -> App {
-        App(Arc::new(ApiState {
-            frontend,
-            service,
-            traffic: TrafficStats::default(),
-            started_ms: now_ms(),
-            check_permits: BatchLimiter::new(bounds::BATCH_CHECKS_IN_FLIGHT_MAX),
-            key_permits: BatchLimiter::new(bounds::BATCH_KEYS_IN_FLIGHT_MAX),
-            shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
-            exemption_log: ExemptDenialLogger::default(),
-            webhooks: settings.webhooks.clone(),
-            schemas: SchemaCache::default(),
-            dispatch: Arc::default(),
-            vault: settings.webhooks.build_vault(),
-            backup_bytes_per_s: settings.backup.bytes_per_s,
-            warns_without_backup: settings.backup.warn_if_none,
-            url_guard,
-            clock,
-        }))
-    }
-
-    /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
-    /// shadow policies are recorded separately, by `record_shadow_check`.
-    pub fn record_check(&self, mode: CheckMode, items: &[CheckItem], answer: &CheckDecision) {
-        self.frontend.metrics.record_check(answer);
-        if mode == CheckMode::Peek {
-            return;
-        }
-        let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
-        let own = all.filter(|((_, result), _)| !result.is_shadow_result());
-        for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
-            self.exemption_log.record_denial(self, item);
-        }
-        self.traffic
-            .record(own.map(|((item, result), degraded)| to_traffic_item(item, result, *degraded, mode)), now_ms());
-    }
-
-    /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
-    fn record_shadow_check(&self, item: &CheckItem, answer: Option<&CheckDecision>) {
-        let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
-        self.frontend.metrics.record_shadow_check(&item.policy, outcome);
-        if let Some(CheckDecision { decision, degraded }) = answer {
-            self.traffic.record_separate_item(
-                to_traffic_item(item, &decision.results[0], degraded[0], CheckMode::Shadow),
-                now_ms(),
-            );
-        }
-    }
-
-    /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
-    /// a request gets an error.
-    pub fn record_shadow_error_as_denial(&self, item: &CheckItem, reason: DenialReason) {
-        let outcome = CheckOutcome::Denied(Some(reason));
-        let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
-        let checked =
-            CheckedItem { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };
-        self.traffic.record_separate_item(checked, now_ms());
-    }
-
-    /// Returns the dispatcher's statistics. All numbers are zero until it has started.
-    pub fn dispatch_stats(&self) -> DispatchStats {
-        self.dispatch.get().map(DispatchService::stats).unwrap_or_default()
-    }
-}
-
-fn to_traffic_item<'c>(
-    item: &'c CheckItem,
-    result: &'c ItemResult,
-    degraded: Option<Degraded>,
-    mode: CheckMode,
-) -> CheckedItem<'c> {
-    let outcome = match result.allowed {
-        true => CheckOutcome::Allowed,
-        false => CheckOutcome::Denied(limits::result::denial_reason(result, degraded)),
-    };
-    let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
-    let (names_plan, is_shadow) =
-        (item.options.plan != PlanChoice::Assigned && plan.is_some(), mode == CheckMode::Shadow);
-    CheckedItem { policy: &item.policy, key: &item.key, plan, names_plan, cost: item.cost, outcome, is_shadow }
-}
-
-impl Deref for App {
-    type Target = ApiState;
-
-    fn deref(&self) -> &ApiState {
-        &self.0
-    }
-}
-
-/// Returns the wall-clock time in milliseconds since 1970, which [`ApiState::traffic`] uses for its timestamps.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}

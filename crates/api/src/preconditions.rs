@@ -11,7 +11,7 @@ use axum::{
 use onceward_core::system::WriteCondition;
 use onceward_http::{
     json::truncate_for_error,
-    problem::{Code, Problem, RequestPart},
+    problem::{Problem, RequestPart},
 };
 
 const TAGS_MAX: usize = 16;
@@ -53,13 +53,6 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<W
 
 pub(crate) fn etag_header(revision: u64) -> [(HeaderName, String); 1] {
     [(ETAG, format!("\"{revision}\""))]
-}
-
-pub(crate) fn precondition_failed() -> Problem {
-    Problem::new(
-        Code::PreconditionFailed,
-        "somebody else has changed, created or deleted the policy, so nothing was done; read it again",
-    )
 }
 
 #[test]

@@ -16,11 +16,10 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::Services;
 use onceward_shard::{ReencryptCursor, ReencryptProgress};
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::App;
 
 /// The result for one page of endpoints.
 #[derive(Serialize, ToSchema)]
@@ -51,7 +50,7 @@ pub struct ReencryptedBody {
     )
 )]
 pub async fn reencrypt(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     RawQuery(query): RawQuery,
 ) -> Result<Json<ReencryptedBody>, Problem> {
@@ -65,16 +64,16 @@ pub async fn reencrypt(
         from.ok_or_else(|| Problem::invalid("the query must be empty, or cursor= and `next` of the last answer"))?;
     let no_key =
         || Problem::new(Code::Conflict, "this node has no key to encrypt with: set webhooks.keys on all nodes");
-    let key = app.vault.current_key_id().ok_or_else(no_key)?;
+    let key = services.vault.current_key_id().ok_or_else(no_key)?;
     let unreadable = AtomicU32::new(0);
     let encrypt = |purpose: SecretPurpose, value: &SealedSecret| {
-        if app.vault.is_current(value) {
+        if services.vault.is_current(value) {
             return None;
         }
-        let clear = app.vault.open(purpose, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
-        Some(app.vault.seal(purpose, &clear.ok()?))
+        let clear = services.vault.open(purpose, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
+        Some(services.vault.seal(purpose, &clear.ok()?))
     };
-    let ReencryptProgress { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
+    let ReencryptProgress { replaced, next } = services.node.reencrypt(from, &encrypt, deadline).await?;
     let unreadable = unreadable.load(Ordering::Relaxed);
     Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(format_cursor) }))
 }

@@ -21,15 +21,14 @@ use onceward_http::{
     problem::{Code, Problem},
     routes,
 };
+use onceward_services::{Services, instant::Instant};
 use onceward_settings::Permission;
 use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, instant::Instant};
-
-pub(crate) fn routes(app: &App) -> Routes {
-    routes! { app;
+pub(crate) fn routes(services: &Services) -> Routes {
+    routes! { services;
         get_restored => Unbound(Permission::Cluster), Unaudited;
         release_deliveries => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
         trust_unknown_keys => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
@@ -78,8 +77,11 @@ impl From<RestoreRecord> for RestoredBody {
     get, path = "/v1/cluster/restored", tag = "cluster",
     responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotAppliedResponse)
 )]
-pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<RestoredBody>, Problem> {
-    Ok(Json(read_restore_state(&app, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
+pub async fn get_restored(
+    State(services): State<Services>,
+    Deadline(deadline): Deadline,
+) -> Result<Json<RestoredBody>, Problem> {
+    Ok(Json(read_restore_state(&services, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
 }
 
 /// Lets a restored cluster send webhooks.
@@ -95,10 +97,10 @@ pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) 
     )
 )]
 pub async fn release_deliveries(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume_on_all_shards(&app, ResumeAfterRestore::Deliveries, deadline).await
+    resume_on_all_shards(&services, ResumeAfterRestore::Deliveries, deadline).await
 }
 
 /// Lets a restored cluster begin idempotency keys of which it has no record.
@@ -114,14 +116,18 @@ pub async fn release_deliveries(
     )
 )]
 pub async fn trust_unknown_keys(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume_on_all_shards(&app, ResumeAfterRestore::UnknownKeys, deadline).await
+    resume_on_all_shards(&services, ResumeAfterRestore::UnknownKeys, deadline).await
 }
 
-async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
-    app.service
+async fn read_restore_state(
+    services: &Services,
+    deadline: tokio::time::Instant,
+) -> Result<Option<RestoreRecord>, ServiceError> {
+    services
+        .node
         .query(ShardId::SYSTEM, Query::RestoreRecord, deadline)
         .await?
         .try_into()
@@ -131,15 +137,16 @@ async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result
 /// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard
 /// may still block it.
 async fn resume_on_all_shards(
-    app: &App,
+    services: &Services,
     what: ResumeAfterRestore,
     deadline: tokio::time::Instant,
 ) -> Result<Json<RestoredBody>, Problem> {
-    if read_restore_state(app, deadline).await?.is_none() {
+    if read_restore_state(services, deadline).await?.is_none() {
         return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
     }
-    let send = |shard| app.service.submit(shard, what.into(), deadline);
-    let data_shards = app.service.shard_statuses().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
+    let send = |shard| services.node.submit(shard, what.into(), deadline);
+    let data_shards =
+        services.node.shard_statuses().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
     let sent = async {
         try_join_all(data_shards.map(send)).await.ok()?;
         ResumeAfterRestore::reply(send(ShardId::SYSTEM).await.ok()?).ok()?

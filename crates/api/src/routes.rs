@@ -9,20 +9,24 @@ use onceward_http::{
     auth::AccessRequirement::{Either, Open, OrSupport, Unbound},
     routes,
 };
+use onceward_services::{
+    Services,
+    bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+};
 use onceward_settings::Permission;
 
 use crate::{
-    App, audit, backups,
-    bounds::{BATCH_BODY_BYTES_MAX, COMPLETE_BODY_BYTES_MAX, LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+    audit, backups,
+    bounds::{BATCH_BODY_BYTES_MAX, COMPLETE_BODY_BYTES_MAX},
     cluster, date, deleted_policies, health, idempotency, layout, limits, policies, reencrypt, restored, webhooks,
 };
 
-pub fn routes(app: &App) -> Routes {
+pub fn routes(services: &Services) -> Routes {
     // A check precedes every request to the caller's own API, so it bypasses the router, which would take a sixth of
     // its time.
-    let check =
-        routes! { app; limits::check::check => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }.with_fast_path();
-    let others = routes! { app;
+    let check = routes! { services; limits::check::check => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }
+        .with_fast_path();
+    let others = routes! { services;
         health::livez => Open, Unaudited;
         health::readyz => Open, Unaudited;
         health::metrics => Permission::Metrics, Unaudited;
@@ -74,10 +78,10 @@ pub fn routes(app: &App) -> Routes {
         idempotency::delete::delete_key => Unbound(Permission::Policies), Change(AuditSection::Services);
         idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX;
     };
-    let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
+    let operations = audit::routes(services).merge(backups::routes(services)).merge(restored::routes(services));
     let has_messages =
         |path: &str| ["/v1/idempotency/complete", "/v1/idempotency/settle", "/v1/idempotency-batch"].contains(&path);
     let others = others.with_snake_case_aliases(has_messages);
-    let webhooks = webhooks::routes(app).with_snake_case_aliases(|_| true);
+    let webhooks = webhooks::routes(services).with_snake_case_aliases(|_| true);
     check.with_openapi_modifier(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
 }

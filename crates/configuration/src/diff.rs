@@ -6,8 +6,7 @@ use axum::{
     Json,
     extract::{FromRequest, FromRequestParts, Request, State},
 };
-use onceward_api::{App, webhooks::event_type_import::PerOperationTimeout};
-use onceward_gateway::Gateway;
+use onceward_gates::Gateway;
 use onceward_http::{
     auth::{AccessRequirement, Caller},
     call::JsonBody,
@@ -15,6 +14,7 @@ use onceward_http::{
     openapi::NoQuorumResponse,
     problem::{Code, Problem},
 };
+use onceward_services::{Services, webhooks::request::PerOperationTimeout};
 use onceward_settings::Permission;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use tokio::{sync::Mutex, time::Instant};
@@ -35,7 +35,7 @@ static COMPARISON_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone)]
 pub struct DiffHandlerState {
-    pub app: App,
+    pub services: Services,
     pub gateway: Arc<Gateway>,
 }
 
@@ -101,7 +101,7 @@ object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endp
     )
 )]
 pub async fn diff_configuration(
-    State(DiffHandlerState { app, gateway }): State<DiffHandlerState>,
+    State(DiffHandlerState { services, gateway }): State<DiffHandlerState>,
     caller: Caller,
     request: Request,
 ) -> Result<Json<DiffOut>, Problem> {
@@ -117,7 +117,7 @@ pub async fn diff_configuration(
         return Err(Problem::new(Code::Forbidden, "this token may change no section of a configuration"));
     }
     let (mut head, body) = request.into_parts();
-    let PerOperationTimeout(timeout) = PerOperationTimeout::from_request_parts(&mut head, &app).await?;
+    let PerOperationTimeout(timeout) = PerOperationTimeout::from_request_parts(&mut head, &services).await?;
     let JsonBody(body) = JsonBody::from_request(Request::from_parts(head, body), &()).await?;
     let _comparing = COMPARISON_LOCK.lock().await;
 
@@ -134,27 +134,27 @@ pub async fn diff_configuration(
 
     let deadline = || Instant::now() + timeout;
     let owners = reader.validator.optional(body.owners, || "owners".to_owned(), "an object");
-    let owners = EntryOwners::load(&app, owners, &reader.sections, deadline()).await?;
+    let owners = EntryOwners::load(&services, owners, &reader.sections, deadline()).await?;
     let mut report = DiffReport::new(reader.validator, prunes, forces, owners);
     let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
         let (stored, stored_gates) =
-            (app.service.list_policies(deadline()).await?, app.service.list_gates(deadline()).await?);
-        let policies = policies::compare(&mut report, &app, stored, listed_policies, deadline).await?;
-        gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies, deadline).await?;
+            (services.node.list_policies(deadline()).await?, services.node.list_gates(deadline()).await?);
+        let policies = policies::compare(&mut report, &services, stored, listed_policies, deadline).await?;
+        gates::compare(&mut report, (&services, &gateway), &stored_gates, listed_gates, &policies, deadline).await?;
         compared_policies = Some(policies);
     }
     if let Some(listed) = listed_types {
-        event_types::compare(&mut report, &app, listed, deadline).await?;
+        event_types::compare(&mut report, &services, listed, deadline).await?;
     }
     if let Some(listed) = listed_domains {
-        domains::compare(&mut report, &app, listed)?;
+        domains::compare(&mut report, &services, listed)?;
     }
     if let Some(listed) = listed_endpoints {
-        planned_endpoints = Some(endpoints::compare(&mut report, &app, listed, deadline).await?);
+        planned_endpoints = Some(endpoints::compare(&mut report, &services, listed, deadline).await?);
     }
     if let Some(policies) = compared_policies {
-        policies::warn_of_unsubscribed_events(&mut report, &app, &policies, planned_endpoints.as_deref()).await;
+        policies::warn_of_unsubscribed_events(&mut report, &services, &policies, planned_endpoints.as_deref()).await;
     }
     report.finish().map(Json)
 }

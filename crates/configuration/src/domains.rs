@@ -1,9 +1,9 @@
 //! Compares the `envoy_domains` section of a configuration. The cluster stores each domain as text, so the comparison
 //! is line by line.
 
-use onceward_api::App;
-use onceward_gateway::api::domains::{self, DOMAIN_BODY_BYTES_MAX};
+use onceward_gates::envoy::definition::{self, DOMAIN_BODY_BYTES_MAX};
 use onceward_http::problem::Problem;
+use onceward_services::Services;
 use serde_json::{Value, json};
 
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
 
 const SECTION: Section = Section::EnvoyDomains;
 
-pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String>) -> Result<(), Problem> {
-    let here = domains::local_gate_table(app)?;
+pub fn compare(report: &mut DiffReport, services: &Services, listed: SectionEntries<String>) -> Result<(), Problem> {
+    let here = definition::local_gate_table(services)?;
     for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
         let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
         report.record_unlisted_deletion(Change { loses, ..Change::delete(SECTION, &domain.name) });
@@ -23,9 +23,9 @@ pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String
     report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.entry_path(&name), text) else { continue };
-        let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::parse_domain_config(&name, &text));
+        let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| definition::parse_domain_config(&name, &text));
         let Some(domain) = report.ok_or_record_errors(&at, read)? else { continue };
-        match domains::adds_idle_parts(app, &domain) {
+        match definition::adds_idle_parts(services, &domain) {
             true => report.record_hazards(&at, domain.warnings),
             false => report.warn(&at, domain.warnings),
         }

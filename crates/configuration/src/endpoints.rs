@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use onceward_api::{
-    App,
+use onceward_core::webhooks::{
+    AppRef, EndpointOptions, EndpointRef, EndpointSpec, EndpointView, Headers, ListPage, Name, PageRequest,
+    WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
+};
+use onceward_http::{json::RawObject, problem::Problem};
+use onceward_services::{
+    Services,
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
         confidential::{decrypt_client_secret, decrypt_header, decrypt_secret_path, decrypt_signing_key},
@@ -12,11 +17,6 @@ use onceward_api::{
         request::{ResourceOwner, run_query},
     },
 };
-use onceward_core::webhooks::{
-    AppRef, EndpointOptions, EndpointRef, EndpointSpec, EndpointView, Headers, ListPage, Name, PageRequest,
-    WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
-};
-use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -46,13 +46,13 @@ pub const FIELDS: [&str; 13] = [
 /// Adds this section's changes to `report`, and returns the endpoints as they will be after those changes.
 pub async fn compare(
     report: &mut DiffReport,
-    app: &App,
+    services: &Services,
     listed: SectionEntries<RawObject>,
     deadline: impl Fn() -> Instant,
 ) -> Result<Vec<EndpointSpec>, Problem> {
     let page = PageRequest { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let found: ListPage<EndpointView> =
-        run_query(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
+        run_query(services, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
     let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (entry_name(&endpoint), endpoint)).collect();
     let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
@@ -79,19 +79,20 @@ pub async fn compare(
         }
         report.ok_or_record_errors(
             &at,
-            endpoint::check_and_encrypt(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
+            endpoint::check_and_encrypt(services, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
         )?;
         let before = stored.get(&name).map(|endpoint| &endpoint.spec);
-        report.ok_or_record_errors(&at, effect::check_spec(app, &OWNER, &wanted.spec, before, deadline()).await)?;
-        report.warn(&at, endpoint::warnings_for_spec(app, &OWNER, &wanted.spec, deadline()).await);
+        report
+            .ok_or_record_errors(&at, effect::check_spec(services, &OWNER, &wanted.spec, before, deadline()).await)?;
+        report.warn(&at, endpoint::warnings_for_spec(services, &OWNER, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
-            let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
+            let before = load_settings(services, endpoint, wanted.secret.is_some(), deadline()).await?;
             // The webhook URL of a chat service is itself a credential, so it is masked.
             let hides_url = [&before, &wanted].iter().any(|it| it.spec.has_secret_path());
             fields = Some(changed_fields(
-                &comparable_settings(app, &before, hides_url)?,
-                &comparable_settings(app, &wanted, hides_url)?,
+                &comparable_settings(services, &before, hides_url)?,
+                &comparable_settings(services, &wanted, hides_url)?,
             ));
         }
         report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { id, ..change }));
@@ -114,41 +115,41 @@ fn parse_entry(name: &str, entry: &str) -> Result<ParsedEndpoint, Problem> {
 /// Loads and decrypts the settings of a stored endpoint for comparison. The signing secret is read only if
 /// `with_secret` is set, because an entry that omits it keeps the stored one.
 async fn load_settings(
-    app: &App,
+    services: &Services,
     stored: &EndpointView,
     with_secret: bool,
     deadline: Instant,
 ) -> Result<ParsedEndpoint, Problem> {
     let endpoint = EndpointRef::Id(stored.id);
     let sealed: Headers =
-        run_query(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
-    let headers = sealed.into_iter().map(|(name, value)| Ok((name, decrypt_header(app, &value)?)));
+        run_query(services, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
+    let headers = sealed.into_iter().map(|(name, value)| Ok((name, decrypt_header(services, &value)?)));
     let headers = headers.collect::<Result<_, Problem>>()?;
     let secret = match with_secret {
         true => Some(decrypt_signing_key(
-            app,
-            &run_query(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?,
+            services,
+            &run_query(services, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?,
         )?),
         false => None,
     };
     let mut spec = stored.spec.clone();
     if let Some(oauth) = &mut spec.options.oauth {
         let query = WebhookQuery::ClientSecret { app: OWNER, endpoint: EndpointRef::Id(stored.id) };
-        oauth.client_secret = run_query(app, query, deadline).await?;
+        oauth.client_secret = run_query(services, query, deadline).await?;
     }
     Ok(ParsedEndpoint { uid: None, spec, headers, secret })
 }
 
 fn comparable_settings(
-    app: &App,
+    services: &Services,
     ParsedEndpoint { spec, headers, secret: key, .. }: &ParsedEndpoint,
     hides_url: bool,
 ) -> Result<Value, Problem> {
     let mut spec = spec.clone();
-    decrypt_secret_path(app, &mut spec);
+    decrypt_secret_path(services, &mut spec);
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
     if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
-        options["oauth"]["clientSecret"] = secret_placeholder(&decrypt_client_secret(app, sealed)?);
+        options["oauth"]["clientSecret"] = secret_placeholder(&decrypt_client_secret(services, sealed)?);
     }
     Ok(json!({
         "url": if hides_url { secret_placeholder(spec.url.as_bytes()) } else { json!(spec.url) },

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use onceward_api::{App, bounds::WEBHOOKS_BODY_BYTES_MAX, webhooks::event_type};
 use onceward_core::webhooks::{EventTypeSpec, EventTypeView, Name};
 use onceward_http::{json::RawObject, problem::Problem};
+use onceward_services::{Services, bounds::WEBHOOKS_BODY_BYTES_MAX, webhooks::event_type};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -19,12 +19,12 @@ pub const FIELDS: [&str; 7] =
 
 pub async fn compare(
     report: &mut DiffReport,
-    app: &App,
+    services: &Services,
     listed: SectionEntries<RawObject>,
     deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
     let by_name = |found: EventTypeView| Some((found.name.as_str().to_owned(), found.spec));
-    let stored = BTreeMap::from_iter(event_type::collect_event_types(app, true, by_name, deadline).await?);
+    let stored = BTreeMap::from_iter(event_type::collect_event_types(services, true, by_name, deadline).await?);
     for (name, _) in stored.iter().filter(|(name, spec)| !spec.archived && !listed.contains_key(*name)) {
         report.record_unlisted_deletion(Change::delete(SECTION, name));
     }
@@ -35,7 +35,8 @@ pub async fn compare(
         let Some(spec) = report.ok_or_record_errors(&at, parse_entry(&name, &entry))? else { continue };
         let fields = stored.get(&name).map(|stored| changed_event_type_fields(stored, &spec));
         let Some(change) = Change::create_or_update(SECTION, &name, fields) else { continue };
-        report.ok_or_record_errors(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
+        report
+            .ok_or_record_errors(&at, event_type::check_schemas(services, spec.schemas.as_deref(), spec.validates))?;
         report.writes.push(change);
         // Compiling a JSON Schema is slow, so let other tasks run between entries.
         tokio::task::yield_now().await;

@@ -3,14 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
 use onceward_core::system::Gate;
-use onceward_gateway::{
+use onceward_gates::{
     Gateway,
-    api::gates::{self, GateAnswerBody, WrittenGate, receive::SecretMasker},
-    proxy::receiving::decrypt_secret,
+    definition::{
+        self, WrittenGate, policies,
+        receive::SecretMasker,
+        response::{self, GateAnswerBody},
+    },
+    hazards::{self, abandoned_ids, stranded_events},
+    receiving::signer::decrypt_secret,
 };
 use onceward_http::{json::RawObject, problem::Problem};
+use onceward_services::{Services, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -27,7 +32,7 @@ type GateChange = (Change, Vec<String>);
 
 pub async fn compare(
     report: &mut DiffReport,
-    (app, gateway): (&App, &Gateway),
+    (services, gateway): (&Services, &Gateway),
     stored: &[Gate],
     listed: Option<SectionEntries<RawObject>>,
     policies: &PolicyChangeSet,
@@ -40,7 +45,7 @@ pub async fn compare(
         let deletion = Change::delete(SECTION, gate.name.as_str());
         match listed {
             Some(_) if report.prunes && report.owners.may_prune(SECTION, gate.name.as_str()) => {
-                let hazards = gates::stranded_events::of_deletion(gateway, &gate.name, &gate.spec, deadline()).await?;
+                let hazards = stranded_events::of_deletion(gateway, &gate.name, &gate.spec, deadline()).await?;
                 let loses = hazards.first().map(|_| "the received events that still wait for the upstream".to_owned());
                 report.record_hazards(&SECTION.entry_path(gate.name.as_str()), hazards);
                 deleted.push(gate);
@@ -60,31 +65,33 @@ pub async fn compare(
         let Some(written) = report.ok_or_record_errors(&at, parse_entry(gateway, &name, before, &entry))? else {
             continue;
         };
-        let hazards = gates::abandoned_ids::of_write(gateway, before.map(|it| &it.spec), &written, deadline()).await?;
+        let hazards = abandoned_ids::of_write(gateway, before.map(|it| &it.spec), &written, deadline()).await?;
         report.record_hazards(&at, hazards);
         let gate = written.gate;
         for old in deleted.iter().filter(|_| before.is_none()) {
-            report.record_hazards(&at, gates::abandoned_ids::of_renaming(gateway, (old, &gate), deadline()).await?);
+            report.record_hazards(&at, abandoned_ids::of_renaming(gateway, (old, &gate), deadline()).await?);
         }
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses_policy(name)) {
-            let warnings =
-                report.ok_or_record_errors(&at, gates::policies::validate_limits(&gate.spec, &policies.after))?;
+            let warnings = report.ok_or_record_errors(&at, policies::validate_limits(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
-        report.warn(&at, gates::warnings(&gate.spec));
-        report.warn(&at, gates::hazards::of_spec(gateway, &gate.spec));
-        report.record_hazards(&at, gates::hazards::of_gate_write(gateway, before.map(|it| &it.spec), &gate));
+        report.warn(&at, response::warnings(&gate.spec));
+        report.warn(&at, hazards::of_spec(gateway, &gate.spec));
+        report.record_hazards(&at, hazards::of_gate_write(gateway, before.map(|it| &it.spec), &gate));
         if let Some(Gate { spec: before, .. }) = before {
-            let hazards =
-                gates::stranded_events::of_edit(gateway, &gate.name, (before, &gate.spec), deadline()).await?;
+            let hazards = stranded_events::of_edit(gateway, &gate.name, (before, &gate.spec), deadline()).await?;
             report.record_hazards(&at, hazards);
         }
-        report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);
-        report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
-        let fields =
-            before.map(|before| changed_fields(&comparable_settings(app, before), &comparable_settings(app, &gate)));
+        report.warn(&at, definition::missing_listener_warning(gateway, &gate.spec).await);
+        report.warn(
+            &at,
+            before.into_iter().flat_map(|before| definition::edit_warnings(gateway, &before.spec, &gate.spec)),
+        );
+        let fields = before.map(|before| {
+            changed_fields(&comparable_settings(services, before), &comparable_settings(services, &gate))
+        });
         steps.extend(Change::create_or_update(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
         after.push(gate);
     }
@@ -112,9 +119,11 @@ fn parse_entry(
     stored: Option<&Gate>,
     entry: &RawObject,
 ) -> Result<WrittenGate, Problem> {
-    let (name, json) =
-        (gates::parse_gate_name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
-    gates::parse_gate(gateway, &name, stored.map(|gate| &gate.spec), json)
+    let (name, json) = (
+        definition::parse_gate_name(name).map_err(entry_name_error)?,
+        check_size(entry.text(), POLICY_BODY_BYTES_MAX)?,
+    );
+    definition::parse_gate(gateway, &name, stored.map(|gate| &gate.spec), json)
 }
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that
@@ -134,10 +143,10 @@ fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &PolicyCh
 
 /// Returns a gate's settings as JSON for comparison. It uses hashes of the decrypted secrets, because the masks in an
 /// API response differ with each encryption.
-fn comparable_settings(app: &App, gate: &Gate) -> Value {
+fn comparable_settings(services: &Services, gate: &Gate) -> Value {
     let mut value = comparable_json(GateAnswerBody::new(gate, SecretMasker(None), Vec::new()));
     // A secret that this node can't decrypt compares as different from every real secret.
-    let compared = |sealed| secret_placeholder(decrypt_secret(&app.vault, sealed).as_deref().unwrap_or_default());
+    let compared = |sealed| secret_placeholder(decrypt_secret(&services.vault, sealed).as_deref().unwrap_or_default());
     for (at, route) in gate.spec.routes.iter().enumerate() {
         let Some(receive) = &route.receive else { continue };
         let shown = &mut value["routes"][at]["receive"];

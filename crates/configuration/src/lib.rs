@@ -19,8 +19,7 @@ pub mod schema;
 
 use std::sync::Arc;
 
-use onceward_api::{App, bounds::LIMITS_BODY_BYTES_MAX};
-use onceward_gateway::Gateway;
+use onceward_gates::Gateway;
 use onceward_http::{
     Routes,
     audit::{
@@ -31,11 +30,13 @@ use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
     routes,
 };
+use onceward_services::{Services, bounds::LIMITS_BODY_BYTES_MAX};
 
-pub fn routes(app: &App, gateway: &Arc<Gateway>) -> Routes {
-    let diff = routes! { diff::DiffHandlerState { app: app.clone(), gateway: gateway.clone() };
+pub fn routes(services: &Services, gateway: &Arc<Gateway>) -> Routes {
+    let diff = routes! { diff::DiffHandlerState { services: services.clone(), gateway: gateway.clone() };
         diff::diff_configuration => AnyToken, Unaudited, DOCUMENT_BYTES_MAX;
     };
-    let owners = routes! { app; owners::put_owner => AnyToken, Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX; };
+    let owners =
+        routes! { services; owners::put_owner => AnyToken, Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX; };
     diff.merge(owners).merge(routes! { (); schema::get_schema => Open, Unaudited; })
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use axum::{extract::State, http::StatusCode};
-use onceward_api::App;
 use onceward_core::{
     cluster::ShardId,
     command::Reply,
@@ -20,6 +19,7 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::Services;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -39,7 +39,7 @@ pub struct EntryOwners {
 
 impl EntryOwners {
     pub async fn load(
-        app: &App,
+        services: &Services,
         given: Option<RawObject>,
         sections: &[Section],
         deadline: Instant,
@@ -52,7 +52,7 @@ impl EntryOwners {
         }
         for &section in sections {
             let query = Query::Owners { section: section.name().to_owned() };
-            if let Answer::Owners(stored) = app.service.query(ShardId::SYSTEM, query, deadline).await? {
+            if let Answer::Owners(stored) = services.node.query(ShardId::SYSTEM, query, deadline).await? {
                 owners.stored.insert(section, stored);
             }
         }
@@ -118,7 +118,7 @@ object!(OwnerBody { owner });
     )
 )]
 pub async fn put_owner(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     PathSegments((section, name)): PathSegments<(String, String)>,
@@ -137,7 +137,7 @@ pub async fn put_owner(
     check_owner(&owner)?;
     audit::add_event_detail("owner", &owner);
     let command = SystemCommand::SetOwner(SetOwner { section, name, owner: Some(owner).filter(|it| !it.is_empty()) });
-    match app.service.submit(ShardId::SYSTEM, command.into(), deadline).await? {
+    match services.node.submit(ShardId::SYSTEM, command.into(), deadline).await? {
         Reply::System(SystemReply::Done) => Ok(StatusCode::NO_CONTENT),
         _ => Err(Problem::new(Code::LimitReached, format!("at most {OWNED_MAX} names in a section have an owner"))),
     }

@@ -1,6 +1,5 @@
 //! Compares the `policies` section of a configuration, and works out which usage counts the changes would lose.
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, hazards, lost_counts, policies, policy_warnings};
 use onceward_core::{
     limits::{Override, Policy, PolicyName, PolicySpec},
     webhooks::EndpointSpec,
@@ -9,6 +8,7 @@ use onceward_http::{
     json::{RawObject, truncate_for_error},
     problem::Problem,
 };
+use onceward_services::{Services, bounds::POLICY_BODY_BYTES_MAX, hazards, lost_counts, policies, policy_warnings};
 use tokio::time::Instant;
 
 use crate::{
@@ -30,7 +30,7 @@ pub struct PolicyChangeSet {
 
 pub async fn compare(
     report: &mut DiffReport,
-    app: &App,
+    services: &Services,
     before: Vec<Policy>,
     listed: Option<SectionEntries<RawObject>>,
     deadline: impl Fn() -> Instant,
@@ -75,9 +75,9 @@ pub async fn compare(
         let loses = stored.and_then(|stored| check_lost_counts(report, &at, &stored.spec, &policy.spec));
         report.writes.extend(Change::create_or_update(SECTION, &name, fields).map(|change| Change { loses, ..change }));
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
-        report.warn(&at, policy_warnings::denied_exemption_warning(app, &policy).await);
+        report.warn(&at, policy_warnings::denied_exemption_warning(services, &policy).await);
         report.warn(&at, stored.into_iter().flat_map(|stored| lifted_deny_warnings(&stored.spec, &policy.spec)));
-        report.record_hazards(&at, hazards::of_keys(app, stored, &policy, deadline()).await?);
+        report.record_hazards(&at, hazards::of_keys(services, stored, &policy, deadline()).await?);
         new += usize::from(stored.is_none());
         after.push(policy);
     }
@@ -88,14 +88,14 @@ pub async fn compare(
 
 pub async fn warn_of_unsubscribed_events(
     report: &mut DiffReport,
-    app: &App,
+    services: &Services,
     policies: &PolicyChangeSet,
     planned: Option<&[EndpointSpec]>,
 ) {
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
         report.warn(
             &SECTION.entry_path(policy.name.as_str()),
-            policy_warnings::unsubscribed_event_warnings(app, &policy.spec, planned).await,
+            policy_warnings::unsubscribed_event_warnings(services, &policy.spec, planned).await,
         );
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::LazyLock;
 
 use axum::Json;
-use onceward_api::{
+use onceward_gates::definition::body::GateBody;
+use onceward_services::{
     policies::PolicyBody,
     webhooks::{endpoint::EndpointBody, event_type::EventTypeBody},
 };
-use onceward_gateway::api::gates::body::GateBody;
 use serde_json::{Map, Value, json};
 use utoipa::{OpenApi, ToSchema};
 

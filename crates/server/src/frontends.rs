@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use onceward_api::{App, webhooks::UrlGuard};
-use onceward_gateway::Gateway;
+use onceward_gates::Gateway;
 use onceward_http::{FrontendState, HttpService, Routes};
+use onceward_services::{Services, webhooks::url_guard::UrlGuard};
 use onceward_settings::Settings;
 use onceward_shard::NodeService;
 use onceward_web::Console;
@@ -13,7 +13,7 @@ use crate::node;
 
 pub struct Frontends {
     pub frontend: Arc<FrontendState>,
-    pub api: App,
+    pub services: Services,
     pub gateway: Arc<Gateway>,
     pub console: Arc<Console>,
 }
@@ -25,15 +25,15 @@ impl Frontends {
         url_guard: Arc<dyn UrlGuard>,
     ) -> Result<Frontends, String> {
         let frontend = FrontendState::new(settings, service.clone());
-        let api = App::new(settings, frontend.clone(), service, url_guard, node::clock());
-        let gateway = Gateway::new(settings, api.clone())?;
-        Ok(Frontends { console: Console::new(api.clone(), gateway.clone()), frontend, api, gateway })
+        let services = Services::new(settings, frontend.clone(), service, url_guard, node::clock());
+        let gateway = Gateway::new(settings, services.clone())?;
+        Ok(Frontends { console: Console::new(services.clone(), gateway.clone()), frontend, services, gateway })
     }
 
     /// Returns the routes that the front ends serve on the node's HTTP port.
     pub fn routes(&self) -> Routes {
-        let operations = onceward_api::routes(&self.api).merge(onceward_gateway::api::routes(&self.gateway));
-        let operations = operations.merge(onceward_configuration::routes(&self.api, &self.gateway));
+        let operations = onceward_api::routes(&self.services).merge(onceward_gateway::api::routes(&self.gateway));
+        let operations = operations.merge(onceward_configuration::routes(&self.services, &self.gateway));
         operations.merge(onceward_web::routes(&self.console))
     }
 

@@ -130,7 +130,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     let frontends = Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(startup_error)?))
         .map_err(startup_error)?;
     deliveries.upstreams = Some(Arc::new(GateForwarder::new(&frontends.gateway)));
-    let deliveries = RunningDispatchers::start(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
+    let deliveries = RunningDispatchers::start(node.clone(), deliveries, frontends.services.dispatch.clone(), on_fatal);
     node.set_broadcast_handler(frontends.console.peer_request_handler());
     let hung_up = Arc::new(Notify::new());
     tokio::spawn(abort_on_panic(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
@@ -145,7 +145,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     }
     if let Some(listener) = envoy_listener {
         let envoy = listener.address().map_err(startup_error)?;
-        let limiter = EnvoyService::new(frontends.api.clone(), domains, settings.envoy.calendar_months);
+        let limiter = EnvoyService::new(frontends.services.clone(), domains, settings.envoy.calendar_months);
         serving.push(limiter.serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }

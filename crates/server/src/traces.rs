@@ -10,7 +10,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use onceward_gateway::proxy::error_chain;
+use onceward_gates::upstreams::servers::error_chain;
 use onceward_settings::Settings;
 use onceward_tls::TrustRoots;
 use opentelemetry::{KeyValue, global::BoxedTracer, trace::TracerProvider};

@@ -17,6 +17,6 @@ use onceward_http::Routes;
 pub fn routes(console: &Arc<Console>) -> Routes {
     console::page_routes()
         .with_state(console.clone())
-        .merge(portal::page_routes().with_state(console.api.clone()))
+        .merge(portal::page_routes().with_state(console.services.clone()))
         .merge(reference::routes())
 }

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use onceward_api::App;
 use onceward_core::{
     codec,
     webhooks::{AppId, EndpointKey},
 };
 use onceward_dispatch::{DispatchService, SlowedEndpoint};
+use onceward_services::Services;
 
 use crate::page::text::format_decimal;
 
@@ -20,9 +20,9 @@ const REQUEST_PREFIX: &[u8] = b"paced?";
 const ENDPOINTS_PER_NODE_MAX: usize = 1_000;
 
 /// Returns this node's response if the request is for throttled endpoints, and otherwise `None`.
-pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
+pub fn handle_peer_request(services: &Services, request: &[u8]) -> Option<Bytes> {
     let owner: Option<AppId> = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
-    let mut slowed = app.dispatch.get().map(DispatchService::slowed_endpoints).unwrap_or_default();
+    let mut slowed = services.dispatch.get().map(DispatchService::slowed_endpoints).unwrap_or_default();
     slowed.retain(|it| owner.is_none_or(|owner| it.endpoint.app == owner));
     slowed.sort_by_key(|it| it.endpoint);
     slowed.truncate(ENDPOINTS_PER_NODE_MAX);
@@ -31,8 +31,11 @@ pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
 
 /// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
 /// all deliver to an operational endpoint.
-pub async fn query_throttled_endpoints(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
-    let responses = app.service.query_all_nodes([REQUEST_PREFIX, &codec::encode(&owner)[..]].concat().into()).await;
+pub async fn query_throttled_endpoints(
+    services: &Services,
+    owner: Option<AppId>,
+) -> BTreeMap<EndpointKey, SlowedEndpoint> {
+    let responses = services.node.query_all_nodes([REQUEST_PREFIX, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
     for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
         let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });

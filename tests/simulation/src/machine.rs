@@ -15,11 +15,11 @@ use std::{
 use axum::{body::Body, http::Request};
 use futures::future::{BoxFuture, ready};
 use http_body_util::BodyExt;
-use onceward_api::webhooks::UrlGuard;
 use onceward_core::cluster::NodeId;
 use onceward_dispatch::{DispatchConfig, DispatchService};
 use onceward_http::HttpService;
 use onceward_server::{Frontends, dispatch::shard_feeds};
+use onceward_services::webhooks::url_guard::UrlGuard;
 use onceward_settings as settings;
 use onceward_settings::Settings;
 use onceward_shard::{ClusterCalls, ClusterStatus, DispatchHandle, Node, NodeConfig, PeerConfig, Tuning, init_cluster};

@@ -10,6 +10,7 @@ use axum::{
 use bytes::Bytes;
 use futures::stream;
 use onceward_http::call::attach_permit;
+use onceward_services::batch_permits::BatchPermit;
 use parking_lot::Mutex;
 use serde::Serializer;
 use tokio::{
@@ -19,7 +20,6 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-use super::permits::BatchPermit;
 use crate::bounds::BATCH_FIRST_LINES_DELAY_MAX;
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
@@ -140,7 +140,7 @@ mod tests {
     use onceward_http::auth::Caller;
 
     use super::*;
-    use crate::batches::permits::BatchLimiter;
+    use onceward_services::batch_permits::BatchLimiter;
 
     #[tokio::test]
     async fn lines_keep_their_permits_until_their_bytes_are_dropped() {

@@ -1,8 +1,6 @@
-//! The parts that batches of checks and batches of idempotency keys share: a limit on requests in flight, and a
-//! streamed response of JSON lines.
+//! The streamed response of JSON lines, which batches of checks and batches of idempotency keys share.
 
 pub(crate) mod lines;
-pub(crate) mod permits;
 
 use crate::bounds::BATCH_REQUESTS_MAX;
 

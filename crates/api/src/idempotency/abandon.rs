@@ -9,13 +9,14 @@ use onceward_http::{
     openapi::NotAppliedResponse,
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    idempotency::{already_completed_problem, parse_account, parse_key},
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{
-    already_completed_problem, fenced_problem, parse_account, parse_attempt_id, parse_fencing_token, parse_key,
-};
-use crate::App;
+use super::{fenced_problem, parse_attempt_id, parse_fencing_token};
 
 #[derive(ToSchema)]
 #[schema(as = AbandonRequest)]
@@ -92,14 +93,14 @@ pub struct AbandonedBody {
     )
 )]
 pub async fn abandon(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Json<AbandonedBody>, Problem> {
     let reply = match parse(&body, &caller)? {
-        Abandonment::ByToken(command) => app.service.abandon(command, deadline).await?,
-        Abandonment::ById(command) => app.service.abandon_attempt(command, deadline).await?,
+        Abandonment::ByToken(command) => services.node.abandon(command, deadline).await?,
+        Abandonment::ById(command) => services.node.abandon_attempt(command, deadline).await?,
     };
     match reply {
         AbandonReply::Abandoned => Ok(Json(AbandonedBody { state: "abandoned" })),

@@ -19,6 +19,7 @@ use onceward_http::{
     json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::Problem,
 };
+use onceward_services::{Services, idempotency::messages::check_schemas};
 use onceward_shard::{BeginRequest, KeyRequest, KeyResult};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -27,10 +28,8 @@ use utoipa::ToSchema;
 use super::{
     begin::{self, BeginBody, Begun, replay_too_large_problem},
     complete::{self, CompleteAnswerBody, CompleteBody},
-    messages::check_schemas,
 };
 use crate::{
-    App,
     batches::lines::{self, LineWriter, by_name},
     bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_REQUESTS_MAX},
 };
@@ -158,21 +157,21 @@ fn parse_requests<T: for<'de> FromJson<'de>>(
     )
 )]
 pub async fn batch(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Extension(context): Extension<Arc<RequestContext>>,
     Deadline(deadline): Deadline,
     BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Response, Problem> {
     let items = parse(&bytes)?;
-    let permit = app.key_permits.acquire(&app, &caller, context.client, items.len())?;
+    let permit = services.key_permits.acquire(&services, &caller, context.client, items.len())?;
     let bytes = items.len() * LINE_BYTES;
-    let decide = |lines| decide_batch(caller, items, deadline, ResultWriter { app, lines });
+    let decide = |lines| decide_batch(caller, items, deadline, ResultWriter { services, lines });
     Ok(lines::stream_lines(bytes, (permit, budget_permit), decide).await)
 }
 
 async fn decide_batch(caller: Caller, items: Vec<Result<BatchItem, Problem>>, deadline: Instant, writer: ResultWriter) {
-    let (app, caller, writer) = (&writer.app, &caller, &writer);
+    let (services, caller, writer) = (&writer.services, &caller, &writer);
     let (mut requests, mut with_application) = (Vec::with_capacity(items.len()), Vec::new());
     for (index, item) in items.into_iter().enumerate() {
         let mut validator = Validator::default();
@@ -192,15 +191,16 @@ async fn decide_batch(caller: Caller, items: Vec<Result<BatchItem, Problem>>, de
                     validator,
                     None,
                     caller,
-                    app.webhooks.retention_us(),
+                    services.webhooks.retention_us(),
                 );
-                match valid.and_then(|valid| check_schemas(app, &valid.0.publishing).map(|()| valid)) {
+                match valid.and_then(|valid| check_schemas(services, &valid.0.publishing).map(|()| valid)) {
                     Ok((command, None)) => requests.push((index, KeyRequest::Complete(command))),
                     // It may need a second try, so it stays out of its shard's group.
                     Ok((command, application)) => with_application.push(async move {
                         let reply =
-                            complete::complete_with_application(app, caller, command, application, deadline).await;
-                        writer.write_completion(index, reply.and_then(|reply| complete::response_body(app, reply)));
+                            complete::complete_with_application(services, caller, command, application, deadline).await;
+                        writer
+                            .write_completion(index, reply.and_then(|reply| complete::response_body(services, reply)));
                     }),
                     Err(problem) => writer.write_completion(index, Err(problem)),
                 }
@@ -210,18 +210,20 @@ async fn decide_batch(caller: Caller, items: Vec<Result<BatchItem, Problem>>, de
     }
     let on_result = |index, result| match result {
         KeyResult::Begin(outcome) => {
-            writer.write_begin(index, outcome.map_err(Problem::from).and_then(|it| begin::response_body(app, it)));
+            writer.write_begin(index, outcome.map_err(Problem::from).and_then(|it| begin::response_body(services, it)));
         }
         KeyResult::Complete(reply) => {
-            writer
-                .write_completion(index, reply.map_err(Problem::from).and_then(|it| complete::response_body(app, it)));
+            writer.write_completion(
+                index,
+                reply.map_err(Problem::from).and_then(|it| complete::response_body(services, it)),
+            );
         }
     };
-    tokio::join!(app.service.decide_keys(requests, deadline, &on_result), join_all(with_application));
+    tokio::join!(services.node.decide_keys(requests, deadline, &on_result), join_all(with_application));
 }
 
 struct ResultWriter {
-    app: App,
+    services: Services,
     lines: LineWriter,
 }
 
@@ -232,7 +234,7 @@ impl ResultWriter {
             Ok(Begun::Completed(body)) => self.write_replay(index, body),
             Err(problem) => self.write_problem(index, &problem),
         };
-        self.app.frontend.metrics.record_batch_line(BEGIN, status);
+        self.services.frontend.metrics.record_batch_line(BEGIN, status);
     }
 
     fn write_completion(&self, index: usize, result: Result<CompleteAnswerBody, Problem>) {
@@ -240,7 +242,7 @@ impl ResultWriter {
             Ok(body) => self.write_success(index, StatusCode::OK, body),
             Err(problem) => self.write_problem(index, &problem),
         };
-        self.app.frontend.metrics.record_batch_line(COMPLETE, status);
+        self.services.frontend.metrics.record_batch_line(COMPLETE, status);
     }
 
     fn write_success(&self, index: usize, status: StatusCode, body: impl Serialize) -> StatusCode {

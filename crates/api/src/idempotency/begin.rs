@@ -18,15 +18,17 @@ use onceward_http::{
     openapi::NotAppliedResponse,
     problem::{Code, Problem, ProblemMembers},
 };
+use onceward_services::{
+    Services,
+    idempotency::{COMPLETED, parse_account, parse_key, response::ResponseOut},
+    instant::Instant,
+};
 use onceward_shard::{BeginOutcome, BeginRequest};
 use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
-use super::{
-    COMPLETED, Instant, LeaseBody, parse_account, parse_attempt_id, parse_key, parse_lease_ms, response::ResponseOut,
-};
-use crate::App;
+use super::{LeaseBody, parse_attempt_id, parse_lease_ms};
 
 #[derive(ToSchema)]
 #[schema(as = BeginRequest)]
@@ -178,7 +180,7 @@ pub struct CompletedBody {
     )
 )]
 pub async fn begin(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
@@ -186,7 +188,7 @@ pub async fn begin(
     let request = parse(&body, &caller, deadline)?;
     // Don't keep a large body in memory while the call waits.
     drop(body);
-    Ok(match response_body(&app, app.service.begin(request).await?)? {
+    Ok(match response_body(&services, services.node.begin(request).await?)? {
         Begun::Started(body) => (StatusCode::CREATED, Json(body)).into_response(),
         Begun::Completed(body) => ([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response(),
     })
@@ -198,8 +200,8 @@ pub(super) enum Begun {
 }
 
 /// Counts an outcome, and returns the body or the problem that the caller gets for it.
-pub(super) fn response_body(app: &App, outcome: BeginOutcome) -> Result<Begun, Problem> {
-    app.frontend.metrics.record_begin(outcome_label(&outcome));
+pub(super) fn response_body(services: &Services, outcome: BeginOutcome) -> Result<Begun, Problem> {
+    services.frontend.metrics.record_begin(outcome_label(&outcome));
     match outcome {
         BeginOutcome::Started { token, lease } => {
             Ok(Begun::Started(StartedBody { state: "started", token, lease: lease.into() }))
@@ -247,8 +249,8 @@ fn outcome_label(answer: &BeginOutcome) -> &'static str {
     match answer {
         BeginOutcome::Started { .. } => "started",
         BeginOutcome::Completed(_) | BeginOutcome::ReplayTooLarge => COMPLETED,
-        BeginOutcome::InProgress { .. } => super::IN_PROGRESS,
-        BeginOutcome::Indeterminate => super::INDETERMINATE,
+        BeginOutcome::InProgress { .. } => onceward_services::idempotency::IN_PROGRESS,
+        BeginOutcome::Indeterminate => onceward_services::idempotency::INDETERMINATE,
         BeginOutcome::FingerprintMismatch => "fingerprint_mismatch",
         BeginOutcome::Retired => "fenced",
     }

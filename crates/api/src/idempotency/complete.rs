@@ -14,16 +14,20 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    idempotency::{
+        COMPLETED, already_completed_problem,
+        messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
+        response::{self, ResponseIn},
+    },
+    instant::Instant,
+    webhooks::message::MessageBody,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{
-    COMPLETED, OwnershipProof, already_completed_problem, fenced_problem,
-    messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
-    parse_ownership_proof, response,
-    response::ResponseIn,
-};
-use crate::{App, instant::Instant, webhooks::message::MessageBody};
+use super::{OwnershipProof, fenced_problem, parse_ownership_proof};
 
 #[derive(ToSchema)]
 #[schema(as = CompleteRequest)]
@@ -120,42 +124,42 @@ pub struct CompleteAnswerBody {
     )
 )]
 pub async fn complete(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonWithRawBody { json: BudgetedBody { bytes, budget_permit }, raw }: JsonWithRawBody,
 ) -> Result<Json<CompleteAnswerBody>, Problem> {
-    let (command, application) = parse(&bytes, raw, &caller, app.webhooks.retention_us())?;
+    let (command, application) = parse(&bytes, raw, &caller, services.webhooks.retention_us())?;
     drop(bytes);
-    check_schemas(&app, &command.publishing)?;
-    let reply = complete_with_application(&app, &caller, command, application, deadline).await?;
+    check_schemas(&services, &command.publishing)?;
+    let reply = complete_with_application(&services, &caller, command, application, deadline).await?;
     // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(budget_permit);
-    response_body(&app, reply).map(Json)
+    response_body(&services, reply).map(Json)
 }
 
 /// Completes a key. If its messages need an application and name one, it creates that.
 pub(super) async fn complete_with_application(
-    app: &App,
+    services: &Services,
     caller: &Caller,
     command: CompleteCommand,
     application: Option<InlineApplication>,
     deadline: tokio::time::Instant,
 ) -> Result<CompleteReply, Problem> {
     let second_try = application.map(|application| (application, command.clone()));
-    let mut reply = app.service.complete(command, deadline).await?;
+    let mut reply = services.node.complete(command, deadline).await?;
     if let (CompleteReply::MessageRefused { refusal: WebhookRefusal::NoApp, .. }, Some((application, command))) =
         (&reply, second_try)
     {
-        application.create(app, caller, &command.account, deadline).await?;
-        reply = app.service.complete(command, deadline).await?;
+        application.create(services, caller, &command.account, deadline).await?;
+        reply = services.node.complete(command, deadline).await?;
     }
     Ok(reply)
 }
 
 /// Counts a reply, and returns the body or the problem that the caller gets for it.
-pub(super) fn response_body(app: &App, reply: CompleteReply) -> Result<CompleteAnswerBody, Problem> {
-    app.frontend.metrics.record_completion(outcome_label(&reply));
+pub(super) fn response_body(services: &Services, reply: CompleteReply) -> Result<CompleteAnswerBody, Problem> {
+    services.frontend.metrics.record_completion(outcome_label(&reply));
     match reply {
         CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(CompleteAnswerBody {
             state: COMPLETED,

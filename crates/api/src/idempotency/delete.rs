@@ -2,18 +2,20 @@
 //! and `POST …/release` only while it is indeterminate.
 
 use axum::{extract::State, http::StatusCode};
-use onceward_core::idempotency::{DeleteRecordCommand, DeleteRecordReply, RecordState};
+use onceward_core::idempotency::DeleteRecordCommand;
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
     openapi::NotAppliedResponse,
-    problem::{Code, Problem},
+    problem::Problem,
 };
-use tokio::time::Instant;
-use tracing::info;
-
-use super::{key_not_found_problem, parse_account_and_key};
-use crate::App;
+use onceward_services::{
+    Services,
+    idempotency::{
+        delete::{release, submit},
+        parse_account_and_key,
+    },
+};
 
 /// Frees a key in any state.
 ///
@@ -34,13 +36,13 @@ use crate::App;
     )
 )]
 pub async fn delete_key(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let (account, key) = parse_account_and_key(&caller, account, key)?;
-    submit(&app, DeleteRecordCommand { account, key, only_indeterminate: false }, deadline).await
+    submit(&services, DeleteRecordCommand { account, key, only_indeterminate: false }, deadline).await
 }
 
 /// Frees an indeterminate key whose work was not done.
@@ -66,40 +68,10 @@ pub async fn delete_key(
     )
 )]
 pub async fn release_key(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    release(&app, &caller, account, key, deadline).await
-}
-
-/// Deletes the record of a key, if it is indeterminate.
-pub async fn release(
-    app: &App,
-    caller: &Caller,
-    account: String,
-    key: String,
-    deadline: Instant,
-) -> Result<StatusCode, Problem> {
-    let (account, key) = parse_account_and_key(caller, account, key)?;
-    submit(app, DeleteRecordCommand { account, key, only_indeterminate: true }, deadline).await
-}
-
-async fn submit(app: &App, command: DeleteRecordCommand, deadline: Instant) -> Result<StatusCode, Problem> {
-    let (account, key) = (command.account.clone(), command.key.clone());
-    match app.service.delete_record(command, deadline).await? {
-        DeleteRecordReply::Deleted => {
-            info!(account = account.as_str(), key = key.as_str(), "idempotency key deleted");
-            Ok(StatusCode::NO_CONTENT)
-        }
-        DeleteRecordReply::NotFound => Err(key_not_found_problem(&account, &key)),
-        DeleteRecordReply::NotIndeterminate(RecordState::Completed) => Err(Problem::new(
-            Code::AlreadyCompleted,
-            "this key was not released: its work is done, and retries get its response",
-        )),
-        DeleteRecordReply::NotIndeterminate(_) => {
-            Err(Problem::new(Code::InProgress, "this key was not released: it is in progress, and not indeterminate"))
-        }
-    }
+    release(&services, &caller, account, key, deadline).await
 }

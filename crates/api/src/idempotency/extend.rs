@@ -9,12 +9,10 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
+use onceward_services::{Services, idempotency::already_completed_problem};
 use utoipa::ToSchema;
 
-use super::{
-    LeaseBody, OwnershipProof, already_completed_problem, fenced_problem, parse_lease_ms, parse_ownership_proof,
-};
-use crate::App;
+use super::{LeaseBody, OwnershipProof, fenced_problem, parse_lease_ms, parse_ownership_proof};
 
 #[derive(ToSchema)]
 #[schema(as = ExtendRequest)]
@@ -66,12 +64,12 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
     )
 )]
 pub async fn extend(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Json<LeaseBody>, Problem> {
-    match app.service.extend(parse(&body, &caller)?, deadline).await? {
+    match services.node.extend(parse(&body, &caller)?, deadline).await? {
         ExtendReply::Extended(lease) => Ok(Json(lease.into())),
         ExtendReply::Fenced => Err(fenced_problem()),
         ExtendReply::AlreadyCompleted => {

@@ -17,11 +17,13 @@ use onceward_http::{
     openapi::NoQuorumResponse,
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    idempotency::{COMPLETED, IN_PROGRESS, INDETERMINATE, parse_account, state_name},
+    instant::Instant,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use super::{COMPLETED, IN_PROGRESS, INDETERMINATE, Instant, parse_account, state_name};
-use crate::App;
 
 /// The version of the pagination cursor (`iterator`), stored in its first byte. Cursors of other versions are rejected.
 const ITERATOR_VERSION: u8 = 1;
@@ -168,7 +170,7 @@ fn summary_body(record: RecordSummary) -> RecordSummaryBody {
     )
 )]
 pub async fn list_keys(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     PathSegments(name): PathSegments<String>,
     Deadline(deadline): Deadline,
@@ -180,7 +182,7 @@ pub async fn list_keys(
     let page = parse_list_params(&mut validator, parameters);
     let account = validator.finish(account)?;
     let limit = page.limit.unwrap_or(PAGE_DEFAULT);
-    let records = app.service.list_records(account, page.state, page.after, limit, deadline).await?;
+    let records = services.node.list_records(account, page.state, page.after, limit, deadline).await?;
     Ok(Json(RecordsBody {
         iterator: records.next.as_ref().map(encode_cursor),
         done: records.next.is_none(),
@@ -221,14 +223,14 @@ pub struct IndeterminateKeyBody {
     )
 )]
 pub async fn list_indeterminate_keys(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     RawQuery(query): RawQuery,
 ) -> Result<Json<IndeterminateBody>, Problem> {
     if query.is_some_and(|query| !query.is_empty()) {
         return Err(Problem::invalid("this list has no parameters; /v1/idempotency/{account} has them"));
     }
-    let found = app.service.list_indeterminate(PAGE_MAX, deadline).await?;
+    let found = services.node.list_indeterminate(PAGE_MAX, deadline).await?;
     let body = |UnsettledRecord { account, record }| IndeterminateKeyBody {
         account: account.as_str().to_owned(),
         key: record.key.to_string(),

@@ -5,19 +5,17 @@
 //! validated. So it cannot even find out whether a key exists.
 
 pub mod abandon;
-pub mod batch;
+pub(crate) mod batch;
 pub mod begin;
 pub mod complete;
-pub mod delete;
+pub(crate) mod delete;
 pub mod extend;
-pub mod list;
-mod messages;
-pub mod read;
-mod response;
-pub mod settle;
+pub(crate) mod list;
+pub(crate) mod read;
+pub(crate) mod settle;
 
 use onceward_core::idempotency::{
-    Account, Key, Lease, NameError, RecordState,
+    Account, Key, Lease,
     bounds::{ATTEMPT_ID_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, TOKEN_MAX},
 };
 use onceward_http::{
@@ -25,39 +23,9 @@ use onceward_http::{
     json::{Field, Validator},
     problem::{Code, Problem},
 };
+use onceward_services::{idempotency, instant::Instant};
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::instant::Instant;
-
-/// Validates the `account` field. If the API token is bound to another account, this fails at once, regardless of other
-/// errors.
-fn parse_account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
-    let Some(name) = validator.required(field.accept_integer(), || "account".to_owned(), "a string of 1 to 255 bytes")
-    else {
-        return Ok(None);
-    };
-    caller.check_account(&name)?;
-    Ok(Account::parse(&name).map_err(|error| validator.reject("account", error.to_string())).ok())
-}
-
-fn parse_key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
-    let name = validator.required(field.accept_integer(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
-    match Key::parse(&name) {
-        Ok(key) => return Some(key),
-        Err(error @ NameError::Length(1..)) => validator.reject_too_large("key", error.to_string()),
-        Err(error) => validator.reject("key", error.to_string()),
-    }
-    None
-}
-
-/// Validates an account and a key from the path.
-fn parse_account_and_key(caller: &Caller, account: String, key: String) -> Result<(Account, Key), Problem> {
-    let mut validator = Validator::default();
-    let account = self::parse_account(&mut validator, caller, Field::Given(account))?;
-    let key = self::parse_key(&mut validator, Field::Given(key));
-    validator.finish(account.zip(key))
-}
 
 fn parse_fencing_token(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     const _: () = assert!(TOKEN_MAX == 9_007_199_254_740_991);
@@ -78,8 +46,8 @@ fn parse_ownership_proof(
     key: Field<String>,
     token: Field<u64>,
 ) -> Result<Option<OwnershipProof>, Problem> {
-    let account = self::parse_account(validator, caller, account)?;
-    let key = self::parse_key(validator, key);
+    let account = idempotency::parse_account(validator, caller, account)?;
+    let key = idempotency::parse_key(validator, key);
     let token = self::parse_fencing_token(validator, token);
     Ok(account.zip(key).zip(token).map(|((account, key), token)| OwnershipProof { account, key, token }))
 }
@@ -103,15 +71,6 @@ fn fenced_problem() -> Problem {
     )
 }
 
-fn already_completed_problem(detail: &str) -> Problem {
-    Problem::new(Code::AlreadyCompleted, detail)
-}
-
-fn key_not_found_problem(account: &Account, key: &Key) -> Problem {
-    let key = key.to_string();
-    Problem::not_found(format!("account {:?} has no key {key:?}", account.as_str()))
-}
-
 /// How long an attempt owns its key.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Lease)]
@@ -130,17 +89,5 @@ impl From<Lease> for LeaseBody {
             lease_expires_at: Instant::from_wall_ms(lease.expires_wall_ms),
             lease_remaining_ms: lease.remaining_us / 1_000,
         }
-    }
-}
-
-const IN_PROGRESS: &str = "in_progress";
-const COMPLETED: &str = "completed";
-const INDETERMINATE: &str = "indeterminate";
-
-fn state_name(state: RecordState) -> &'static str {
-    match state {
-        RecordState::InProgress => IN_PROGRESS,
-        RecordState::Completed => COMPLETED,
-        RecordState::Indeterminate => INDETERMINATE,
     }
 }

@@ -16,6 +16,7 @@ use onceward_http::{
     json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::{Problem, ProblemMembers},
 };
+use onceward_services::{Services, limits::shadows::is_denied_by_shadow};
 use onceward_shard::CheckResult;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -25,10 +26,8 @@ use utoipa::ToSchema;
 use super::{
     check::{self, CheckBody, DecidedCheck, ParsedCheck},
     result::CheckResultBody,
-    shadows::is_denied_by_shadow,
 };
 use crate::{
-    App,
     batches::lines::{self, by_name},
     bounds::BATCH_REQUESTS_MAX,
 };
@@ -139,22 +138,23 @@ fn parse_requests<T: for<'de> FromJson<'de>>(
     )
 )]
 pub async fn batch(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Extension(context): Extension<Arc<RequestContext>>,
     Deadline(deadline): Deadline,
     BudgetedBody { bytes, budget_permit }: BudgetedBody,
 ) -> Result<Response, Problem> {
     let CheckBatch { requests, with_headers } = parse(&bytes)?;
-    let permit = app.check_permits.acquire(&app, &caller, context.client, requests.len())?;
+    let permit = services.check_permits.acquire(&services, &caller, context.client, requests.len())?;
     let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
-    let decide =
-        |lines| decide_batch(app.clone(), caller, requests, deadline, ResultWriter { app, lines, with_headers });
+    let decide = |lines| {
+        decide_batch(services.clone(), caller, requests, deadline, ResultWriter { services, lines, with_headers })
+    };
     Ok(lines::stream_lines(bytes, (permit, budget_permit), decide).await)
 }
 
 async fn decide_batch(
-    app: App,
+    services: Services,
     caller: Caller,
     requests: Vec<Result<ParsedCheck, Problem>>,
     deadline: Instant,
@@ -164,40 +164,45 @@ async fn decide_batch(
     let swapped = usize::from(faults::active(Fault::BatchLinesSwapped) && requests.len() > 1);
     for (index, request) in requests.into_iter().enumerate() {
         let index = if index < 2 { index ^ swapped } else { index };
-        match request.and_then(|check| check.authorize(&app, &caller)) {
+        match request.and_then(|check| check.authorize(&services, &caller)) {
             Ok(check) => valid.push((index, check)),
             Err(problem) => writer.write(index, Err(&problem)),
         }
     }
-    let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| app.has_shadow_policy(&check.items)));
+    let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| services.has_shadow_policy(&check.items)));
     let requests: Vec<_> = valid.iter().map(|(_, check)| check.to_request(deadline)).collect();
     let again = Mutex::new(Vec::<usize>::new());
     let on_checked = |at: usize, checked: CheckResult| match is_denied_by_shadow(&checked) {
         true => again.lock().push(at),
-        false => writer.write(valid[at].0, DecidedCheck::new(&app, &valid[at].1, checked).as_ref()),
+        false => writer.write(valid[at].0, DecidedCheck::new(&services, &valid[at].1, checked).as_ref()),
     };
     tokio::join!(
-        app.service.check_batch(&requests, &on_checked),
-        decide_individually(&app, &with_shadows, deadline, &writer)
+        services.node.check_batch(&requests, &on_checked),
+        decide_individually(&services, &with_shadows, deadline, &writer)
     );
     let again = Vec::from_iter(again.lock().iter().map(|&at| valid[at].clone()));
-    decide_individually(&app, &again, deadline, &writer).await;
+    decide_individually(&services, &again, deadline, &writer).await;
 }
 
 /// Decides checks that involve a shadow policy. These are sent to their leaders individually, not batched.
-async fn decide_individually(app: &App, checks: &[(usize, ParsedCheck)], deadline: Instant, writer: &ResultWriter) {
+async fn decide_individually(
+    services: &Services,
+    checks: &[(usize, ParsedCheck)],
+    deadline: Instant,
+    writer: &ResultWriter,
+) {
     let mut all = Vec::new();
     for (index, check) in checks {
         all.push(async move {
-            let checked = app.check(check.to_request(deadline)).await;
-            writer.write(*index, DecidedCheck::new(app, check, checked).as_ref());
+            let checked = services.check(check.to_request(deadline)).await;
+            writer.write(*index, DecidedCheck::new(services, check, checked).as_ref());
         });
     }
     join_all(all).await;
 }
 
 struct ResultWriter {
-    app: App,
+    services: Services,
     lines: lines::LineWriter,
     with_headers: bool,
 }
@@ -209,7 +214,7 @@ impl ResultWriter {
             Err(problem) => (None, Some(problem)),
         };
         let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-        self.app.frontend.metrics.record_batch_line("/v1/limits/check", status);
+        self.services.frontend.metrics.record_batch_line("/v1/limits/check", status);
         self.lines.write_line(|bytes, headers| {
             if self.with_headers {
                 headers.clear();

@@ -14,6 +14,10 @@ use onceward_http::{
     json::{BoundedList, Field, FromJson, Object, Validator, object, read_object, truncate_for_error},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
+use onceward_services::{
+    Services,
+    limits::{denial::denial_problem, headers, parse_key},
+};
 use onceward_settings::ResetFormat;
 use onceward_shard::{CheckDecision, CheckError, CheckRequest, CheckResult};
 use serde::Serialize;
@@ -21,10 +25,9 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    denial::denial_problem, headers, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us,
-    parse_plan_name, parse_policy_or_rate, parse_request_id, result::CheckResultBody,
+    is_tenant, parse_check_list, parse_cost, parse_lease_us, parse_plan_name, parse_policy_or_rate, parse_request_id,
+    result::CheckResultBody,
 };
-use crate::App;
 
 /// The validated body of a rate-limit check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,17 +132,17 @@ impl ParsedCheck {
 
     /// Rejects the check if the caller lacks permission for it. If the caller is a service, marks the costs as guarded,
     /// so that its tenants can't refund or settle them.
-    pub(super) fn authorize(mut self, app: &App, caller: &Caller) -> Result<ParsedCheck, Problem> {
+    pub(super) fn authorize(mut self, services: &Services, caller: &Caller) -> Result<ParsedCheck, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if is_tenant(caller) && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
             return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it can't name a plan"));
         }
         for CheckItem { policy, .. } in self.items.iter().filter(|item| item.options.expiry_cost.is_some()) {
-            if app.service.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
+            if services.node.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
             }
         }
-        if self.retry_id.is_some() && self.items.iter().any(|item| app.may_be_quota(&item.policy)) {
+        if self.retry_id.is_some() && self.items.iter().any(|item| services.may_be_quota(&item.policy)) {
             self.request_id = self.retry_id.take();
         }
         if self.request_id.is_some() && !is_tenant(caller) {
@@ -269,13 +272,13 @@ pub struct CheckRefusedBody<'a> {
     )
 )]
 pub async fn check(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let check = parse(&body)?.authorize(&app, &caller)?;
-    let verdict = DecidedCheck::new(&app, &check, app.check(check.to_request(deadline)).await)?;
+    let check = parse(&body)?.authorize(&services, &caller)?;
+    let verdict = DecidedCheck::new(&services, &check, services.check(check.to_request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {
         None => {
@@ -303,18 +306,19 @@ pub(super) struct DecidedCheck<'c> {
 
 impl<'c> DecidedCheck<'c> {
     /// Records the decision in the statistics. Returns an error if the check produced no decision.
-    pub fn new(app: &App, check: &'c ParsedCheck, checked: CheckResult) -> Result<DecidedCheck<'c>, Problem> {
+    pub fn new(services: &Services, check: &'c ParsedCheck, checked: CheckResult) -> Result<DecidedCheck<'c>, Problem> {
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
             Err(CheckError::Refused(refusal)) => return Err(refusal.into()),
             Err(CheckError::Service(error)) => return Err(error.into()),
         };
-        app.record_check(check.mode, &check.items, &answer);
+        services.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != CheckMode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
-        let fails_closed = array::from_fn(|at| check.items.get(at).is_some_and(|item| app.fails_closed(&item.policy)));
-        let reset_format = app.frontend.settings.reset_format;
+        let fails_closed =
+            array::from_fn(|at| check.items.get(at).is_some_and(|item| services.fails_closed(&item.policy)));
+        let reset_format = services.frontend.settings.reset_format;
         Ok(DecidedCheck { items: &check.items, answer, fails_closed, refusal, reset_format })
     }
 

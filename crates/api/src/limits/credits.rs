@@ -12,12 +12,16 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::{
+    Services,
+    limits::{key_warnings, reset, shard_of},
+    policies,
+};
 use onceward_shard::{ServiceError, time_zones};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{key_warnings, parse_cost, reset, shard_of};
-use crate::{App, policies};
+use super::parse_cost;
 
 /// The maximum length of a purchase id. It is longer than a request id, because Stripe's payment ids have up to 255
 /// characters.
@@ -114,18 +118,18 @@ pub(super) fn credits_problem(refusal: CreditsRefusal) -> Problem {
     )
 )]
 pub async fn add_credits(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments((policy, key)): PathSegments<(String, String)>,
     JsonBody(body): JsonBody,
 ) -> Result<(StatusCode, Json<CreditsAnswerBody>), Problem> {
     let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
-    let policy = policies::stored_policy(&app, &policy, deadline).await?;
-    let warnings = Vec::from_iter(key_warnings::unlikely_key_warning(&app, &policy, &key));
+    let policy = policies::stored_policy(&services, &policy, deadline).await?;
+    let warnings = Vec::from_iter(key_warnings::unlikely_key_warning(&services, &policy, &key));
     let command = parse_command(&policy, key, &body)?;
     audit::add_event_detail("id", &command.id);
     audit::add_event_detail("amount", command.units.to_string());
-    match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
+    match services.node.add_credits(shard_of(&services, &policy, &command.key), command, deadline).await? {
         CreditsReply::Added { credits, is_new } => Ok((
             if is_new { StatusCode::CREATED } else { StatusCode::OK },
             Json(CreditsAnswerBody { credits, warnings }),

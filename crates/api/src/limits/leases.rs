@@ -14,15 +14,15 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
+use onceward_services::{Services, limits::parse_key};
 use onceward_shard::ServiceError;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::CheckAnswerBody, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us, parse_policy_or_rate,
+    check::CheckAnswerBody, is_tenant, parse_check_list, parse_cost, parse_lease_us, parse_policy_or_rate,
     parse_request_id, result::CheckResultBody,
 };
-use crate::App;
 
 #[derive(ToSchema)]
 #[schema(as = LeaseExtension)]
@@ -114,7 +114,7 @@ fn parse_lease_items(
     )
 )]
 pub async fn extend_leases(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
@@ -125,7 +125,7 @@ pub async fn extend_leases(
     let action = LeaseAction::Extend { lease_us: parse_lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
     let items = parse_lease_items(&mut validator, body.checks, Some(action));
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit_lease_command(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
+    submit_lease_command(&services, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
 /// Replaces estimates with actual costs, and frees slots.
@@ -145,7 +145,7 @@ pub async fn extend_leases(
     )
 )]
 pub async fn settle_leases(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
@@ -155,18 +155,18 @@ pub async fn settle_leases(
     let request_id = parse_request_id(&mut validator, body.request_id, "request_id");
     let items = parse_lease_items(&mut validator, body.checks, None);
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit_lease_command(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
+    submit_lease_command(&services, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
 async fn submit_lease_command(
-    app: &App,
+    services: &Services,
     caller: &Caller,
     command: LeaseCommand,
     deadline: Instant,
 ) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
     let command = LeaseCommand { by_tenant: is_tenant(caller), ..command };
-    let outcomes = app.extend_or_settle_leases(command.clone(), deadline).await?;
+    let outcomes = services.extend_or_settle_leases(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {
         let on = || format!("policy {policy:?} and key {key:?}");

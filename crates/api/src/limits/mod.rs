@@ -1,63 +1,31 @@
 //! The HTTP handlers for rate limits, one file per operation. They validate requests and round the numbers in
 //! responses, but make no decisions about limits.
 
-pub mod assignments;
-pub mod ban;
-pub mod ban_list;
+pub(crate) mod assignments;
+pub(crate) mod ban;
+pub(crate) mod ban_list;
 pub mod batch;
 pub mod check;
-pub mod credits;
-pub mod denial;
-pub mod headers;
-pub mod key_warnings;
-pub mod leases;
-mod paging;
-pub mod periods;
-pub mod purchases;
+pub(crate) mod credits;
+pub(crate) mod headers;
+pub(crate) mod leases;
+pub(crate) mod periods;
+pub(crate) mod purchases;
 pub mod refund;
-pub mod refusal_list;
-pub mod reset;
-pub mod result;
-pub(crate) mod shadows;
-pub mod usage;
+pub(crate) mod refusal_list;
+pub(crate) mod reset;
+mod result;
+pub(crate) mod usage;
 
-use onceward_core::{
-    cluster::ShardId,
-    limits::{
-        OnUnavailable, Policy, PolicyName, Rate,
-        bounds::{BURST_MAX, CHECKS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
-    },
+use onceward_core::limits::{
+    PolicyName,
+    bounds::{BURST_MAX, CHECKS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
 };
 use onceward_http::{
     auth::Caller,
     json::{BoundedList, Field, FromJson, Validator},
 };
-
-use crate::App;
-
-impl App {
-    /// Returns whether the named policy is a quota, or may be one that this node hasn't heard of yet.
-    pub fn may_be_quota(&self, policy: &str) -> bool {
-        Policy::rate_from_implicit_name(policy).is_none()
-            && self.service.test_policy(policy, |spec| spec.kind.calendar().is_some()) != Some(false)
-    }
-
-    /// Returns whether the named policy refuses requests while its shard is unavailable.
-    fn fails_closed(&self, policy: &str) -> bool {
-        self.service.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Deny && !spec.is_shadow)
-            == Some(true)
-    }
-}
-
-/// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it
-/// knows its shards.
-fn data_shard_count(app: &App) -> u16 {
-    (app.service.shard_statuses().len() as u16).max(2) - 1
-}
-
-fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
-    policy.placement.shard(policy.name.as_str(), key, data_shard_count(app))
-}
+use onceward_services::limits;
 
 /// Returns whether the caller is a tenant, that is, has an API token bound to one account.
 fn is_tenant(caller: &Caller) -> bool {
@@ -87,24 +55,6 @@ fn parse_plan_name(validator: &mut Validator, field: Field<String>, path: impl F
     parsed.is_ok().then_some(name)
 }
 
-/// Validates the syntax of a policy's name. Whether the policy exists is found out later, when it is looked up.
-fn parse_policy_name(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
-    let name = validator.required(field, &path, "the name of a policy")?;
-    let parsed = PolicyName::parse(&name).map_err(|error| validator.reject(path(), error.to_string()));
-    parsed.is_ok().then_some(name)
-}
-
-/// Parses an inline rate, and returns the name of the implicit policy for it: a sliding window that is never stored.
-fn parse_inline_rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
-    let text = validator.required(field, &path, "a string like \"100/min\"")?;
-    let rate: Rate = text.parse().map_err(|error| validator.reject(path(), format!("{error}"))).ok()?;
-    if rate.amount > BURST_MAX {
-        validator.reject(path(), format!("must allow at most {BURST_MAX} tokens in its window"));
-        return None;
-    }
-    Some(Policy::implicit_name_for_rate(rate))
-}
-
 /// Returns the name of the policy that an object specifies with exactly one of its fields `policy` and `rate`. `path`
 /// builds the JSON path of a field.
 fn parse_policy_or_rate(
@@ -117,16 +67,13 @@ fn parse_policy_or_rate(
         (Field::Absent | Field::Null, Field::Absent | Field::Null) => {
             validator.reject(path("policy"), "is missing; name a policy, or give a rate like \"100/min\" instead");
         }
-        (policy, Field::Absent | Field::Null) => return self::parse_policy_name(validator, policy, || path("policy")),
-        (Field::Absent | Field::Null, rate) => return self::parse_inline_rate(validator, rate, || path("rate")),
+        (policy, Field::Absent | Field::Null) => {
+            return limits::parse_policy_name(validator, policy, || path("policy"));
+        }
+        (Field::Absent | Field::Null, rate) => return limits::parse_inline_rate(validator, rate, || path("rate")),
         _ => validator.reject(path("rate"), "stands instead of policy: give one of them, not both"),
     }
     None
-}
-
-fn parse_key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
-    const _: () = assert!(KEY_BYTES_MAX == 512);
-    validator.text(field.accept_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
 fn parse_request_id(validator: &mut Validator, field: Field<String>, name: &str) -> Option<String> {

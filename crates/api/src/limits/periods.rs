@@ -11,8 +11,7 @@ use jiff::civil::Date;
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCharges, PeriodSelector,
-        PeriodsPage, PeriodsQuery, Policy, PolicyName, ResetCommand,
+        CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodSelector, Policy, ResetCommand,
     },
     query,
 };
@@ -23,40 +22,23 @@ use onceward_http::{
     openapi::NoQuorumResponse,
     problem::{Code, Problem},
 };
+use onceward_services::{
+    Services,
+    deleted_policies::deleted_generations,
+    limits::{
+        data_shard_count,
+        paging::PaginationParams,
+        periods::{KeyPeriodBody, PolicyGeneration, query_periods},
+        reset, shard_of,
+    },
+    policies,
+};
 use onceward_shard::ServiceError;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shard_count, paging::PaginationParams, reset, shard_of};
-use crate::{App, bounds::INTEGER_MAX, deleted_policies, instant, policies};
-
-/// What a key was charged in one period.
-#[derive(Debug, Clone, Serialize, ToSchema)]
-#[schema(as = KeyPeriod)]
-pub struct KeyPeriodBody {
-    pub key: String,
-    #[schema(value_type = String, format = DateTime)]
-    pub start: instant::Instant,
-    #[schema(value_type = String, format = DateTime)]
-    pub end: instant::Instant,
-    /// The plan of the period's last charge. Null for the default.
-    pub plan: Option<String>,
-    /// That plan's allowance.
-    pub limit: u64,
-    /// The total cost of the key's checks, after refunds and settlements. Until the period is final, it includes
-    /// estimates.
-    pub charged: u64,
-    /// The credits that were spent.
-    pub prepaid: u64,
-    /// The units that were admitted as overage.
-    pub overage: u64,
-    /// The period has ended, and its numbers never change again.
-    #[serde(rename = "final")]
-    pub is_final: bool,
-    /// Debt carried over from earlier periods. It is paid first, and is not part of `charged`.
-    pub carried_debt: u64,
-}
+use crate::deleted_policies;
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = KeyPeriods)]
@@ -87,40 +69,6 @@ pub struct PeriodsBody {
     pub purged: bool,
 }
 
-/// Identifies the policy whose periods are read. It may be a deleted one.
-struct PolicyGeneration {
-    name: PolicyName,
-    id: u64,
-    /// The policy revision that a shard must have to serve the query.
-    revision: u64,
-}
-
-impl From<&Policy> for PolicyGeneration {
-    fn from(policy: &Policy) -> PolicyGeneration {
-        PolicyGeneration { name: policy.name.clone(), id: policy.created_revision, revision: policy.revision }
-    }
-}
-
-impl From<ListedPeriod> for KeyPeriodBody {
-    fn from(ListedPeriod { key, count, is_final }: ListedPeriod) -> KeyPeriodBody {
-        let PeriodCharges { start_ms, end_ms, plan, limit, charged, prepaid, overage, .. } = count;
-        let [start, end] = [start_ms, end_ms].map(instant::Instant::from_wall_ms);
-        let [charged, prepaid, overage] = [charged, prepaid, overage].map(|units| units.min(INTEGER_MAX));
-        KeyPeriodBody {
-            key,
-            start,
-            end,
-            plan,
-            limit,
-            charged,
-            prepaid,
-            overage,
-            is_final,
-            carried_debt: count.carried_debt.min(INTEGER_MAX),
-        }
-    }
-}
-
 impl PeriodsBody {
     fn new(periods: Vec<ListedPeriod>, next: Option<Bytes>) -> PeriodsBody {
         let (data, done) = (periods.into_iter().map(KeyPeriodBody::from).collect(), next.is_none());
@@ -133,8 +81,8 @@ impl PeriodsBody {
     }
 }
 
-async fn require_policy_with_periods(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
-    let policy = policies::stored_policy(app, policy, deadline).await?;
+async fn require_policy_with_periods(services: &Services, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+    let policy = policies::stored_policy(services, policy, deadline).await?;
     if policy.spec.keep_periods() == 0 {
         let detail =
             format!("the policy {:?} keeps no periods: that needs a calendar with keep_periods", policy.name.as_str());
@@ -144,19 +92,24 @@ async fn require_policy_with_periods(app: &App, policy: &str, deadline: Instant)
 }
 
 /// Finds the policy of this name and id, which may be deleted.
-async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<PolicyGeneration, Problem> {
+async fn find_generation(
+    services: &Services,
+    policy: &str,
+    id: u64,
+    deadline: Instant,
+) -> Result<PolicyGeneration, Problem> {
     let name = policies::parse_policy_name(policy)?;
-    if deleted_policies::deleted_generations(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
+    if deleted_generations(services, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
         return Ok(PolicyGeneration { name, id, revision: 0 });
     }
-    let live = app.service.policy(name, deadline).await?.filter(|live| live.created_revision == id);
+    let live = services.node.policy(name, deadline).await?.filter(|live| live.created_revision == id);
     live.as_ref().map(PolicyGeneration::from).ok_or_else(|| deleted_policies::deleted_policy_not_found(policy))
 }
 
 /// Queries all shards for charges in `span` under other generations of the policy, that is, other policies that have
 /// had its name.
 async fn query_other_generations(
-    app: &App,
+    services: &Services,
     policy: &PolicyGeneration,
     span: CalendarSpan,
     deadline: Instant,
@@ -167,28 +120,13 @@ async fn query_other_generations(
             except: policy.id,
             span,
         });
-        OtherGenerations::try_from(app.service.query(ShardId(shard), query, deadline).await?)
+        OtherGenerations::try_from(services.node.query(ShardId(shard), query, deadline).await?)
             .map_err(|_| ServiceError::Unknown)
     };
-    Ok(try_join_all((1..=data_shard_count(app)).map(ask))
+    Ok(try_join_all((1..=data_shard_count(services)).map(ask))
         .await?
         .into_iter()
         .fold(OtherGenerations::default(), OtherGenerations::merge))
-}
-
-async fn query_periods(
-    app: &App,
-    (policy, shard): (&PolicyGeneration, ShardId),
-    which: PeriodSelector,
-    PaginationParams { limit, after }: PaginationParams<Bytes>,
-    deadline: Instant,
-) -> Result<PeriodsPage, Problem> {
-    let (revision, limit) = (policy.revision, limit as u32);
-    let created_revision = Some(policy.id);
-    let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit, created_revision };
-    let answer = app.service.query(shard, query::Query::Periods(query), deadline).await?;
-    let page: Option<PeriodsPage> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    page.ok_or_else(|| Problem::unavailable("a shard has not got the newest revision of the policy yet"))
 }
 
 /// Lists the periods in which a key was charged, the latest first.
@@ -209,7 +147,7 @@ async fn query_periods(
     )
 )]
 pub async fn list_periods_of_key(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     PathSegments((policy, key)): PathSegments<(String, String)>,
@@ -221,26 +159,10 @@ pub async fn list_periods_of_key(
     let paging = PaginationParams::parse(&mut validator, parameters, epoch, None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let policy = &require_policy_with_periods(&app, &policy, deadline).await?;
-    let position = (&policy.into(), shard_of(&app, policy, &key));
-    let page = query_periods(&app, position, PeriodSelector::OfKey(key), paging, deadline).await?;
+    let policy = &require_policy_with_periods(&services, &policy, deadline).await?;
+    let position = (&policy.into(), shard_of(&services, policy, &key));
+    let page = query_periods(&services, position, PeriodSelector::OfKey(key), paging, deadline).await?;
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
-}
-
-/// Returns the latest periods of a key, which must be valid. The list is empty if the policy retains no periods.
-pub async fn latest_periods(
-    app: &App,
-    policy: &Policy,
-    key: &str,
-    limit: usize,
-    deadline: Instant,
-) -> Result<Vec<KeyPeriodBody>, Problem> {
-    if policy.spec.keep_periods() == 0 {
-        return Ok(Vec::new());
-    }
-    let (which, paging) = (PeriodSelector::OfKey(key.to_owned()), PaginationParams { limit, after: None });
-    let page = query_periods(app, (&policy.into(), shard_of(app, policy, key)), which, paging, deadline).await?;
-    Ok(page.periods.into_iter().map(KeyPeriodBody::from).collect())
 }
 
 /// Parses a month like `2026-01`, or a day like `2026-01-31`.
@@ -275,7 +197,7 @@ fn parse_month_or_day(text: &str) -> Option<CalendarSpan> {
     )
 )]
 pub async fn list_periods(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
     Query(mut parameters): Query<Vec<(String, String)>>,
@@ -296,7 +218,8 @@ pub async fn list_periods(
     // The list walks the shards in order. An iterator holds a shard and a position in it.
     let position = |bytes: Vec<u8>| {
         let (shard, after) = bytes.split_first_chunk()?;
-        let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shard_count(&app)).contains(shard))?;
+        let shard =
+            Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shard_count(&services)).contains(shard))?;
         Some((shard, Some(Bytes::copy_from_slice(after)).filter(|after| !after.is_empty())))
     };
     let PaginationParams { limit, after } =
@@ -304,14 +227,14 @@ pub async fn list_periods(
     let span @ CalendarSpan { year, month, day } = validator.finish(span)?;
     let which = PeriodSelector::EndingIn { year, month, day };
     let policy = &match id {
-        Some(id) => find_generation(&app, &policy, id, deadline).await?,
-        None => PolicyGeneration::from(&require_policy_with_periods(&app, &policy, deadline).await?),
+        Some(id) => find_generation(&services, &policy, id, deadline).await?,
+        None => PolicyGeneration::from(&require_policy_with_periods(&services, &policy, deadline).await?),
     };
     let ((mut shard, mut after), mut periods, mut is_complete) = (after.unwrap_or((1, None)), Vec::new(), true);
-    let (last_shard, mut truncated) = (data_shard_count(&app), false);
+    let (last_shard, mut truncated) = (data_shard_count(&services), false);
     while shard <= last_shard && periods.len() < limit {
         let paging = PaginationParams { limit: limit - periods.len(), after };
-        let page = query_periods(&app, (policy, ShardId(shard)), which.clone(), paging, deadline).await?;
+        let page = query_periods(&services, (policy, ShardId(shard)), which.clone(), paging, deadline).await?;
         periods.extend(page.periods);
         truncated |= page.has_lost;
         (is_complete, after) = (is_complete && page.is_complete, page.next);
@@ -324,7 +247,7 @@ pub async fn list_periods(
     let OtherGenerations { restorable, has_purged } = if id.is_some() {
         OtherGenerations::default()
     } else {
-        query_other_generations(&app, policy, span, deadline).await?
+        query_other_generations(&services, policy, span, deadline).await?
     };
     Ok(Json(PeriodsBody {
         complete: Some(is_complete && restorable.is_empty() && (accepts_purged || !has_purged)),

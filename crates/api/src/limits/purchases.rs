@@ -19,12 +19,17 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    instant::Instant,
+    limits::{paging::PaginationParams, reset, shard_of},
+    policies,
+};
 use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{credits::credits_problem, paging::PaginationParams, reset, shard_of};
-use crate::{App, instant::Instant, policies};
+use super::credits::credits_problem;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Purchase)]
@@ -93,7 +98,7 @@ impl From<ListedPurchase> for PurchaseBody {
     )
 )]
 pub async fn list_purchases(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     PathSegments((policy, key)): PathSegments<(String, String)>,
@@ -105,9 +110,9 @@ pub async fn list_purchases(
         PaginationParams::parse(&mut validator, parameters, |id| String::from_utf8(id).ok(), None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
+    let shard = shard_of(&services, &policies::stored_policy(&services, &policy, deadline).await?, &key);
     let query = query::Query::Purchases(PurchasesQuery { policy, key, after, limit: limit as u32 });
-    let answer = app.service.query(shard, query, deadline).await?;
+    let answer = services.node.query(shard, query, deadline).await?;
     let page: Result<PurchasesPage, CreditsRefusal> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
     let PurchasesPage { purchases, has_more, credits } = page.map_err(credits_problem)?;
     let iterator = purchases.last().filter(|_| has_more).map(|last| URL_SAFE_NO_PAD.encode(&last.id));
@@ -140,13 +145,13 @@ pub async fn list_purchases(
     )
 )]
 pub async fn revoke_credits(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments((policy, key, id)): PathSegments<(String, String, String)>,
 ) -> Result<Json<RevocationBody>, Problem> {
     let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
-    let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
-    match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
+    let shard = shard_of(&services, &policies::stored_policy(&services, &policy, deadline).await?, &key);
+    match services.node.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
             audit::add_event_detail("amount", revoked.to_string());
             Ok(Json(RevocationBody { revoked, credits, guessed: is_guessed }))

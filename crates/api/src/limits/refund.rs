@@ -13,11 +13,11 @@ use onceward_http::{
     openapi::{NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
+use onceward_services::{Services, limits::parse_key};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{is_tenant, parse_cost, parse_key, parse_policy_or_rate, parse_request_id};
-use crate::App;
+use super::{is_tenant, parse_cost, parse_policy_or_rate, parse_request_id};
 
 #[derive(ToSchema)]
 #[schema(as = RefundRequest)]
@@ -86,7 +86,7 @@ pub struct RefundAnswerBody {
     )
 )]
 pub async fn refund(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
@@ -94,7 +94,7 @@ pub async fn refund(
     let command = RefundCommand { by_tenant: is_tenant(&caller), ..parse(&body)? };
     caller.check_bucket(&command.policy, &command.key)?;
     let (policy, request_id) = (command.policy.clone(), command.request_id.clone());
-    match app.service.refund(command, deadline).await? {
+    match services.node.refund(command, deadline).await? {
         RefundReply::Refunded { credited, limit, remaining } => {
             Ok(Json(RefundAnswerBody { credited, limit, remaining }).into_response())
         }
@@ -105,8 +105,8 @@ pub async fn refund(
         }
         // A shadow policy takes nothing when it would deny. The caller can't always know that, so the refund is no
         // error.
-        RefundReply::Forgotten if app.service.is_shadow(&policy) => {
-            let limit = app.service.cached_policy(&policy).map_or(0, |policy| policy.spec.burst);
+        RefundReply::Forgotten if services.node.is_shadow(&policy) => {
+            let limit = services.node.cached_policy(&policy).map_or(0, |policy| policy.spec.burst);
             Ok(Json(RefundAnswerBody { credited: 0, limit, remaining: 0 }).into_response())
         }
         RefundReply::Forgotten => Err(Problem::not_found(format!(

@@ -10,74 +10,42 @@ use axum::{
 };
 use onceward_core::webhooks::{
     AppId, AppPatch, AppRef, AppSpec, AppView, CreateApp, Name, PatchApp, PutApp, WebhookAction, WebhookAnswer,
-    WebhookQuery, bounds::TITLE_BYTES_MAX,
+    WebhookQuery,
 };
 use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, Object, Validator, object, read_allowing_nulls},
+    json::{Validator, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
+};
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        app::{AppBody, parse_app_fields, parse_complete_app},
+        fields::{self, BodyKind},
+        page::{ListBody, QueryParameters},
+        problems::invalid_field_problem,
+        request::{ResourceOwner, run_query, submit_action},
+    },
 };
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
     app_filter::AppExclusions,
-    fields,
-    fields::{BodyKind, MetadataIn, parse_removable},
-    invalid_field_problem,
     openapi_types::{
         AppNotFoundResponse, AppPath, InvalidRequestResponse, InvalidWriteResponse, IteratorQuery, LimitQuery,
         OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters},
-    request::{ResourceOwner, WriteRequest, run_query, submit_action},
+    request::WriteRequest,
 };
-use crate::{App, instant::Instant};
-
-#[derive(ToSchema)]
-#[schema(as = ApplicationIn)]
-pub struct AppBody {
-    #[schema(value_type = String, min_length = 1, max_length = 256)]
-    name: Field<String>,
-    /// Your own name for the application, which is also the name of its account: 1 to 255 bytes without control
-    /// characters. It cannot be changed later. Without a uid, the account is named by the application's id.
-    #[schema(value_type = String, required = false, max_length = 255)]
-    uid: Field<String>,
-    /// The maximum messages per second, across all its endpoints.
-    #[schema(value_type = u16, required = false, minimum = 1, rename = "throttleRate")]
-    throttle_rate: Field<u64>,
-    /// The older name of `throttleRate`.
-    #[schema(value_type = u16, required = false, minimum = 1, rename = "rateLimit")]
-    rate_limit: Field<u64>,
-    #[schema(value_type = BTreeMap<String, String>, required = false)]
-    metadata: Field<MetadataIn>,
-    #[schema(ignore, value_type = String)]
-    id: Field<String>,
-}
-
-object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata, id }
-    read_only ["createdAt", "updatedAt"]);
-
-/// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
-fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
-    let path = |name: &str| format!("{at}{name}");
-    AppPatch {
-        name: body_kind.parse_required(body.name, |field| {
-            fields::parse_text(validator, field, &path("name"), 1..=TITLE_BYTES_MAX)
-        }),
-        uid: parse_removable(body.uid, |field| fields::parse_app_uid(validator, field, &path("uid"))),
-        rate_limit: fields::parse_throttle_fields(validator, body.throttle_rate, body.rate_limit, at),
-        metadata: body_kind
-            .parse_optional(body.metadata, |field| fields::parse_metadata(validator, field, &path("metadata"))),
-    }
-}
 
 /// Checks the fields that may only have the values of the stored application.
 async fn check_unchanged_fields(
-    app: &App,
+    services: &Services,
     named: &AppRef,
     body: &[u8],
     deadline: tokio::time::Instant,
@@ -85,42 +53,12 @@ async fn check_unchanged_fields(
     if fields::overruled_rate(body).is_none() && !fields::has_id(body) {
         return Ok(());
     }
-    let stored = match app.service.webhook_query(WebhookQuery::App { app: named.clone() }, deadline).await? {
+    let stored = match services.node.webhook_query(WebhookQuery::App { app: named.clone() }, deadline).await? {
         WebhookAnswer::App(stored) => Some(stored),
         _ => None,
     };
     fields::check_id(body, stored.as_ref().map(|it| it.id))?;
     fields::check_overruled_rate(body, stored.and_then(|it| it.spec.rate_limit))
-}
-
-/// Parses the `application` field of a request, which describes an application to create if it doesn't exist.
-pub(crate) fn parse_inline_app(
-    validator: &mut Validator,
-    field: Field<Object<AppBody>>,
-    at: &str,
-) -> Option<CreateApp> {
-    let object = match field {
-        Field::Absent | Field::Null => return None,
-        field => validator.required(field, || format!("{at}application"), "an object")?,
-    };
-    let at = format!("{at}application.");
-    let object = validator.object_allowing_nulls(object, &at);
-    if !matches!(object.id, Field::Absent | Field::Null) {
-        validator.reject(format!("{at}id"), fields::ID_NOT_CHOSEN);
-    }
-    let (uid, spec) = parse_complete_app(validator, object, &at)?;
-    Some(CreateApp { uid, spec, get_if_exists: true })
-}
-
-/// Parses a complete application. Returns `None` if one of its fields is invalid.
-pub(super) fn parse_complete_app(
-    validator: &mut Validator,
-    body: AppBody,
-    at: &str,
-) -> Option<(Option<Name>, AppSpec)> {
-    let AppPatch { name, uid, rate_limit, metadata } = parse_app_fields(validator, body, BodyKind::Whole, at);
-    let spec = AppSpec { name: name?, rate_limit: rate_limit.flatten(), metadata: metadata.unwrap_or_default() };
-    Some((uid.flatten(), spec))
 }
 
 /// Parses and validates the body of `POST` and `PUT`.
@@ -205,7 +143,7 @@ fn upsert_response((app, created): (AppView, bool)) -> Response {
     )
 )]
 pub async fn list_apps(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<AppOut>>, Problem> {
@@ -213,9 +151,9 @@ pub async fn list_apps(
     let page = parameters.parse_page_request(descending, |text| AppId::parse(text).map(|id| id.0));
     let excluded = AppExclusions::from_query(&mut parameters);
     let page = parameters.finish(page)?;
-    let found = app.service.list_apps(page, deadline).await?;
+    let found = services.node.list_apps(page, deadline).await?;
     let mut excluded =
-        excluded.excludes_each(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
+        excluded.excludes_each(&services, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
     let mut list = ListBody::new(found, page.backwards, |id| AppId(id).to_string(), |app| app.id.0, to_app_out);
     list.data.retain(|_| excluded.next() == Some(false));
     Ok(Json(list))
@@ -246,7 +184,7 @@ pub async fn list_apps(
     )
 )]
 pub async fn create_app(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
@@ -266,7 +204,7 @@ pub async fn create_app(
     let get_if_exists = parameters.finish_ignoring_unknown(get_if_exists)?;
     let request = call.request_key(uid.as_ref().map_or("", Name::as_str));
     let action = WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists });
-    let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
+    let created: (AppView, bool) = submit_action(&services, action, request, deadline).await?;
     audit::add_event_detail("application", created.0.id);
     Ok(upsert_response(created))
 }
@@ -282,11 +220,11 @@ pub async fn create_app(
     )
 )]
 pub async fn get_app(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AppOut>, Problem> {
-    Ok(Json(to_app_out(run_query(&app, WebhookQuery::App { app: named }, deadline).await?)))
+    Ok(Json(to_app_out(run_query(&services, WebhookQuery::App { app: named }, deadline).await?)))
 }
 
 /// Replaces an application, or creates it if the path names a new uid.
@@ -303,20 +241,20 @@ pub async fn get_app(
     )
 )]
 pub async fn put_app(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (uid, spec) = parse(&call.body)?;
-    check_unchanged_fields(&app, &named, &call.body, deadline).await?;
+    check_unchanged_fields(&services, &named, &call.body, deadline).await?;
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
         return Err(invalid_field_problem(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()));
     }
     Ok(upsert_response(
-        submit_action(&app, WebhookAction::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?,
+        submit_action(&services, WebhookAction::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?,
     ))
 }
 
@@ -334,15 +272,15 @@ pub async fn put_app(
     )
 )]
 pub async fn patch_app(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
-    check_unchanged_fields(&app, &named, &call.body, deadline).await?;
+    check_unchanged_fields(&services, &named, &call.body, deadline).await?;
     Ok(upsert_response(
-        submit_action(&app, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
+        submit_action(&services, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
     ))
 }
 
@@ -360,10 +298,10 @@ pub async fn patch_app(
     )
 )]
 pub async fn delete_app(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    submit_action::<()>(&app, WebhookAction::DeleteApp { app: named }, None, deadline).await?;
+    submit_action::<()>(&services, WebhookAction::DeleteApp { app: named }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,11 +6,9 @@ use onceward_core::webhooks::{
     AppId, AppRef, EndpointSpec, PageRequest, WebhookAnswer, WebhookQuery, bounds::PAGE_DEFAULT,
 };
 use onceward_http::problem::Problem;
+use onceward_services::{Services, webhooks::page::QueryParameters};
 use tokio::time::Instant;
 use url::Url;
-
-use super::page::QueryParameters;
-use crate::App;
 
 /// The number of applications whose endpoints are read concurrently.
 const CONCURRENT_READS: usize = 8;
@@ -35,19 +33,24 @@ impl AppExclusions {
     }
 
     /// Returns, for each application, whether the filters exclude it.
-    pub async fn excludes_each(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
+    pub async fn excludes_each(
+        self,
+        services: &Services,
+        ids: Vec<AppId>,
+        deadline: Instant,
+    ) -> Result<Vec<bool>, Problem> {
         if self == AppExclusions::default() {
             return Ok(vec![false; ids.len()]);
         }
-        stream::iter(ids).map(|id| self.excludes(app, id, deadline)).buffered(CONCURRENT_READS).try_collect().await
+        stream::iter(ids).map(|id| self.excludes(services, id, deadline)).buffered(CONCURRENT_READS).try_collect().await
     }
 
-    async fn excludes(mut self, app: &App, id: AppId, deadline: Instant) -> Result<bool, Problem> {
+    async fn excludes(mut self, services: &Services, id: AppId, deadline: Instant) -> Result<bool, Problem> {
         let mut page = PageRequest { cursor: None, backwards: false, descending: false, limit: PAGE_DEFAULT };
         loop {
             let query = WebhookQuery::Endpoints { app: AppRef::Id(id), page };
             // The application may have been deleted since it was listed.
-            let WebhookAnswer::Endpoints(found) = app.service.webhook_query(query, deadline).await? else {
+            let WebhookAnswer::Endpoints(found) = services.node.webhook_query(query, deadline).await? else {
                 return Ok(true);
             };
             if found.items.is_empty() && page.cursor.is_none() {

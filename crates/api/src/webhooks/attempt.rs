@@ -13,22 +13,27 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        fields::{STATUS_CODE_CLASS_ALLOWED, status_code_class},
+        page::{ListBody, QueryParameters, parse_digits},
+        request::{ResourceOwner, query_page, run_query, submit_action},
+    },
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
     delivery::SvixStatus,
-    fields::{STATUS_CODE_CLASS_ALLOWED, status_code_class},
-    message,
-    message::MessageOut,
+    message::{self, MessageOut},
     openapi_types::{
         AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidRequestResponse,
         InvalidWriteResponse, IteratorQuery, LimitQuery, MessagePath, OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters, parse_digits},
-    request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
+    request::{PathParam, WriteRequest},
 };
-use crate::{App, instant::Instant};
 
 /// The number of messages that are read concurrently for `with_msg`.
 const CONCURRENT_READS: usize = 16;
@@ -119,7 +124,7 @@ fn parse_list_query(
 }
 
 async fn list_attempts(
-    app: &App,
+    services: &Services,
     query: impl Fn(AttemptFilter, PageRequest) -> WebhookQuery,
     list: AttemptListQuery,
     deadline: Deadline,
@@ -127,13 +132,14 @@ async fn list_attempts(
     let Deadline(deadline) = deadline;
     let query = |page| query(list.filter.clone(), page);
     let owner = query(list.page).app().cloned().filter(|_| list.with_msg);
-    let mut found: ListPage<AttemptView> = query_page(app, list.page, query, deadline).await?;
+    let mut found: ListPage<AttemptView> = query_page(services, list.page, query, deadline).await?;
     if list.matches_nothing {
         found = ListPage { items: Vec::new(), done: true, cursor: None };
     }
     let messages = match owner {
         Some(owner) => {
-            fetch_messages(app, &owner, found.items.iter().map(|attempt| attempt.message).collect(), deadline).await?
+            fetch_messages(services, &owner, found.items.iter().map(|attempt| attempt.message).collect(), deadline)
+                .await?
         }
         None => BTreeMap::new(),
     };
@@ -151,14 +157,14 @@ async fn list_attempts(
 
 /// Reads messages without their payloads. Messages that have been removed in the meantime are omitted.
 async fn fetch_messages(
-    app: &App,
+    services: &Services,
     owner: &AppRef,
     ids: BTreeSet<MessageId>,
     deadline: tokio::time::Instant,
 ) -> Result<BTreeMap<MessageId, MessageOut>, Problem> {
     let read = |id| {
         let query = WebhookQuery::Message { app: owner.clone(), message: MessageRef::Id(id), with_payload: false };
-        app.service.webhook_query(query, deadline)
+        services.node.webhook_query(query, deadline)
     };
     let answers: Vec<WebhookAnswer> =
         stream::iter(ids).map(read).buffer_unordered(CONCURRENT_READS).try_collect().await?;
@@ -198,7 +204,7 @@ async fn fetch_messages(
     )
 )]
 pub async fn list_attempts_of_message(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     deadline: Deadline,
@@ -208,7 +214,7 @@ pub async fn list_attempts_of_message(
         parameters.parse_with("endpoint_id", "an endpoint's id or uid", |value| EndpointRef::parse(value).ok());
     let query =
         |filter, page| WebhookQuery::AttemptsOfMessage { app: owner.clone(), message: message.clone(), filter, page };
-    list_attempts(&app, query, parse_list_query(parameters, endpoint)?, deadline).await
+    list_attempts(&services, query, parse_list_query(parameters, endpoint)?, deadline).await
 }
 
 /// Lists the attempts to deliver messages to an endpoint, newest first.
@@ -239,7 +245,7 @@ pub async fn list_attempts_of_message(
     )
 )]
 pub async fn list_attempts_of_endpoint(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     deadline: Deadline,
@@ -251,7 +257,7 @@ pub async fn list_attempts_of_endpoint(
         filter,
         page,
     };
-    list_attempts(&app, query, parse_list_query(parameters, None)?, deadline).await
+    list_attempts(&services, query, parse_list_query(parameters, None)?, deadline).await
 }
 
 /// Returns an attempt.
@@ -270,13 +276,13 @@ pub async fn list_attempts_of_endpoint(
     )
 )]
 pub async fn get_attempt(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     PathParam(attempt): PathParam<DeliveryAttemptId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AttemptOut>, Problem> {
-    let found = run_query(&app, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
+    let found = run_query(&services, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
     Ok(Json(to_attempt_out(found, true)))
 }
 
@@ -306,7 +312,7 @@ pub async fn get_attempt(
     )
 )]
 pub async fn resend(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     PathParam(endpoint): PathParam<EndpointRef>,
@@ -315,7 +321,7 @@ pub async fn resend(
 ) -> Result<(StatusCode, Json<EmptyOut>), Problem> {
     let request = call.request_key(owner.idempotency_scope());
     let resend = Resend { app: owner.0, message, endpoint };
-    submit_action::<()>(&app, WebhookAction::Resend(resend), request, deadline).await?;
+    submit_action::<()>(&services, WebhookAction::Resend(resend), request, deadline).await?;
     Ok((StatusCode::ACCEPTED, Json(EmptyOut {})))
 }
 
@@ -338,13 +344,13 @@ pub async fn resend(
     )
 )]
 pub async fn skip(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    submit_action::<()>(&app, WebhookAction::Skip(SkipDelivery { app: owner, message, endpoint }), None, deadline)
+    submit_action::<()>(&services, WebhookAction::Skip(SkipDelivery { app: owner, message, endpoint }), None, deadline)
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -371,13 +377,13 @@ pub struct EmptyOut {}
     )
 )]
 pub async fn expunge_attempt(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     PathParam(attempt): PathParam<DeliveryAttemptId>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let expunge = ExpungeAttempt { app: owner, message, attempt };
-    submit_action::<()>(&app, WebhookAction::ExpungeAttempt(expunge), None, deadline).await?;
+    submit_action::<()>(&services, WebhookAction::ExpungeAttempt(expunge), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

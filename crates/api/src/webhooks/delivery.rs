@@ -3,16 +3,22 @@
 use axum::{Json, extract::State};
 use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, ListPage, MessageRef, WebhookQuery};
 use onceward_http::{call::Deadline, openapi::NoQuorumResponse, problem::Problem};
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        page::{ListBody, QueryParameters},
+        request::{ResourceOwner, run_query},
+    },
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
     endpoint::{EndpointCommonOut, to_common_out},
     openapi_types::{AppPath, InvalidRequestResponse, IteratorQuery, LimitQuery, MessagePath},
-    page::{ListBody, QueryParameters},
-    request::{PathParam, ResourceOwner, run_query},
+    request::PathParam,
 };
-use crate::{App, instant::Instant};
 
 /// The status of a delivery or an attempt, with Svix's number and name for it.
 pub struct SvixStatus {
@@ -95,7 +101,7 @@ fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
     )
 )]
 pub async fn list_deliveries(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(message): PathParam<MessageRef>,
     Deadline(deadline): Deadline,
@@ -104,7 +110,7 @@ pub async fn list_deliveries(
     let page = parameters.parse_page_request(false, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
     let found: ListPage<DeliveryView> =
-        run_query(&app, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
+        run_query(&services, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
     let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, to_delivery_out);
     Ok(Json(ListBody {

@@ -1,12 +1,8 @@
 //! Handlers for an endpoint's messages: their delivery status, their counts, and sending an example.
 
-use std::collections::BTreeMap;
-
 use axum::{Json, extract::State};
-use bytes::Bytes;
 use onceward_core::webhooks::{
-    AppRef, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, EventTypeView, ListPage, MessageId,
-    MessageView, Name, NewMessage, PING, Publish, RequestIdempotencyKey, Tally, WebhookAction, WebhookQuery,
+    DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, ListPage, MessageId, Tally, WebhookQuery,
 };
 use onceward_http::{
     auth::Caller,
@@ -15,27 +11,32 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse},
     problem::{Problem, RequestPart},
 };
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        endpoint_message::{example_message, new_message, publish_to_endpoint},
+        fields::{self, BodyKind},
+        message::parse_payload,
+        page::{ListBody, QueryParameters, days_ago_ms, parse_digits},
+        problems::invalid_field_problem,
+        request::{ResourceOwner, query_page, run_query},
+    },
+};
 use onceward_settings::Permission;
 use serde::Serialize;
-use serde_json::value::RawValue;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
     delivery::SvixStatus,
-    fields,
-    fields::BodyKind,
-    invalid_field_problem, message,
-    message::MessageOut,
+    message::{self, MessageOut},
     openapi_types::{
         AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidRequestResponse, IteratorQuery,
         LimitQuery, OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters, days_ago_ms, parse_digits},
-    request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
-    token_renewal,
+    request::{PathParam, WriteRequest},
 };
-use crate::{App, instant::Instant, webhooks::schemas};
 
 /// How many days back the statistics can go.
 const STATS_DAYS_MAX: u64 = 28;
@@ -98,7 +99,7 @@ fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> En
     )
 )]
 pub async fn list_endpoint_messages(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -120,7 +121,7 @@ pub async fn list_endpoint_messages(
         let (app, endpoint, filter) = (owner.clone(), endpoint.clone(), filter.clone());
         WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page }
     };
-    let mut found: ListPage<EndpointMessageView> = query_page(&app, page, query, deadline).await?;
+    let mut found: ListPage<EndpointMessageView> = query_page(&services, page, query, deadline).await?;
     // The shard can't tell "pending" from "sending" by its filter, because that depends only on the endpoint. So filter
     // here.
     found.items.retain(|message| {
@@ -168,7 +169,7 @@ pub struct StatsOut {
     )
 )]
 pub async fn get_stats(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -180,13 +181,13 @@ pub async fn get_stats(
         return Err(Problem::invalid("since must be at most 28 days ago"));
     }
     let found = WebhookQuery::Endpoint { app: owner.clone(), endpoint: endpoint.clone() };
-    let found: EndpointView = run_query(&app, found, deadline).await?;
+    let found: EndpointView = run_query(&services, found, deadline).await?;
     let (since_wall_ms, until_wall_ms) = (since.unwrap_or(0), until.unwrap_or(u64::MAX));
     let (mut sum, mut before) = (Tally::default(), None);
     loop {
         let (app_ref, endpoint) = (owner.clone(), endpoint.clone());
         let query = WebhookQuery::Tally { app: app_ref, endpoint, since_wall_ms, until_wall_ms, before };
-        let counted: Tally = run_query(&app, query, deadline).await?;
+        let counted: Tally = run_query(&services, query, deadline).await?;
         sum.succeeded += counted.succeeded;
         sum.pending += counted.pending;
         sum.failed += counted.failed;
@@ -240,7 +241,7 @@ object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", pa
     )
 )]
 pub async fn send_example(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     caller: Caller,
     PathParam(endpoint): PathParam<EndpointRef>,
@@ -251,116 +252,21 @@ pub async fn send_example(
     let body: ExampleBody = read_allowing_nulls(&call.body, &mut validator)?;
     let event_type = fields::parse_name(&mut validator, body.event_type, "eventType");
     let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
-    let payload =
-        BodyKind::Whole.parse_optional(body.payload, |field| message::parse_payload(&mut validator, field, "payload"));
+    let payload = BodyKind::Whole.parse_optional(body.payload, |field| parse_payload(&mut validator, field, "payload"));
     let event_type = validator.finish(event_type)?;
     let message = match payload {
         Some(payload) => {
             caller.check_permission(Permission::Publish)?;
             let message = new_message(event_type, payload);
-            let checked = app.schemas.check(app.service.as_ref(), &message);
+            let checked = services.schemas.check(services.node.as_ref(), &message);
             checked.map_err(|why| invalid_field_problem(RequestPart::Body, "payload", why))?;
             message
         }
-        None => example_message(&app, event_type, index.unwrap_or(0), deadline).await?,
+        None => example_message(&services, event_type, index.unwrap_or(0), deadline).await?,
     };
     let request = call.request_key(owner.idempotency_scope());
     Ok(Json(message::to_message_out(
-        publish_to_endpoint(&app, owner.0, endpoint, message, request, deadline).await?,
+        publish_to_endpoint(&services, owner.0, endpoint, message, request, deadline).await?,
         true,
     )))
-}
-
-/// Publishes the example of an event type to one endpoint.
-pub async fn publish_example(
-    app: &App,
-    owner: AppRef,
-    endpoint: EndpointRef,
-    event_type: Name,
-    request: Option<RequestIdempotencyKey>,
-    deadline: Until,
-) -> Result<MessageView, Problem> {
-    let message = example_message(app, event_type, 0, deadline).await?;
-    publish_to_endpoint(app, owner, endpoint, message, request, deadline).await
-}
-
-async fn example_message(app: &App, event_type: Name, index: u64, deadline: Until) -> Result<NewMessage, Problem> {
-    let payload = match event_type.as_str() {
-        PING => Bytes::from_static(br#"{"success":true}"#),
-        _ => example_payload_at(
-            run_query(app, WebhookQuery::EventType { name: event_type.clone() }, deadline).await?,
-            index,
-        )?,
-    };
-    Ok(new_message(event_type, payload))
-}
-
-async fn publish_to_endpoint(
-    app: &App,
-    owner: AppRef,
-    endpoint: EndpointRef,
-    message: NewMessage,
-    request: Option<RequestIdempotencyKey>,
-    deadline: Until,
-) -> Result<MessageView, Problem> {
-    token_renewal::allow_renewal(app, &owner, &endpoint, deadline).await?;
-    let (payload, retention_us) = (message.payload.clone(), app.webhooks.retention_us());
-    let publish = Publish { app: owner, message, retention_us, only: Some(endpoint) };
-    let (message, _): (MessageView, bool) =
-        submit_action(app, WebhookAction::Publish(publish), request, deadline).await?;
-    Ok(MessageView { payload: Some(payload), ..message })
-}
-
-fn new_message(event_type: Name, payload: Bytes) -> NewMessage {
-    let (event_id, channels, tags, payload_retention_us) = (None, Vec::new(), Vec::new(), None);
-    NewMessage {
-        event_type,
-        event_id,
-        channels,
-        tags,
-        payload,
-        payload_retention_us,
-        ordering_key: None,
-        plain_digest: None,
-    }
-}
-
-/// Returns the first example in the newest version of an event type's schema.
-pub fn first_example_payload(event_type: EventTypeView) -> Result<Bytes, Problem> {
-    example_payload_at(event_type, 0)
-}
-
-fn parse_object_members(object: &str) -> BTreeMap<String, &RawValue> {
-    serde_json::from_str(object).unwrap_or_default()
-}
-
-/// Returns the example at `index` in the schema's `examples`. As in Svix, `index` is ignored if the schema has a single
-/// `example`.
-fn example_payload_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
-    let schemas = event_type.spec.schemas.as_deref().unwrap_or_default();
-    // Keep the example as text, because parsing would change its numbers and the order of its members.
-    let texts = parse_object_members(schemas);
-    let found = schemas::parse_schema_versions(schemas).into_iter().find_map(|(version, _)| {
-        let schema = parse_object_members(texts.get(&version)?.get());
-        let listed = schema.get("examples").and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list.get()).ok());
-        let listed = listed.filter(|examples| !examples.is_empty());
-        let first = listed.as_ref().map(|examples| examples[0]).or_else(|| schema.get("example").copied());
-        Some((first.filter(|example| example.get().starts_with('{'))?, listed))
-    });
-    let example = match found {
-        Some((_, Some(listed))) => {
-            usize::try_from(index).ok().and_then(|index| listed.get(index).copied()).ok_or_else(|| {
-                let message = format!("must be less than {}, the number of examples, not {index}", listed.len());
-                invalid_field_problem(RequestPart::Body, "exampleIndex", message)
-            })?
-        }
-        Some((single, None)) => single,
-        None => {
-            let message = "has no example: add an object as the first of `examples` to its newest schema";
-            return Err(invalid_field_problem(RequestPart::Body, "eventType", message));
-        }
-    };
-    message::check_payload(example.get().as_bytes()).map_err(|error| {
-        invalid_field_problem(RequestPart::Body, "eventType", format!("has an example that can't be sent: {error}"))
-    })
 }

@@ -9,152 +9,37 @@ use axum::{
 use onceward_core::webhooks::{
     EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ListPage, MissingObject, Name, WebhookAction,
     WebhookQuery, WebhookRefusal, WebhookReply,
-    bounds::{DESCRIPTION_BYTES_MAX, PAGE_MAX, SCHEMAS_BYTES_MAX},
 };
 use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_allowing_nulls, truncate_for_error},
+    json::{Validator, read_allowing_nulls},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
+};
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        event_type::{
+            EventTypeBody, check_schemas, parse_complete_event_type, parse_event_type_fields, parse_with_default,
+        },
+        fields::{self, BodyKind},
+        page::{ListBody, QueryParameters},
+        problems::{not_found_problem, refusal_problem},
+        request::{run_query, submit_action},
+    },
 };
 use onceward_shard::WebhookWrite;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    fields,
-    fields::{BodyKind, RemovableFieldPatch, SetIn, parse_removable},
-    not_found_problem,
     openapi_types::{InvalidRequestResponse, InvalidWriteResponse, IteratorQuery, LimitQuery, OutcomeUnknownResponse},
-    page::{ListBody, QueryParameters},
-    refusal_problem,
-    request::{EVENT_TYPE_SCOPE, PathParam, WriteRequest, run_query, submit_action},
+    request::{EVENT_TYPE_SCOPE, PathParam, WriteRequest},
 };
-use crate::{App, bounds::PAYLOAD_DEPTH_MAX, instant::Instant, webhooks::schemas};
-
-#[derive(ToSchema)]
-#[schema(as = EventTypeIn)]
-pub struct EventTypeBody {
-    /// Required by POST. It can't be changed, so otherwise it must be the name in the path.
-    #[schema(value_type = String, required = false, max_length = 256, pattern = "^[a-zA-Z0-9\\-_.]+$")]
-    name: Field<String>,
-    #[schema(value_type = String, max_length = 1024)]
-    description: Field<String>,
-    #[schema(value_type = bool, required = false)]
-    archived: Field<bool>,
-    #[schema(value_type = bool, required = false)]
-    deprecated: Field<bool>,
-    /// JSON schemas by version, like `{"1": {…}}`, kept as they are. At most 64 KiB.
-    #[schema(value_type = Object, required = false)]
-    schemas: Field<RawObject>,
-    /// Whether a message of this type must match the newest schema. A change takes effect within a moment.
-    #[schema(value_type = bool, required = false, rename = "validatePayloads")]
-    validate_payloads: Field<bool>,
-    #[schema(value_type = String, required = false, max_length = 256, rename = "groupName")]
-    group_name: Field<String>,
-    #[schema(value_type = String, required = false, max_length = 256, rename = "featureFlag")]
-    feature_flag: Field<String>,
-    /// The newer form of `featureFlag`, with at most one flag.
-    #[schema(value_type = Vec<String>, required = false, max_items = 1, rename = "featureFlags")]
-    feature_flags: Field<SetIn<1>>,
-}
-
-object!(EventTypeBody {
-    name,
-    description,
-    archived,
-    deprecated,
-    schemas,
-    validate_payloads: "validatePayloads",
-    group_name: "groupName",
-    feature_flag: "featureFlag",
-    feature_flags: "featureFlags",
-} read_only ["createdAt", "updatedAt"]);
-
-/// Parses the fields of an event type, except its name.
-fn parse_event_type_fields(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> EventTypePatch {
-    let flag =
-        |validator: &mut Validator, field, path: &str| validator.required(field, || path.to_owned(), "true or false");
-    EventTypePatch {
-        description: body_kind.parse_required(body.description, |field| {
-            fields::parse_text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)
-        }),
-        archived: body_kind.parse_optional(body.archived, |field| flag(validator, field, "archived")),
-        deprecated: body_kind.parse_optional(body.deprecated, |field| flag(validator, field, "deprecated")),
-        feature_flag: parse_feature_flag(validator, body.feature_flag, body.feature_flags),
-        group_name: parse_removable(body.group_name, |field| fields::parse_name(validator, field, "groupName")),
-        schemas: parse_removable(body.schemas, |field| parse_schemas(validator, field)),
-        validates: body_kind.parse_optional(body.validate_payloads, |field| flag(validator, field, "validatePayloads")),
-    }
-}
-
-/// Parses `featureFlags`, or its older form `featureFlag`. If both name a flag, `featureFlags` wins.
-fn parse_feature_flag(
-    validator: &mut Validator,
-    one: Field<String>,
-    list: Field<SetIn<1>>,
-) -> RemovableFieldPatch<Name> {
-    match (list, one) {
-        (Field::Given(list), _) if list.count > 1 => {
-            validator.reject("featureFlags", format!("must be a list of at most one flag, not of {}", list.count));
-            None
-        }
-        (Field::Given(list), Field::Given(_)) if list.count == 0 => {
-            validator.reject("featureFlags", "is empty, but featureFlag names a flag; give only one of them");
-            None
-        }
-        (Field::Given(list), _) if list.count == 0 => Some(None),
-        (Field::Null, Field::Absent) => Some(None),
-        (Field::Absent | Field::Null, one) => {
-            parse_removable(one, |field| fields::parse_name(validator, field, "featureFlag"))
-        }
-        (list, _) => {
-            parse_removable(list, |field| fields::parse_name_set(validator, field, "featureFlags")?.pop_first())
-        }
-    }
-}
-
-fn parse_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<String> {
-    const _: () = assert!(SCHEMAS_BYTES_MAX == 65_536 && PAYLOAD_DEPTH_MAX == 128);
-    let given = validator.required(field, || "schemas".to_owned(), "a JSON object, or null")?;
-    let bytes = given.text().len();
-    if bytes > SCHEMAS_BYTES_MAX {
-        validator.reject_too_large("schemas", format!("has {bytes} bytes; at most 65536 are allowed"));
-    } else if given.depth() > PAYLOAD_DEPTH_MAX {
-        validator.reject("schemas", "must be at most 128 levels deep");
-    } else {
-        return Some(given.text().to_owned());
-    }
-    None
-}
-
-/// Rejects schemas that don't compile, if they are used to validate payloads or `webhooks.strict_event_types` is set.
-pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Result<(), Problem> {
-    let mut validator = Validator::default();
-    let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
-    for (version, error) in checked.map(schemas::compile_errors).unwrap_or_default() {
-        validator
-            .reject(format!("schemas[{:?}]", truncate_for_error(&version)), format!("is not a JSON schema: {error}"));
-    }
-    validator.finish(Some(()))
-}
-
-fn parse_complete_event_type(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
-    let read = parse_event_type_fields(validator, body, BodyKind::Whole);
-    Some(EventTypeSpec {
-        description: read.description?,
-        archived: read.archived.unwrap_or_default(),
-        deprecated: read.deprecated.unwrap_or_default(),
-        feature_flag: read.feature_flag.flatten(),
-        group_name: read.group_name.flatten(),
-        schemas: read.schemas.flatten(),
-        validates: read.validates.unwrap_or(validates),
-    })
-}
 
 /// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
@@ -163,19 +48,6 @@ pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let name = fields::parse_name(&mut validator, std::mem::take(&mut body.name), "name");
     let spec = parse_complete_event_type(&mut validator, body, false);
     validator.finish(name.zip(spec))
-}
-
-/// Parses and validates the body of `PUT`.
-pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
-    parse_with_default(body, false)
-}
-
-/// Parses a complete event type. `validates` is the default if the body omits `validatePayloads`.
-fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
-    let mut validator = Validator::default();
-    let body: EventTypeBody = read_allowing_nulls(body, &mut validator)?;
-    let spec = parse_complete_event_type(&mut validator, body, validates);
-    validator.finish(spec)
 }
 
 /// Parses and validates the body of `PATCH`.
@@ -259,7 +131,7 @@ fn upsert_response((event_type, created): (EventTypeView, bool)) -> Response {
     )
 )]
 pub async fn list_event_types(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
@@ -271,40 +143,11 @@ pub async fn list_event_types(
     let with_content = parameters.parse_bool("with_content", false);
     let limit = parameters.parse_limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
-    let mut found: ListPage<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
+    let mut found: ListPage<EventTypeView, Name> = run_query(&services, parameters.finish(query)?, deadline).await?;
     found.items.retain(|event_type| caller.may_see_event_type(&event_type.spec));
     let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| to_event_type_out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
-}
-
-/// Applies the filter-map function `take` to every event type that isn't archived, in name order.
-pub async fn collect_unarchived<T>(
-    app: &App,
-    take: impl FnMut(EventTypeView) -> Option<T>,
-    deadline: Until,
-) -> Result<Vec<T>, Problem> {
-    collect_event_types(app, false, take, || deadline).await
-}
-
-/// Applies the filter-map function `take` to the event types, in name order. `deadline` is called once for each page.
-pub async fn collect_event_types<T>(
-    app: &App,
-    include_archived: bool,
-    mut take: impl FnMut(EventTypeView) -> Option<T>,
-    deadline: impl Fn() -> Until,
-) -> Result<Vec<T>, Problem> {
-    let (mut all, mut cursor) = (Vec::new(), None);
-    loop {
-        let query =
-            WebhookQuery::EventTypes { cursor, backwards: false, descending: false, include_archived, limit: PAGE_MAX };
-        let page: ListPage<EventTypeView, Name> = run_query(app, query, deadline()).await?;
-        all.extend(page.items.into_iter().filter_map(&mut take));
-        cursor = page.cursor;
-        if page.done || cursor.is_none() {
-            return Ok(all);
-        }
-    }
 }
 
 /// The prefix that escapes a name beginning with `-` in an iterator, where `-` means "backwards". No name contains this
@@ -336,16 +179,16 @@ fn escape_cursor(name: &str) -> String {
     )
 )]
 pub async fn create_event_type(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (name, spec) = parse(&call.body)?;
     audit::add_event_detail("name", name.as_str());
-    check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
+    check_schemas(&services, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request_key(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
-    match app.service.webhook_write(WebhookWrite { action, request }, deadline).await? {
+    match services.node.webhook_write(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(WebhookRefusal::Taken) => {
             Err(Problem::new(Code::EventTypeExists, "an event type with this name exists already"))
         }
@@ -368,12 +211,12 @@ pub async fn create_event_type(
     )
 )]
 pub async fn get_event_type(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EventTypeOut>, Problem> {
-    let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
+    let found: EventTypeView = run_query(&services, WebhookQuery::EventType { name }, deadline).await?;
     match caller.may_see_event_type(&found.spec) {
         true => Ok(Json(to_event_type_out(found, true))),
         false => Err(not_found_problem(MissingObject::EventType)),
@@ -397,18 +240,18 @@ pub async fn get_event_type(
     )
 )]
 pub async fn put_event_type(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_name_unchanged(&call.body, &name)?;
     let existing: Option<EventTypeView> =
-        call.fetch_existing_if_svix_sdk(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+        call.fetch_existing_if_svix_sdk(&services, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
     let spec = parse_with_default(&call.body, existing.is_some_and(|existing| existing.spec.validates))?;
-    check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
+    check_schemas(&services, spec.schemas.as_deref(), spec.validates)?;
     Ok(upsert_response(
-        submit_action(&app, WebhookAction::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
+        submit_action(&services, WebhookAction::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
     ))
 }
 
@@ -426,7 +269,7 @@ pub async fn put_event_type(
     )
 )]
 pub async fn patch_event_type(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
     call: WriteRequest,
@@ -434,17 +277,18 @@ pub async fn patch_event_type(
     check_name_unchanged(&call.body, &name)?;
     let patch = parse_patch(&call.body)?;
     match (&patch.schemas, patch.validates) {
-        (Some(schemas), Some(validates)) => check_schemas(&app, schemas.as_deref(), validates)?,
+        (Some(schemas), Some(validates)) => check_schemas(&services, schemas.as_deref(), validates)?,
         (Some(Some(_)), None) | (None, Some(true)) => {
             let EventTypeView { spec, .. } =
-                run_query(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+                run_query(&services, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
             let schemas = patch.schemas.as_ref().unwrap_or(&spec.schemas);
-            check_schemas(&app, schemas.as_deref(), patch.validates.unwrap_or(spec.validates))?;
+            check_schemas(&services, schemas.as_deref(), patch.validates.unwrap_or(spec.validates))?;
         }
         _ => {}
     }
     Ok(upsert_response(
-        submit_action(&app, WebhookAction::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?,
+        submit_action(&services, WebhookAction::EventType(EventTypeChange::Patch { name, patch }), None, deadline)
+            .await?,
     ))
 }
 
@@ -464,14 +308,14 @@ pub async fn patch_event_type(
     )
 )]
 pub async fn delete_event_type(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<StatusCode, Problem> {
     let expunge = parameters.parse_bool("expunge", false);
     let expunge = parameters.finish(expunge)?;
-    submit_action::<()>(&app, WebhookAction::EventType(EventTypeChange::Delete { name, expunge }), None, deadline)
+    submit_action::<()>(&services, WebhookAction::EventType(EventTypeChange::Delete { name, expunge }), None, deadline)
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -9,13 +9,10 @@ mod document;
 mod sample;
 mod webhook;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use axum::{
-    Json,
-    extract::{FromRequestParts, State},
-    http::request::Parts,
-};
+use self::{content::take_schemas_and_examples, document::LazyDocument, webhook::DocumentError};
+use axum::{Json, extract::State};
 use futures::{StreamExt, TryStreamExt, stream};
 use onceward_core::webhooks::{
     EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Name, RequestIdempotencyKey, WebhookAction,
@@ -23,9 +20,16 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
-    call::Deadline,
     json::{Field, RawObject, Validator, object, read_allowing_nulls},
     problem::{Problem, RequestPart},
+};
+use onceward_services::{
+    Services,
+    webhooks::{
+        event_type,
+        problems::{invalid_field_problem, refusal_problem},
+        request::PerOperationTimeout,
+    },
 };
 use onceward_shard::WebhookWrite;
 use serde::Serialize;
@@ -33,14 +37,10 @@ use serde_json::value::RawValue;
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use utoipa::ToSchema;
 
-use self::{content::take_schemas_and_examples, document::LazyDocument, webhook::DocumentError};
 use super::{
-    event_type, invalid_field_problem,
     openapi_types::InvalidWriteResponse,
-    refusal_problem,
     request::{EVENT_TYPE_SCOPE, WriteRequest},
 };
-use crate::App;
 
 /// The maximum body size of an import request.
 pub const IMPORT_BODY_BYTES_MAX: usize = DOCUMENT_BYTES_MAX;
@@ -157,7 +157,7 @@ struct EventTypeWrite {
     )
 )]
 pub async fn import_openapi(
-    State(app): State<App>,
+    State(services): State<Services>,
     PerOperationTimeout(timeout): PerOperationTimeout,
     call: WriteRequest,
 ) -> Result<Json<ImportOut>, Problem> {
@@ -174,8 +174,8 @@ pub async fn import_openapi(
     let source = validator.finish(source)?;
 
     let by_name = |found: EventTypeView| Some((found.name, found.spec));
-    let stored = BTreeMap::from_iter(event_type::collect_event_types(&app, true, by_name, deadline).await?);
-    let (count, is_strict) = (stored.len(), app.webhooks.strict_event_types);
+    let stored = BTreeMap::from_iter(event_type::collect_event_types(&services, true, by_name, deadline).await?);
+    let (count, is_strict) = (stored.len(), services.webhooks.strict_event_types);
     // Move the lock into the blocking task, which keeps running even if the caller disconnects.
     let planning = spawn_blocking(move || (source.into_import_plan(stored, is_strict, dry_run), importing));
     let (plan, _importing) = planning.await.map_err(|_| Problem::unavailable("not applied: the import was stopped"))?;
@@ -193,7 +193,7 @@ pub async fn import_openapi(
 
     let modified = writes.iter().map(|write| write.name.as_str().to_owned()).collect();
     let send = |(at, write): (usize, EventTypeWrite)| {
-        write.create_or_patch(&app, call.request_key(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline)
+        write.create_or_patch(&services, call.request_key(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline)
     };
     let mut writes = writes.into_iter().enumerate();
     // Send the first write alone, to find out whether the idempotency key was used for another document.
@@ -201,22 +201,9 @@ pub async fn import_openapi(
         send(first).await?;
     }
     stream::iter(writes).map(send).buffer_unordered(CONCURRENT_WRITES).try_collect::<()>().await?;
-    let archiving = stream::iter(others).map(|name| archive(&app, name, deadline()));
+    let archiving = stream::iter(others).map(|name| archive(&services, name, deadline()));
     archiving.buffer_unordered(CONCURRENT_WRITES).try_collect::<()>().await?;
     Ok(Json(ImportOut { data: ImportData { modified, to_modify: None, archived, warnings } }))
-}
-
-/// An extractor for the request's timeout. Importing a large document takes longer, so the timeout applies to each read
-/// and each write separately.
-pub struct PerOperationTimeout(pub Duration);
-
-impl FromRequestParts<App> for PerOperationTimeout {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PerOperationTimeout, Problem> {
-        let Deadline(deadline) = Deadline::from_request_parts(parts, app).await?;
-        Ok(PerOperationTimeout(deadline.saturating_duration_since(Instant::now())))
-    }
 }
 
 fn parse_raw_document(
@@ -344,7 +331,7 @@ impl EventTypeWrite {
     /// operation.
     async fn create_or_patch(
         self,
-        app: &App,
+        services: &Services,
         request: Option<RequestIdempotencyKey>,
         deadline: impl Fn() -> Instant,
     ) -> Result<(), Problem> {
@@ -356,7 +343,7 @@ impl EventTypeWrite {
                 false => EventTypeChange::Create { name, spec: self.resulting_spec() },
             };
             let call = WebhookWrite { action: WebhookAction::EventType(change), request: request.clone() };
-            match app.service.webhook_write(call, deadline()).await? {
+            match services.node.webhook_write(call, deadline()).await? {
                 WebhookReply::Refused(WebhookRefusal::Taken | WebhookRefusal::NoEventType) => exists = !exists,
                 WebhookReply::Refused(refusal) => return Err(refusal_problem(refusal)),
                 _ => return Ok(()),
@@ -366,9 +353,9 @@ impl EventTypeWrite {
     }
 }
 
-async fn archive(app: &App, name: Name, deadline: Instant) -> Result<(), Problem> {
+async fn archive(services: &Services, name: Name, deadline: Instant) -> Result<(), Problem> {
     let action = WebhookAction::EventType(EventTypeChange::Delete { name, expunge: false });
-    match app.service.webhook_write(WebhookWrite { action, request: None }, deadline).await? {
+    match services.node.webhook_write(WebhookWrite { action, request: None }, deadline).await? {
         WebhookReply::Refused(refusal) if refusal != WebhookRefusal::NoEventType => Err(refusal_problem(refusal)),
         _ => Ok(()),
     }

@@ -11,22 +11,27 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    instant::Instant,
+    webhooks::{
+        fields::{self, BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
+        page::{ListBody, QueryParameters, days_ago_ms},
+        problems::not_found_problem,
+        request::{ResourceOwner, run_query, submit_action},
+    },
+};
 use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    fields,
-    fields::{BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
-    not_found_problem,
     openapi_types::{
         AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse, InvalidWriteResponse, IteratorQuery,
         LimitQuery, OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters, days_ago_ms},
-    request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
+    request::{FromPathParam, PathParam, WriteRequest},
 };
-use crate::{App, instant::Instant};
 
 /// How many days back `recover` and `replay-missing` can go.
 const DAYS_MAX: u64 = 14;
@@ -207,7 +212,7 @@ fn to_job_out(job: JobView) -> JobOut {
 }
 
 async fn start_job(
-    app: &App,
+    services: &Services,
     owner: ResourceOwner,
     endpoint: EndpointRef,
     (which, filter): (JobSelection, MessageFilter),
@@ -218,7 +223,7 @@ async fn start_job(
     let start = StartJob { app: owner.0, endpoint, which, filter };
     Ok((
         StatusCode::ACCEPTED,
-        Json(to_job_out(submit_action(app, WebhookAction::StartJob(start), request, deadline).await?)),
+        Json(to_job_out(submit_action(services, WebhookAction::StartJob(start), request, deadline).await?)),
     ))
 }
 
@@ -248,7 +253,7 @@ async fn start_job(
     )
 )]
 pub async fn recover(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -257,7 +262,7 @@ pub async fn recover(
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     parameters.finish(())?;
     let filter = parse(&call.body)?;
-    start_job(&app, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
+    start_job(&services, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
 }
 
 /// Immediately retries the messages that are in backoff.
@@ -278,7 +283,7 @@ pub async fn recover(
     )
 )]
 pub async fn wake(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -287,7 +292,7 @@ pub async fn wake(
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     parameters.finish(())?;
     let what = (JobSelection::Waiting(WakeTrigger::Person), MessageFilter::default());
-    start_job(&app, owner, endpoint, what, &call, deadline).await
+    start_job(&services, owner, endpoint, what, &call, deadline).await
 }
 
 /// Sends an endpoint the messages that it never got.
@@ -315,7 +320,7 @@ pub async fn wake(
     )
 )]
 pub async fn replay_missing(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -324,7 +329,7 @@ pub async fn replay_missing(
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     parameters.finish(())?;
     let filter = parse(&call.body)?;
-    start_job(&app, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
+    start_job(&services, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
 }
 
 /// Redelivers an endpoint's past messages, including successful ones.
@@ -350,7 +355,7 @@ pub async fn replay_missing(
     )
 )]
 pub async fn bulk_replay(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -359,7 +364,7 @@ pub async fn bulk_replay(
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     parameters.finish(())?;
     let what = parse_bulk(&call.body)?;
-    start_job(&app, owner, endpoint, what, &call, deadline).await
+    start_job(&services, owner, endpoint, what, &call, deadline).await
 }
 
 impl FromPathParam for JobId {
@@ -389,7 +394,7 @@ impl FromPathParam for JobId {
     )
 )]
 pub async fn list_jobs(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<JobOut>>, Problem> {
@@ -398,7 +403,7 @@ pub async fn list_jobs(
     let status = parameters.parse_choice("status", &STATUSES);
     let task = parameters.parse_choice("task", &TASKS);
     let page = parameters.finish(page)?;
-    let found: ListPage<JobView> = run_query(&app, WebhookQuery::Jobs { page }, deadline).await?;
+    let found: ListPage<JobView> = run_query(&services, WebhookQuery::Jobs { page }, deadline).await?;
     let mut list = ListBody::new(found, page.backwards, |id| JobId(id).to_string(), |job| job.id.0, to_job_out);
     list.data
         .retain(|job| status.is_none_or(|status| job.status == status) && task.is_none_or(|task| job.task == task));
@@ -416,11 +421,11 @@ pub async fn list_jobs(
     )
 )]
 pub async fn get_job(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    Ok(Json(to_job_out(run_query(&app, WebhookQuery::Job { job }, deadline).await?)))
+    Ok(Json(to_job_out(run_query(&services, WebhookQuery::Job { job }, deadline).await?)))
 }
 
 /// Cancels a job. Messages that it has sent stay sent.
@@ -435,12 +440,12 @@ pub async fn get_job(
     )
 )]
 pub async fn cancel_job(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job, cancel: true });
-    Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
+    Ok(Json(to_job_out(submit_action(&services, action, None, deadline).await?)))
 }
 
 /// Resumes a cancelled job.
@@ -456,10 +461,10 @@ pub async fn cancel_job(
     )
 )]
 pub async fn resume_job(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = WebhookAction::CancelOrResumeJob(CancelOrResumeJob { job, cancel: false });
-    Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
+    Ok(Json(to_job_out(submit_action(&services, action, None, deadline).await?)))
 }

@@ -21,20 +21,25 @@ use onceward_http::{
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
+use onceward_services::{
+    Services,
+    webhooks::{
+        confidential::decrypt_signing_key,
+        fields,
+        page::{QueryParameters, parse_digits},
+        problems::{invalid_field_problem, not_found_problem},
+        request::{ResourceOwner, submit_action},
+    },
+};
 use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::decrypt_signing_key,
-    fields, invalid_field_problem, message,
-    message::MessageOut,
-    not_found_problem,
+    message::{self, MessageOut},
     openapi_types::{AppPath, EndpointPath, InvalidRequestResponse, InvalidWriteResponse, LimitQuery},
-    page::{QueryParameters, parse_digits},
-    request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, submit_action},
+    request::{FromPathParam, PathParam, WriteRequest},
 };
-use crate::App;
 
 /// A consumer's name, parsed from the path.
 pub struct ConsumerName(Name);
@@ -74,21 +79,28 @@ pub struct PolledMessageOut {
     body: String,
 }
 
-fn to_polled_out(app: &App, polled: PolledMessages) -> Result<PolledOut, Problem> {
-    let keys = polled.secrets.iter().map(|secret| decrypt_signing_key(app, secret)).collect::<Result<Vec<_>, _>>()?;
-    let timestamp_s = app.clock.wall_ms() / 1_000;
-    let data = polled.messages.into_iter().map(|found| to_signed_message_out(app, found, &keys, timestamp_s)).collect();
+fn to_polled_out(services: &Services, polled: PolledMessages) -> Result<PolledOut, Problem> {
+    let keys =
+        polled.secrets.iter().map(|secret| decrypt_signing_key(services, secret)).collect::<Result<Vec<_>, _>>()?;
+    let timestamp_s = services.clock.wall_ms() / 1_000;
+    let data =
+        polled.messages.into_iter().map(|found| to_signed_message_out(services, found, &keys, timestamp_s)).collect();
     Ok(PolledOut { data, iterator: polled.reached.to_string(), done: polled.done })
 }
 
-fn to_signed_message_out(app: &App, found: PolledMessage, keys: &[SigningKey], timestamp_s: u64) -> PolledMessageOut {
+fn to_signed_message_out(
+    services: &Services,
+    found: PolledMessage,
+    keys: &[SigningKey],
+    timestamp_s: u64,
+) -> PolledMessageOut {
     let PolledMessage { number, message } = found;
     let id = message.id.to_string();
     let message = message::to_message_out(message, true);
     let body = message.payload_text().to_owned();
     let signature = sign(keys, &id, timestamp_s, body.as_bytes());
     let mut headers = BTreeMap::from([("onceward-sequence".to_owned(), number.to_string())]);
-    for prefix in &app.webhooks.header_prefixes.0 {
+    for prefix in &services.webhooks.header_prefixes.0 {
         headers.insert(format!("{prefix}-id"), id.clone());
         headers.insert(format!("{prefix}-timestamp"), timestamp_s.to_string());
         headers.insert(format!("{prefix}-signature"), signature.clone());
@@ -117,7 +129,7 @@ fn parse_poll_params(parameters: &mut QueryParameters) -> PollParams {
 }
 
 async fn poll_messages(
-    app: &App,
+    services: &Services,
     (owner, endpoint): (AppRef, EndpointRef),
     from: PollStart,
     filter: MessageFilter,
@@ -125,7 +137,7 @@ async fn poll_messages(
     deadline: Until,
 ) -> Result<PolledMessages, Problem> {
     let query = WebhookQuery::Poll { app: owner, endpoint, from, filter, limit };
-    match app.service.poll_messages(query, Until::now() + wait, deadline).await? {
+    match services.node.poll_messages(query, Until::now() + wait, deadline).await? {
         WebhookAnswer::NotFound(what) => Err(not_found_problem(what)),
         answer => Ok(answer.try_into()?),
     }
@@ -155,7 +167,7 @@ async fn poll_messages(
     )
 )]
 pub async fn poll(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
@@ -173,7 +185,10 @@ pub async fn poll(
         (None, Some(wall_ms)) => PollStart::Time(wall_ms),
         (iterator, _) => PollStart::Number(iterator.unwrap_or(0)),
     };
-    Ok(Json(to_polled_out(&app, poll_messages(&app, (owner, endpoint), from, filter, wanted, deadline).await?)?))
+    Ok(Json(to_polled_out(
+        &services,
+        poll_messages(&services, (owner, endpoint), from, filter, wanted, deadline).await?,
+    )?))
 }
 
 /// Reads the messages after a consumer's committed offset. A new consumer begins with the oldest message.
@@ -206,7 +221,7 @@ pub async fn poll(
     )
 )]
 pub async fn poll_as_consumer(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
@@ -219,7 +234,7 @@ pub async fn poll_as_consumer(
     let from = match wanted.iterator {
         Some(number) => {
             set_consumer_offset(
-                &app,
+                &services,
                 polled_endpoint.clone(),
                 consumer.clone(),
                 ConsumerPosition::Committed(number),
@@ -230,24 +245,31 @@ pub async fn poll_as_consumer(
         }
         None => PollStart::Consumer(consumer.clone()),
     };
-    let polled = poll_messages(&app, polled_endpoint.clone(), from, MessageFilter::default(), wanted, deadline).await?;
+    let polled =
+        poll_messages(&services, polled_endpoint.clone(), from, MessageFilter::default(), wanted, deadline).await?;
     if faults::active(Fault::CommitOnRead) {
-        set_consumer_offset(&app, polled_endpoint, consumer, ConsumerPosition::Committed(polled.reached), deadline)
-            .await?;
+        set_consumer_offset(
+            &services,
+            polled_endpoint,
+            consumer,
+            ConsumerPosition::Committed(polled.reached),
+            deadline,
+        )
+        .await?;
     }
-    Ok(Json(to_polled_out(&app, polled)?))
+    Ok(Json(to_polled_out(&services, polled)?))
 }
 
 /// Moves a consumer's offset. Returns the sequence number after which it continues reading.
 async fn set_consumer_offset(
-    app: &App,
+    services: &Services,
     (owner, endpoint): (AppRef, EndpointRef),
     consumer: Name,
     to: ConsumerPosition,
     deadline: Until,
 ) -> Result<u64, Problem> {
     submit_action(
-        app,
+        services,
         WebhookAction::SetConsumerPosition(SetConsumerPosition { app: owner, endpoint, consumer, to }),
         None,
         deadline,
@@ -284,7 +306,7 @@ object!(CommitBody { offset });
     )
 )]
 pub async fn commit(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
@@ -295,7 +317,7 @@ pub async fn commit(
     let body: CommitBody = read_allowing_nulls(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
-    set_consumer_offset(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
+    set_consumer_offset(&services, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -361,7 +383,7 @@ pub struct SeekOut {
     )
 )]
 pub async fn seek(
-    State(app): State<App>,
+    State(services): State<Services>,
     owner: ResourceOwner,
     PathParam(endpoint): PathParam<EndpointRef>,
     PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
@@ -371,6 +393,6 @@ pub async fn seek(
     let to = parse_seek(&call.body)?;
     let request = call.request_key(owner.idempotency_scope());
     let seek = WebhookAction::SetConsumerPosition(SetConsumerPosition { app: owner.0, endpoint, consumer, to });
-    let number: u64 = submit_action(&app, seek, request, deadline).await?;
+    let number: u64 = submit_action(&services, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))
 }

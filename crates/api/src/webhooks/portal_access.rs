@@ -14,19 +14,23 @@ use onceward_http::{
     json::{Field, Object, Validator, object, read_allowing_nulls},
     problem::Problem,
 };
+use onceward_services::{
+    Services,
+    webhooks::{
+        app::{self, AppBody},
+        fields::{self, BodyKind, SetIn},
+        portal_token,
+        request::{ResourceOwner, submit_action},
+    },
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    app,
-    app::AppBody,
-    fields,
-    fields::{BodyKind, SetIn},
     message::create_inline_application,
     openapi_types::{AppNotFoundResponse, AppPath, InvalidRequestResponse},
-    request::{ResourceOwner, WriteRequest, submit_action},
+    request::WriteRequest,
 };
-use crate::{App, webhooks::portal_token as token};
 
 const HOUR_S: u64 = 3_600;
 const WEEK_S: u64 = 7 * 24 * HOUR_S;
@@ -124,7 +128,7 @@ pub struct PortalAccessOut {
     )
 )]
 pub async fn app_portal_access(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     caller: Caller,
     Deadline(deadline): Deadline,
@@ -134,12 +138,12 @@ pub async fn app_portal_access(
     let PortalLinkRequest { application, feature_flags, expiry_s } = parse(&call.body)?;
     if let Some(application) = application
         && let WebhookAnswer::NotFound(_) =
-            app.service.webhook_query(WebhookQuery::App { app: owner.clone() }, deadline).await?
+            services.node.webhook_query(WebhookQuery::App { app: owner.clone() }, deadline).await?
     {
-        create_inline_application(&app, &caller, application, &owner, deadline).await?;
+        create_inline_application(&services, &caller, application, &owner, deadline).await?;
     }
-    let token = token::create(&app, owner, feature_flags, Duration::from_secs(expiry_s), deadline).await?;
-    Ok(portal_link_response(&app, &headers, token))
+    let token = portal_token::create(&services, owner, feature_flags, Duration::from_secs(expiry_s), deadline).await?;
+    Ok(portal_link_response(&services, &headers, token))
 }
 
 /// Returns a link to the portal that is valid for a week. Older SDKs call this instead of `app-portal-access`.
@@ -156,26 +160,26 @@ pub async fn app_portal_access(
     )
 )]
 pub async fn dashboard_access(
-    State(app): State<App>,
+    State(services): State<Services>,
     ResourceOwner(owner): ResourceOwner,
     Deadline(deadline): Deadline,
     headers: HeaderMap,
 ) -> Result<Json<PortalAccessOut>, Problem> {
-    let token = token::create(&app, owner, Vec::new(), Duration::from_secs(WEEK_S), deadline).await?;
-    Ok(portal_link_response(&app, &headers, token))
+    let token = portal_token::create(&services, owner, Vec::new(), Duration::from_secs(WEEK_S), deadline).await?;
+    Ok(portal_link_response(&services, &headers, token))
 }
 
-fn portal_link_response(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
-    Json(PortalAccessOut { url: format!("{}/portal#{token}", portal_base_url(app, headers)), token })
+fn portal_link_response(services: &Services, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
+    Json(PortalAccessOut { url: format!("{}/portal#{token}", portal_base_url(services, headers)), token })
 }
 
 /// Returns the base URL at which customers reach this cluster: the configured one, or else the host that this request
 /// was sent to.
-fn portal_base_url(app: &App, headers: &HeaderMap) -> String {
-    if let Some(url) = &app.webhooks.portal_url {
+fn portal_base_url(services: &Services, headers: &HeaderMap) -> String {
+    if let Some(url) = &services.webhooks.portal_url {
         return url.trim_end_matches('/').to_owned();
     }
-    let scheme = if app.frontend.settings.tls.cert.is_some() { "https" } else { "http" };
+    let scheme = if services.frontend.settings.tls.cert.is_some() { "https" } else { "http" };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
     format!("{scheme}://{host}")
 }
@@ -191,13 +195,13 @@ fn portal_base_url(app: &App, headers: &HeaderMap) -> String {
     )
 )]
 pub async fn logout(
-    State(app): State<App>,
+    State(services): State<Services>,
     caller: Caller,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let Some(token) = caller.portal_token_id() else {
         return Err(Problem::invalid("only tokens of the portal can be withdrawn; others are in the configuration"));
     };
-    submit_action::<()>(&app, WebhookAction::DeletePortalToken { token }, None, deadline).await?;
+    submit_action::<()>(&services, WebhookAction::DeletePortalToken { token }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

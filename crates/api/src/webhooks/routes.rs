@@ -9,6 +9,7 @@ use onceward_http::{
     auth::AccessRequirement::{self, AnyToken, Customer, Open, Unbound},
     routes,
 };
+use onceward_services::{Services, bounds::WEBHOOKS_BODY_BYTES_MAX as BODY};
 use onceward_settings::Permission::{Cluster, Publish, Webhooks};
 use utoipa::{
     Modify,
@@ -22,10 +23,7 @@ use super::{
     app, attempt, delivery, endpoint, endpoint_message, event_type, event_type_import, headers, health, job, message,
     poller, portal_access, secret,
 };
-use crate::{
-    App,
-    bounds::{MESSAGE_BODY_BYTES_MAX, WEBHOOKS_BODY_BYTES_MAX as BODY},
-};
+use crate::bounds::MESSAGE_BODY_BYTES_MAX;
 
 /// The paths of the operational endpoints of the cluster.
 const OPERATIONAL_ENDPOINTS: [&str; 5] = [
@@ -36,7 +34,7 @@ const OPERATIONAL_ENDPOINTS: [&str; 5] = [
     "/api/v1/operational-webhook/endpoint/{endpoint_id}/headers",
 ];
 
-pub(crate) fn routes(state: &App) -> Routes {
+pub(crate) fn routes(state: &Services) -> Routes {
     let others = routes! { state;
         health::health => Open, Unaudited;
         health::ping => Open, Unaudited;
@@ -96,7 +94,7 @@ pub(crate) fn routes(state: &App) -> Routes {
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
 /// endpoints.
-fn endpoint_routes(state: &App, access: AccessRequirement, section: AuditSection) -> Routes {
+fn endpoint_routes(state: &Services, access: AccessRequirement, section: AuditSection) -> Routes {
     routes! { state;
         endpoint::list_endpoints => access, Unaudited;
         endpoint::create_endpoint => access, Change(section), BODY;

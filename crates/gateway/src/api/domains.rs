@@ -1,33 +1,27 @@
 //! `/v1/envoy/domains`: manages the configurations of Envoy's rate limit service, one per domain.
 
-use std::sync::Arc;
-
 use axum::{
     Json,
     extract::State,
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use onceward_api::{
-    App,
-    hazards::{self, Force},
-};
-use onceward_core::gates::bounds::SPEC_BYTES_MAX;
+use onceward_gates::envoy::definition::{adds_idle_parts, local_gate_table, parse_domain_config};
 use onceward_http::{
     call::{Deadline, PathSegments, TextBody},
     openapi::NotAppliedResponse,
     problem::{Code, Problem},
 };
-use onceward_shard::{GateTable, PutDomainOutcome};
+use onceward_services::{
+    Services,
+    hazards::{self, Force},
+};
+use onceward_shard::PutDomainOutcome;
 use serde::Serialize;
 use tracing::info;
 use utoipa::ToSchema;
 
 use super::node_numbers;
-use crate::envoy::rules::DomainConfig;
-
-/// The largest configuration text of a domain.
-pub const DOMAIN_BODY_BYTES_MAX: usize = SPEC_BYTES_MAX;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Domains)]
@@ -49,29 +43,6 @@ pub struct DomainChangeBody {
 
 fn not_found(domain: &str) -> Problem {
     Problem::not_found(format!("there is no domain {domain:?}"))
-}
-
-pub fn local_gate_table(app: &App) -> Result<Arc<GateTable>, Problem> {
-    let gates = app.service.local_gates();
-    gates.ok_or_else(|| Problem::unavailable("this node doesn't know the domains yet"))
-}
-
-/// Parses and validates the configuration text of a domain.
-pub fn parse_domain_config(domain: &str, text: &str) -> Result<DomainConfig, Problem> {
-    let read = DomainConfig::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
-    if read.name != domain {
-        return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
-    }
-    Ok(read)
-}
-
-/// Returns whether a configuration has more parts without effect than the stored one of its domain. Their warnings
-/// can't be compared, because they name lines.
-pub fn adds_idle_parts(app: &App, config: &DomainConfig) -> bool {
-    let gates = app.service.local_gates();
-    let stored = gates.iter().flat_map(|gates| &gates.domains).find(|domain| domain.name == config.name);
-    let stored = stored.and_then(|domain| DomainConfig::parse(&domain.text).ok());
-    config.warnings.len() > stored.map_or(0, |stored| stored.warnings.len())
 }
 
 /// Creates or replaces the limits of a domain for Envoy's rate limit service.
@@ -97,17 +68,17 @@ pub fn adds_idle_parts(app: &App, config: &DomainConfig) -> bool {
     )
 )]
 pub async fn put_domain(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(domain): PathSegments<String>,
     Force(is_forced): Force,
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
     let read = parse_domain_config(&domain, &text)?;
-    if !is_forced && adds_idle_parts(&app, &read) {
+    if !is_forced && adds_idle_parts(&services, &read) {
         hazards::refuse(read.warnings.clone())?;
     }
-    match app.service.put_domain(domain.clone(), text, deadline).await? {
+    match services.node.put_domain(domain.clone(), text, deadline).await? {
         PutDomainOutcome::Stored { created, pending_nodes } => {
             info!(domain, "the limits of a domain are stored");
             let status = match (pending_nodes.is_empty(), created) {
@@ -135,10 +106,10 @@ pub async fn put_domain(
     )
 )]
 pub async fn get_domain(
-    State(app): State<App>,
+    State(services): State<Services>,
     PathSegments(domain): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    let stored = local_gate_table(&app)?;
+    let stored = local_gate_table(&services)?;
     let found = stored.domains.iter().find(|stored| stored.name == domain).ok_or_else(|| not_found(&domain))?;
     Ok(([(header::CONTENT_TYPE, "application/yaml")], found.text.clone()).into_response())
 }
@@ -148,8 +119,8 @@ pub async fn get_domain(
     get, path = "/v1/envoy/domains", tag = "envoy",
     responses((status = 200, description = "all domains", body = DomainsBody))
 )]
-pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, Problem> {
-    let domains = local_gate_table(&app)?.domains.iter().map(|domain| domain.name.clone()).collect();
+pub async fn list_domains(State(services): State<Services>) -> Result<Json<DomainsBody>, Problem> {
+    let domains = local_gate_table(&services)?.domains.iter().map(|domain| domain.name.clone()).collect();
     Ok(Json(DomainsBody { domains }))
 }
 
@@ -165,11 +136,11 @@ pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, P
     )
 )]
 pub async fn delete_domain(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     PathSegments(domain): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    match app.service.delete_domain(domain.clone(), deadline).await? {
+    match services.node.delete_domain(domain.clone(), deadline).await? {
         None => Err(not_found(&domain)),
         Some(pending) if pending.is_empty() => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(pending) => {

@@ -5,8 +5,8 @@ pub mod gates;
 
 use std::sync::Arc;
 
-use onceward_api::bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use onceward_core::cluster::NodeId;
+use onceward_gates::{Gateway, envoy::definition};
 use onceward_http::{
     Routes,
     audit::{
@@ -16,9 +16,10 @@ use onceward_http::{
     auth::AccessRequirement::{Either, Proxy, Unbound},
     routes,
 };
+use onceward_services::bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use onceward_settings::Permission;
 
-use crate::{Gateway, bounds::EXPLAIN_BODY_BYTES_MAX};
+use crate::bounds::EXPLAIN_BODY_BYTES_MAX;
 
 pub fn routes(gateway: &Arc<Gateway>) -> Routes {
     let gates = routes! { gateway;
@@ -31,10 +32,10 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
         gates::inboxes::list_inboxes => Unbound(Permission::Gates), Unaudited;
         gates::auth::auth => Proxy(Permission::Limits), Unaudited;
     };
-    gates.merge(routes! { gateway.api;
+    gates.merge(routes! { gateway.services;
         domains::list_domains => Either(Permission::Limits, Permission::Policies), Unaudited;
         domains::get_domain => Either(Permission::Limits, Permission::Policies), Unaudited;
-        domains::put_domain => Unbound(Permission::Policies), Change(AuditSection::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
+        domains::put_domain => Unbound(Permission::Policies), Change(AuditSection::Cluster), definition::DOMAIN_BODY_BYTES_MAX;
         domains::delete_domain => Unbound(Permission::Policies), Change(AuditSection::Cluster);
     })
 }

@@ -4,23 +4,23 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
-use onceward_api::App;
 use onceward_core::limits::{CheckItem, CheckMode, GiveBackCommand, ItemResult, Policy};
+use onceward_gates::envoy::rules::{EnvoyLimit, EnvoyRate, TimeUnit, bucket_key};
 use onceward_http::{
     auth::Caller,
     bounds::{RETRY_AFTER_S_MAX, UNAVAILABLE_RETRY_AFTER_MS},
     problem::Problem,
 };
+use onceward_services::Services;
 use onceward_shard::CheckRequest;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     domains::EnvoyDomains,
     proto::{
-        Descriptor, RateLimitRequest, RateLimitResponse,
-        rate_limit_response::{self as answer, Code as Verdict},
+        Descriptor, RateLimitRequest, RateLimitResponse, rate_limit_response as answer,
+        rate_limit_response::Code as Verdict,
     },
-    rules::{EnvoyLimit, EnvoyRate, TimeUnit, bucket_key},
 };
 use crate::bounds::REFUND_DEADLINE;
 
@@ -30,7 +30,7 @@ const DESCRIPTORS_MAX: usize = 1_024;
 const TAKE_REMAINING_TRIES: usize = 4;
 
 pub(super) struct EnvoyRateLimiter {
-    pub app: App,
+    pub services: Services,
     pub domains: Arc<EnvoyDomains>,
     pub calendar_months: bool,
 }
@@ -127,10 +127,10 @@ impl EnvoyRateLimiter {
         if request.domain.is_empty() || request.descriptors.is_empty() {
             return Err(Problem::invalid("a request must have a domain and at least one descriptor"));
         }
-        let gates = self.app.service.local_gates();
+        let gates = self.services.node.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("this node doesn't know the limits yet"))?;
         let Some(domain) = self.domains.get_config(&request.domain, &gates) else {
-            self.domains.report_unknown(&request.domain, &self.app.frontend.metrics);
+            self.domains.report_unknown(&request.domain, &self.services.frontend.metrics);
             return Ok(request.descriptors.iter().map(|_| DescriptorLimit::Unmatched).collect());
         };
         let mut found = Vec::with_capacity(request.descriptors.len());
@@ -233,8 +233,8 @@ impl EnvoyRateLimiter {
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
             // The policy always exists, the cost fits it, and without a quorum the node decides locally. So the only
             // possible errors are a full queue, or a calendar month on a shard that doesn't know the date.
-            let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
-            self.app.record_check(
+            let mut answer = self.services.node.check(request).await.map_err(|_| Overloaded)?;
+            self.services.record_check(
                 if counted.is_shadow && mode == CheckMode::Enforce { CheckMode::Shadow } else { mode },
                 &items,
                 &answer,
@@ -243,7 +243,7 @@ impl EnvoyRateLimiter {
         };
         if counted.is_refund && hits > 0 {
             let command = GiveBackCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
-            let given = self.app.service.give_back_tokens(command, Instant::now() + REFUND_DEADLINE);
+            let given = self.services.node.give_back_tokens(command, Instant::now() + REFUND_DEADLINE);
             timeout_at(deadline, given).await.ok().and_then(Result::ok).ok_or(Overloaded)?;
         }
         if counted.is_refund || hits == 0 {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use onceward_core::{gates::bounds::DOMAIN_BYTES_MAX, system};
+use onceward_gates::envoy::rules::DomainConfig;
 use onceward_http::metrics::Metrics;
 use onceward_shard::GateTable;
 use onceward_tasks::abort_on_panic;
@@ -14,7 +15,7 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::{files::ConfigFiles, rules::DomainConfig};
+use super::files::ConfigFiles;
 
 /// The interval at which the files are polled. Change notifications don't work on all file systems.
 const READ_EVERY: Duration = Duration::from_secs(1);

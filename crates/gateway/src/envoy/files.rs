@@ -10,10 +10,11 @@ use std::{
     sync::Arc,
 };
 
+use onceward_gates::envoy::rules::DomainConfig;
 use onceward_tasks::text_file;
 use tracing::warn;
 
-use super::{domains::DomainsByName, rules::DomainConfig};
+use super::domains::DomainsByName;
 
 /// The size above which a file is skipped unless it is required, because all files are read every second.
 const OPTIONAL_BYTES_MAX: u64 = 16 << 20;

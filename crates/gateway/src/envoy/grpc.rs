@@ -6,7 +6,6 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use axum::{body::Body, http::Request, response::Response};
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
-use onceward_api::App;
 use onceward_http::{
     Listener, RequestBody, RequestHandler,
     auth::Caller,
@@ -14,6 +13,7 @@ use onceward_http::{
     metrics::Metrics,
     problem::{Code, Problem},
 };
+use onceward_services::Services;
 use onceward_settings::Permission;
 use onceward_tasks::abort_on_panic;
 use tokio::{
@@ -48,7 +48,7 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 /// The gRPC service on the listener for Envoy.
 #[derive(Clone)]
 pub struct EnvoyService {
-    app: App,
+    services: Services,
     limits: RateLimitServiceServer<EnvoyRateLimiter>,
     health: HealthServer<EnvoyRateLimiter>,
     in_flight: Arc<Semaphore>,
@@ -67,13 +67,13 @@ struct CallInfo {
 
 impl EnvoyService {
     /// Creates the service. With `calendar_months`, the unit `month` means a calendar month in UTC.
-    pub fn new(app: App, domains: Arc<EnvoyDomains>, calendar_months: bool) -> EnvoyService {
-        let limits = Arc::new(EnvoyRateLimiter { app: app.clone(), domains, calendar_months });
+    pub fn new(services: Services, domains: Arc<EnvoyDomains>, calendar_months: bool) -> EnvoyService {
+        let limits = Arc::new(EnvoyRateLimiter { services: services.clone(), domains, calendar_months });
         EnvoyService {
             limits: RateLimitServiceServer::from_arc(limits.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             health: HealthServer::from_arc(limits).max_decoding_message_size(BODY_BYTES_UNCOUNTED),
-            in_flight: Arc::new(Semaphore::new(app.frontend.settings.max_in_flight as usize)),
-            app,
+            in_flight: Arc::new(Semaphore::new(services.frontend.settings.max_in_flight as usize)),
+            services,
         }
     }
 
@@ -83,11 +83,11 @@ impl EnvoyService {
         }
         let at = Instant::now();
         // The host is not checked: Envoy makes up the host name, and no web page can speak gRPC.
-        let caller = self.app.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
+        let caller = self.services.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
         caller.check_permission(Permission::Limits).map_err(status_of)?;
         let slot = self.in_flight.try_acquire();
         if slot.is_err() {
-            self.app.frontend.metrics.refused_in_flight.inc();
+            self.services.frontend.metrics.refused_in_flight.inc();
         }
         let (mut head, body) = request.into_parts();
         let mut permits = Vec::new();
@@ -112,7 +112,7 @@ impl EnvoyService {
             let length = bytes.len() + data.len();
             if length > BODY_BYTES_UNCOUNTED {
                 let fits = length <= EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX;
-                let permit = fits.then(|| self.app.frontend.body_budget.try_acquire_many(data.len() as u32).ok());
+                let permit = fits.then(|| self.services.frontend.body_budget.try_acquire_many(data.len() as u32).ok());
                 let Some(permit) = permit.flatten() else {
                     kept = None;
                     permits.clear();
@@ -145,7 +145,7 @@ where
 impl RequestHandler for EnvoyService {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(async move {
-            let span = self.app.frontend.sampling.span(request.headers());
+            let span = self.services.frontend.sampling.span(request.headers());
             span.rename("envoy");
             span.in_scope(self.try_respond(peer, request)).await.unwrap_or_else(Status::into_http)
         })
@@ -161,7 +161,7 @@ impl RequestHandler for EnvoyService {
     }
 
     fn metrics(&self) -> &Metrics {
-        &self.app.frontend.metrics
+        &self.services.frontend.metrics
     }
 }
 
@@ -185,7 +185,7 @@ impl Health for EnvoyRateLimiter {
         _request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
         // Readiness needs no quorum, because the node can decide locally. But it must have loaded the limits.
-        let is_ready = !self.app.frontend.stopping.is_cancelled() && self.app.service.local_gates().is_some();
+        let is_ready = !self.services.frontend.stopping.is_cancelled() && self.services.node.local_gates().is_some();
         let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(tonic::Response::new(HealthCheckResponse { status: status.into() }))
     }
@@ -210,7 +210,7 @@ impl RateLimitService for EnvoyRateLimiter {
             Ok((_, EnvoyOutcome::Overloaded)) => "overloaded",
             Err(_) => "error",
         };
-        self.app.frontend.metrics.record_envoy_request(outcome, call_info.at.elapsed());
+        self.services.frontend.metrics.record_envoy_request(outcome, call_info.at.elapsed());
         answer.map(|(response, _)| tonic::Response::new(response)).map_err(status_of)
     }
 }

@@ -6,17 +6,13 @@
 //!
 //! - `grpc`: reads and authenticates the calls on the listener
 //! - `decide`: counts the descriptors of a call
-//! - [`rules`]: the limits of a domain, and which one applies to a descriptor
-//! - `yaml`: parses these limits
-//! - [`domains`], `files`: load the limits from the cluster and from files
+//! - [`domains`], `files`: load the limits, which [`onceward_gates::envoy`] defines, from the cluster and from files
 //! - [`proto`]: the protobuf messages
 
 mod decide;
 pub mod domains;
 mod files;
 mod grpc;
-pub mod rules;
-mod yaml;
 
 pub use grpc::EnvoyService;
 

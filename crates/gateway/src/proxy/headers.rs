@@ -10,43 +10,18 @@ use axum::{
     },
 };
 use onceward_core::idempotency::Account;
+use onceward_gates::request::{
+    headers::{HOP_BY_HOP, OWN_PREFIX, X_REAL_IP, is_always_removed, is_forwarding_header, list_elements},
+    parts::RequestAddresses,
+};
 use onceward_http::{REQUEST_ID, problem::Problem};
 
-use super::request_parts::RequestAddresses;
-
-/// The hop-by-hop headers, which apply to only one connection (RFC 9110, 7.6.1).
-static HOP_BY_HOP: [HeaderName; 8] = [
-    header::CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
-/// Request headers that are unsafe to forward. Some frameworks trust them over the request line, which would let
-/// another path bypass a limit. Old CGI programs mistake `Proxy` for their own proxy setting.
-const UNSAFE_TO_FORWARD: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
-/// The headers that override the request's method. They are forwarded only after that method has been checked.
-const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The headers for which the gate and the upstream must see the same value.
 const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
-/// The prefix of the headers in which proxies identify the client.
-const FORWARDED_PREFIX: &str = "x-forwarded-";
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// The prefix of Onceward's own headers.
-const OWN_PREFIX: &str = "onceward-";
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
-
-/// Returns the elements of a comma-separated header, across all of its lines.
-pub fn list_elements<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim).filter(|element| !element.is_empty())
-}
 
 /// Returns the additional hop-by-hop headers that the `Connection` header names.
 fn connection_header_names(headers: &HeaderMap) -> Vec<HeaderName> {
@@ -72,15 +47,6 @@ pub fn strip_connection_headers(headers: &mut HeaderMap) -> Result<(), Problem> 
     Ok(())
 }
 
-/// Returns the method override headers that name a different method than the request's own.
-pub fn method_overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-    let is_override = |name: &str| METHOD_OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
-    let is_other = |value: &[u8]| !value.is_empty() && !value.eq_ignore_ascii_case(head.method.as_str().as_bytes());
-    head.headers.iter().filter(move |(name, value)| {
-        name.as_str().starts_with('x') && is_override(name.as_str()) && is_other(value.as_bytes())
-    })
-}
-
 /// Decrements `Max-Forwards` of an OPTIONS or TRACE request. Returns false if the request must not be forwarded (RFC
 /// 9110, 7.6.2).
 pub fn decrement_max_forwards(head: &mut Head) -> bool {
@@ -100,24 +66,6 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::UPGRADE).iter();
     values.next().is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()))
         && values.next().is_none()
-}
-
-fn is_forwarding_header(name: &str) -> bool {
-    name.starts_with(FORWARDED_PREFIX) || name == header::FORWARDED || name == X_REAL_IP
-}
-
-fn is_always_removed(name: &str) -> bool {
-    HOP_BY_HOP.iter().any(|other| other == name)
-        || UNSAFE_TO_FORWARD.contains(&name) || METHOD_OVERRIDES.contains(&name)
-        || name.starts_with(OWN_PREFIX)
-        // The gate's own server sends `100 Continue`.
-        || name == header::EXPECT
-}
-
-/// Returns whether the upstream gets this header exactly as the client sent it.
-pub fn passes_unchanged(name: &HeaderName) -> bool {
-    let is_written = [HOST, header::CONTENT_LENGTH, header::VIA, REQUEST_ID].contains(name);
-    !(is_written || is_always_removed(name.as_str()) || is_forwarding_header(name.as_str()))
 }
 
 /// Returns whether a server could confuse this header with one that the gate has read or removed. Many servers treat

@@ -41,39 +41,23 @@
 //!
 //! # Files
 //!
-//! - [`request_context`]: steps 1 and 2, and the result of the check
-//! - [`request_parts`], [`fields`], [`multipart`], [`long_bodies`]: the values for keys
-//! - [`json`]: the scanner for JSON that streams
-//! - [`callers`], [`jwt`], [`identify`]: the caller's account
+//! - [`onceward_gates::request`]: steps 1 and 2, and the result of the check, which dry runs use too
+//! - [`long_bodies`]: the values for keys in a body that streams; [`json`]: the scanner for JSON that streams
 //! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
 //! - [`idempotency`]: steps 4 and 5 for requests with a key
-//! - [`upstreams`], [`servers`], [`connections`], [`idle_timeout`], [`overtime`]: the HTTP client and its timeouts
-//! - [`headers`], [`limit_headers`], [`cors`], [`error_response`]: headers, and the gate's own errors
-//! - [`receiving`]: incoming webhooks; [`traffic`]: response counts per route
+//! - [`onceward_gates::upstreams`]: the HTTP client and its timeouts
+//! - [`headers`], [`limit_headers`], [`error_response`]: headers, and the gate's own errors
+//! - [`receiving`]: incoming webhooks
 
-mod callers;
-mod connections;
-pub(crate) mod cors;
 pub(crate) mod error_response;
-mod fields;
 pub(crate) mod headers;
 pub(crate) mod idempotency;
-pub(crate) mod identify;
-mod idle_timeout;
 mod json;
-pub(crate) mod jwt;
 mod leases;
 mod limit_headers;
 mod long_bodies;
-mod multipart;
-mod overtime;
 pub mod receiving;
-pub(crate) mod request_context;
-pub(crate) mod request_parts;
 mod resets;
-mod servers;
-pub mod traffic;
-pub mod upstreams;
 mod usage;
 
 use std::{
@@ -89,20 +73,33 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use cors::CorsDecision;
 use futures::{
     FutureExt,
     future::{BoxFuture, select},
 };
 use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprint};
-use idle_timeout::IdleTimeoutBody;
 use leases::{LeaseGuard, LeaseTracker};
 use long_bodies::StreamedFieldChecker;
 use onceward_core::{
     gates::{HostHeader, RefusalTemplate, RouteMatch, RouteSpec},
     idempotency::Account,
-    seams::Entropy,
-    system::Gate,
+};
+use onceward_gates::{
+    Gateway,
+    request::{
+        context::{RequestContext, gate_of, host_of, with_parser_guess_hint},
+        cors::CorsDecision,
+        fields,
+        headers::method_overrides,
+        idempotency_key,
+        parts::RequestAddresses,
+        unguessable_id,
+    },
+    traffic::RouteId,
+    upstreams::{
+        UpstreamClient, UpstreamError, UpstreamTarget, budget, build_request, idle_timeout::IdleTimeoutBody,
+        overtime::OvertimeBudget,
+    },
 };
 use onceward_http::{
     Listener, REPLAYED, REQUEST_ID, RequestBody, RequestHandler,
@@ -112,28 +109,19 @@ use onceward_http::{
     problem::Problem,
     request_id_of, set_host_from_absolute_uri,
 };
-use onceward_shard::OsEntropy;
 use onceward_tasks::abort_on_panic;
 use onceward_trace::{Span, SpanKind};
-use overtime::OvertimeBudget;
 use receiving::{IncomingWebhook, WebhookHandling};
-use request_context::{RequestContext, gate_of, host_of, with_parser_guess_hint};
-use request_parts::RequestAddresses;
-pub(crate) use servers::RoundRobin;
-pub use servers::error_chain;
 use tokio::{
     sync::{Semaphore, oneshot},
     task::JoinHandle,
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, debug, error_span, warn};
-use traffic::RouteId;
-use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, build_request};
 use usage::{BackgroundDetector, FieldFinder, IncludeUsageInjector};
 
-use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
+use crate::bounds::KEYS_BODY_BYTES_MIN;
 
 /// The reverse proxy that handles all requests on the listener for gates.
 #[derive(Clone)]
@@ -145,7 +133,7 @@ struct ProxyState {
     scheme: &'static str,
     /// Permits that limit the concurrent requests with idempotency keys.
     open_calls: Arc<Semaphore>,
-    responses: Arc<idempotency::ResponseMemoryBudget>,
+    responses: Arc<budget::ResponseMemoryBudget>,
     overtime: OvertimeBudget,
     calls: TaskTracker,
     leases: LeaseTracker,
@@ -177,7 +165,7 @@ impl Proxy {
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
         let leases = LeaseTracker::new(calls.clone(), gateway.settings.max_open_calls as usize);
-        let responses = idempotency::ResponseMemoryBudget::new(gateway.settings.buffered_bytes());
+        let responses = budget::ResponseMemoryBudget::new(gateway.settings.buffered_bytes());
         let overtime = OvertimeBudget::new(gateway.settings.max_open_calls as usize, responses.clone());
         Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, overtime, calls, leases }))
     }
@@ -198,7 +186,7 @@ impl Proxy {
         let request_id = request_id_of(request.headers());
         let span = error_span!("request", request_id = request_id.to_str().unwrap_or_default());
         debug!(parent: &span, method = %request.method(), path = request.uri().path(), "came to a gate");
-        let traced = self.0.gateway.api.frontend.sampling.span(request.headers());
+        let traced = self.0.gateway.services.frontend.sampling.span(request.headers());
         let mut extras = ResponseExtras::default();
         let answer = {
             // Pin this large future here, so that its wrappers hold only a pointer to it.
@@ -217,12 +205,12 @@ impl Proxy {
         traced.set_attribute("http.response.status_code", i64::from(response.status().as_u16()));
         traced.set_attribute("onceward.outcome", outcome);
         if let Some(route) = extras.route {
-            self.0.gateway.traffic.record(route, response.status(), self.0.gateway.api.clock.wall_ms());
+            self.0.gateway.traffic.record(route, response.status(), self.0.gateway.services.clock.wall_ms());
         }
         limit_headers::merge(response.headers_mut(), &extras.limits);
         extras.cors.add_to(response.headers_mut());
         response.headers_mut().entry(REQUEST_ID).or_insert(request_id);
-        self.0.gateway.api.frontend.metrics.record_gate_request(outcome, started.elapsed());
+        self.0.gateway.services.frontend.metrics.record_gate_request(outcome, started.elapsed());
         response
     }
 
@@ -248,25 +236,7 @@ impl RequestHandler for Proxy {
     }
 
     fn metrics(&self) -> &Metrics {
-        &self.0.gateway.api.frontend.metrics
-    }
-}
-
-impl Gateway {
-    /// Returns the timeouts for a request, and the gate's upstream servers that this node's settings allow, in the
-    /// order in which to try them.
-    fn upstream_target(&self, gate: &Gate, route: &RouteSpec) -> Result<UpstreamTarget, Problem> {
-        let allowed = gate.spec.upstream_urls().filter_map(|upstream| {
-            self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
-        });
-        let mut servers: Vec<_> = allowed.collect();
-        if servers.is_empty() {
-            let detail = "not applied: this node may not call the API behind this gate; its log says why";
-            return Err(Problem::unavailable(detail));
-        }
-        self.round_robin.order_servers(&gate.name, &mut servers);
-        let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
-        Ok(UpstreamTarget { servers, connect_timeout, timeout: timeout.into() })
+        &self.0.gateway.services.frontend.metrics
     }
 }
 
@@ -284,7 +254,7 @@ impl ProxyState {
         check_host(&request)?;
         let (mut head, body) = request.into_parts();
         set_host_from_absolute_uri(&mut head);
-        let gates = self.gateway.api.service.local_gates();
+        let gates = self.gateway.services.node.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
         extras.cors = CorsDecision::for_request(&gate.spec, &head);
@@ -296,7 +266,7 @@ impl ProxyState {
         if !headers::decrement_max_forwards(&mut head) {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
-        let sender = RequestAddresses::new(&self.gateway.api.frontend.settings, peer, &head);
+        let sender = RequestAddresses::new(&self.gateway.services.frontend.settings, peer, &head);
         let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
         let mut matched = context.match_route()?;
         extras.route = Some(RouteId::new(&gate.name, matched.route));
@@ -372,7 +342,7 @@ impl ProxyState {
         matched: &mut RouteMatch<'_, '_>,
         mut body: Body,
     ) -> Result<(Body, Option<Bytes>, Option<StreamedFieldChecker>), Problem> {
-        let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
+        let (frontend, headers) = (&self.gateway.services.frontend, &context.head.headers);
         let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
         let reads_method = context.reads_method_field(matched);
         context.apply_method_field(matched, &[])?;
@@ -430,12 +400,13 @@ impl ProxyState {
             &RequestContext { gate, head, sender, .. },
             AdmittedRequest { request_id, account, mut body, read, mut lease_guard },
         ) = (context, admitted);
-        let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
+        let (frontend, body_bytes_max) =
+            (&self.gateway.services.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.upstream_target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
         let read_headers = Vec::from_iter(matched.header_names_read().chain(key_header.as_deref()));
         let mut headers = headers::build_upstream_headers(head, &read_headers, sender, self.scheme, request_id);
-        headers.extend(headers::method_overrides(head).map(|(name, value)| (name.clone(), value.clone())));
+        headers.extend(method_overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
@@ -452,7 +423,7 @@ impl ProxyState {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
             with_parser_guess_hint(
                 is_of_key && matched.route.idempotency.is_none(),
-                idempotency::with_key_header_name(&gate.spec, problem),
+                idempotency_key::with_key_header_name(&gate.spec, problem),
             )
         };
         // A request without an account is a CORS preflight, or has no key.
@@ -574,10 +545,4 @@ async fn call_upstream(
         Some(timeout) => IdleTimeoutBody::wrap(Body::new(body), timeout.into()),
         None => Body::new(body),
     }))
-}
-
-/// Returns a random id for a lease or an attempt. It must be unguessable, because anyone who knows it can end that
-/// lease or attempt.
-fn unguessable_id() -> String {
-    format!("{:032x}", OsEntropy.nonce())
 }

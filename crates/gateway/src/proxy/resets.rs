@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures::future::join_all;
-use onceward_api::limits::reset::submit_reset;
 use onceward_core::{gates::RequestPlan, limits::ResetCommand};
+use onceward_gates::Gateway;
+use onceward_services::limits::reset::submit_reset;
 use tokio::time::Instant;
 use tracing::warn;
-
-use crate::Gateway;
 
 /// The longest that the response is delayed for a reset. If the reset fails, the key only keeps its count.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -27,7 +26,8 @@ pub fn commands_for(plan: &RequestPlan<'_>, status: StatusCode) -> Vec<ResetComm
 
 pub async fn send(gateway: &Gateway, commands: Vec<ResetCommand>) {
     let deadline = Instant::now() + WAIT_MAX;
-    let outcomes = join_all(commands.into_iter().map(|command| submit_reset(&gateway.api, command, deadline))).await;
+    let outcomes =
+        join_all(commands.into_iter().map(|command| submit_reset(&gateway.services, command, deadline))).await;
     for problem in outcomes.into_iter().filter_map(Result::err) {
         warn!(detail = problem.detail, "a limit of a gate was not reset");
     }

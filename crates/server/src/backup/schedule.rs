@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use onceward_api::now_ms;
 use onceward_backup::{
     BackupJob, BackupProgress, BackupSource, ClusterInfo, Error, Location, Manifest, ShardStream, take_backup,
 };
@@ -14,6 +13,7 @@ use onceward_core::{
     system::{SystemCommand, SystemReply},
 };
 use onceward_http::FrontendState;
+use onceward_services::now_ms;
 use onceward_settings::{BackupSettings, Settings};
 use onceward_shard::{BackupStatus, NodeService, ServiceError, ShardExport};
 use onceward_tasks::abort_on_panic;

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, sync::Arc};
 
 use clap::Args;
-use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::format_table};
 use onceward_core::{cluster::NodeId, restore::RestoreRecord};
+use onceward_services::instant::Instant;
 use onceward_settings::Settings;
 use onceward_shard::{OldDirectory, Restoration, RestoreError, RowLossSeverity, ShardSurvivors, Survivors};
 use onceward_storage::{

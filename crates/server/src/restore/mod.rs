@@ -10,13 +10,13 @@ use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 use clap::{ArgAction, Args};
 pub use from_backup::{RestoreArgs, VerifyArgs, restore, verify};
 pub use from_survivors::{RecoverArgs, recover};
-use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
     format::Format,
     restore::RestoreRecord,
 };
 use onceward_dispatch::SecretPurpose;
+use onceward_services::instant::Instant;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, PeerConfig, Restoration, RestoreTarget};
 use onceward_storage::{RestoreDir, Store};

@@ -47,7 +47,7 @@ impl EnvoyTestServer {
         let listener = Listener::bind_envoy(&settings).await.unwrap().unwrap();
         let (api, domains) = (api_with(&settings), Arc::<EnvoyDomains>::default());
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        let limiter = EnvoyService::new(api.frontends.api.clone(), domains.clone(), false);
+        let limiter = EnvoyService::new(api.frontends.services.clone(), domains.clone(), false);
         limiter.serve(listener, stop.clone());
         EnvoyTestServer { api, domains, address, stop }
     }

@@ -7,10 +7,6 @@ use axum::{
     response::Response,
 };
 use maud::Markup;
-use onceward_api::{
-    App,
-    webhooks::{portal_token, request::run_query},
-};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, EndpointView, ListPage, PageRequest, WebhookQuery, bounds::PAGE_MAX,
 };
@@ -19,6 +15,10 @@ use onceward_http::{
     auth::AccessRequirement::Unbound,
     call::Deadline,
     problem::{Code, Problem},
+};
+use onceward_services::{
+    Services,
+    webhooks::{portal_token, request::run_query},
 };
 use onceward_settings::Permission;
 use tokio::time::Instant;
@@ -59,9 +59,9 @@ pub async fn list(
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
     let (mut items, older) =
-        search(&console.api, &shown.q, AppId::parse(&shown.before), APPLICATIONS_SHOWN, deadline).await?;
+        search(&console.services, &shown.q, AppId::parse(&shown.before), APPLICATIONS_SHOWN, deadline).await?;
     // An exact id or uid finds its application even if the search didn't read that far back.
-    let named = find(&console.api, shown.q.trim(), deadline).await?;
+    let named = find(&console.services, shown.q.trim(), deadline).await?;
     let named = named.filter(|named| items.iter().all(|app| app.id != named.id));
     items.extend(named);
     items.sort_by_cached_key(|app| (app.spec.name.to_lowercase(), app.id));
@@ -76,19 +76,21 @@ pub async fn list(
 /// Returns the applications before the cursor `older` whose name or account contains the text, and the cursor at which
 /// the search stopped. It may stop once it has more than `enough`.
 pub async fn search(
-    app: &App,
+    services: &Services,
     text: &str,
     mut older: Option<AppId>,
     enough: usize,
     deadline: Instant,
 ) -> Result<(Vec<AppView>, Option<AppId>), Problem> {
     let (text, mut items) = (text.trim().to_lowercase(), Vec::new());
-    let matches = |app: &AppView| [&app.spec.name, &app.account()].iter().any(|own| own.to_lowercase().contains(&text));
+    let matches = |services: &AppView| {
+        [&services.spec.name, &services.account()].iter().any(|own| own.to_lowercase().contains(&text))
+    };
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let goes_on = |found: usize| !text.is_empty() && found <= enough && Instant::now() < half_time;
     for pages in 1..=PAGES_SEARCHED {
         let page = PageRequest { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
-        let found = app.service.list_apps(page, deadline).await?;
+        let found = services.node.list_apps(page, deadline).await?;
         older = found.cursor.map(AppId).or(found.items.last().map(|last| last.id)).filter(|_| !found.done);
         items.extend(found.items.into_iter().filter(matches));
         if older.is_none() || (pages >= PAGES_READ && !goes_on(items.len())) {
@@ -98,11 +100,11 @@ pub async fn search(
     Ok((items, older))
 }
 
-pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
+pub async fn find(services: &Services, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
     let Ok(owner) = AppRef::parse(name) else {
         return Ok(None);
     };
-    match run_query(app, WebhookQuery::App { app: owner }, deadline).await {
+    match run_query(services, WebhookQuery::App { app: owner }, deadline).await {
         Err(problem) if problem.code == Code::NotFound => Ok(None),
         found => found.map(Some),
     }
@@ -116,12 +118,12 @@ pub struct ApplicationWithEndpoints {
 }
 
 pub async fn load_with_endpoints(
-    app: &App,
+    services: &Services,
     name: &str,
     deadline: Instant,
 ) -> Result<Option<ApplicationWithEndpoints>, Problem> {
-    let Some(view) = find(app, name, deadline).await? else { return Ok(None) };
-    let (endpoints, health) = portal::deliveries::list_endpoints_with_health(app, view.id, None, deadline).await?;
+    let Some(view) = find(services, name, deadline).await? else { return Ok(None) };
+    let (endpoints, health) = portal::deliveries::list_endpoints_with_health(services, view.id, None, deadline).await?;
     Ok(Some(ApplicationWithEndpoints { view, endpoints, health }))
 }
 
@@ -136,6 +138,6 @@ pub async fn open_portal(
     let owner = AppRef::parse(form.first_value("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
     audit::add_event_detail("application", form.first_value("app").trim());
     let flags = Vec::new();
-    let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
-    Ok(portal::set_cookie_and_redirect(&console.api, &token)?)
+    let token = portal_token::create(&console.services, owner, flags, PORTAL_TTL, deadline).await?;
+    Ok(portal::set_cookie_and_redirect(&console.services, &token)?)
 }

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use onceward_api::now_ms;
 use onceward_core::webhooks::QualifiedInboxName;
 use onceward_duration::format_duration;
-use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
+use onceward_gates::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
 use onceward_http::auth::AccessRequirement::Unbound;
+use onceward_services::now_ms;
 use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
 use tokio::time::Instant;
@@ -61,7 +61,7 @@ pub async fn collect_findings(
 /// metric, so either permission is enough.
 fn last_backup_ms(console: &Console, session: &ConsoleSession) -> Option<u64> {
     let may_see = session.has_permission(Permission::Backups) || session.has_permission(Permission::Metrics);
-    console.api.service.stats().last_backup_ms.filter(|_| may_see)
+    console.services.node.stats().last_backup_ms.filter(|_| may_see)
 }
 
 fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
@@ -74,7 +74,7 @@ fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
 }
 
 fn first_backup_finding(console: &Console, status: &ClusterStatus) -> Option<AttentionItem> {
-    (status.never_backed_up && console.api.warns_without_backup).then(|| AttentionItem {
+    (status.never_backed_up && console.services.warns_without_backup).then(|| AttentionItem {
         tone: Tone::Warning,
         text: "The cluster has never been backed up. Schedule backups with the setting backup.to.".to_owned(),
         link: None,
@@ -84,8 +84,8 @@ fn first_backup_finding(console: &Console, status: &ClusterStatus) -> Option<Att
 async fn indeterminate_keys_finding(console: &Console, session: &ConsoleSession) -> Option<AttentionItem> {
     session.authorize(Permission::Keys).ok()?;
     let text = match console
-        .api
-        .service
+        .services
+        .node
         .list_indeterminate(UNSETTLED_MAX, Instant::now() + KEYS_TIMEOUT)
         .await
         .map(|all| all.len())
@@ -104,7 +104,7 @@ async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<Atte
         return Vec::new();
     }
     let (reports, gates) =
-        (nodes::query_gate_reports(console).await, console.api.service.local_gates().unwrap_or_default());
+        (nodes::query_gate_reports(console).await, console.services.node.local_gates().unwrap_or_default());
     let finding = |tone, inbox: &QualifiedInboxName, text| AttentionItem {
         tone,
         text,

@@ -7,9 +7,9 @@ use axum::{
     http::StatusCode,
 };
 use maud::Markup;
-use onceward_api::App;
 use onceward_core::audit::{AuditCursor, AuditEntry, AuditQuery, AuditSection, PAGE_MAX};
 use onceward_http::call::Deadline;
+use onceward_services::Services;
 use onceward_settings::Permission;
 use tokio::time::Instant;
 
@@ -28,8 +28,8 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Cluster)?;
-    let (app, text, section) = (&console.api, shown.q.trim(), AuditSection::parse(&shown.section));
-    let (customers, lacks_customers) = find_customers(app, &session, text, deadline).await;
+    let (services, text, section) = (&console.services, shown.q.trim(), AuditSection::parse(&shown.section));
+    let (customers, lacks_customers) = find_customers(services, &session, text, deadline).await;
     let words = text.to_lowercase();
 
     // Names have no index, so keep scanning until half of the time is used up.
@@ -39,10 +39,10 @@ pub async fn list(
         let from = older.map_or(AuditCursor::NEWEST, AuditCursor::Before);
         // A call that is refused after it has started, and any call of a tenant, stays in its own section.
         let query = AuditQuery { section: section.filter(|it| *it != AuditSection::Forbidden), from, limit: PAGE_MAX };
-        let page = onceward_api::audit::read_page(app, query, deadline).await?;
+        let page = onceward_services::audit::read_page(services, query, deadline).await?;
         older = page.last().filter(|_| page.len() == PAGE_MAX as usize).map(|last| last.number);
         for entry in page.into_iter().filter(|entry| section != Some(AuditSection::Forbidden) || is_forbidden(entry)) {
-            let mut row = EventRow::new(entry, &app.frontend);
+            let mut row = EventRow::new(entry, &services.frontend);
             let customer = row.subjects().find_map(|subject| customer_of(&customers, subject));
             if customer.is_some() || row.contains(&words) {
                 row.add_customer(customer.filter(|name| !name.is_empty()));
@@ -69,7 +69,7 @@ fn is_forbidden(entry: &AuditEntry) -> bool {
 /// event may have either. Also returns whether some may be missing. A session that may not see names finds a customer
 /// only by a whole id or uid, and gets an empty name.
 async fn find_customers(
-    app: &App,
+    services: &Services,
     session: &ConsoleSession,
     text: &str,
     deadline: Instant,
@@ -82,9 +82,13 @@ async fn find_customers(
     // Leave time for the events, also while a shard with applications is unavailable.
     let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let by_name = async {
-        if sees_names { applications::search(app, text, None, usize::MAX, until).await } else { Ok((Vec::new(), None)) }
+        if sees_names {
+            applications::search(services, text, None, usize::MAX, until).await
+        } else {
+            Ok((Vec::new(), None))
+        }
     };
-    let (exact, by_name) = tokio::join!(applications::find(app, text, until), by_name);
+    let (exact, by_name) = tokio::join!(applications::find(services, text, until), by_name);
     let is_incomplete = exact.is_err() || !matches!(by_name, Ok((_, None)));
     for found in by_name.unwrap_or_default().0.into_iter().chain(exact.ok().flatten()) {
         let name = if sees_names { found.spec.name.clone() } else { String::new() };

@@ -7,14 +7,6 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::{
-    App,
-    limits::{
-        ban,
-        ban_list::{self, BannedBody, BansBody},
-        refusal_list, reset,
-    },
-};
 use onceward_core::limits::{
     BansQuery, ResetCommand,
     bounds::{BAN_MS_MAX, BAN_MS_MIN, BANS_MAX},
@@ -26,6 +18,14 @@ use onceward_http::{
     call::Deadline,
     json::truncate_for_error,
     problem::Problem,
+};
+use onceward_services::{
+    Services,
+    limits::{
+        ban,
+        ban_list::{self, BannedBody, BansBody},
+        refusal_list, reset,
+    },
 };
 use onceward_settings::Permission;
 use onceward_traffic::RefusalSearch;
@@ -50,15 +50,15 @@ pub async fn list(
     session.authorize(Either(Permission::Policies, Permission::Support))?;
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();
     let parameters = given.filter(|(_, value)| !value.is_empty()).map(|(name, it)| (name.to_owned(), it.to_owned()));
-    let found = ban_list::handle_list_request(&console.api, parameters.collect(), deadline).await?;
-    let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
+    let found = ban_list::handle_list_request(&console.services, parameters.collect(), deadline).await?;
+    let policies = console.services.node.list_policies(deadline).await.map_err(Problem::from)?;
     let bannable = Vec::from_iter(policies.iter().filter(|it| session.may_ban(it)).map(|it| it.name.as_str()));
     Ok(session.render_page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
 pub async fn find_customer_bans(
-    app: &App,
+    services: &Services,
     session: &ConsoleSession,
     searches: &[RefusalSearch],
     deadline: Instant,
@@ -68,7 +68,7 @@ pub async fn find_customer_bans(
     }
     let texts = searches.iter().flat_map(RefusalSearch::search_terms).collect();
     let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
-    let BansBody { data: mut bans, done, .. } = match ban_list::find_bans(app, query, deadline).await {
+    let BansBody { data: mut bans, done, .. } = match ban_list::find_bans(services, query, deadline).await {
         Ok(found) => found,
         Err(problem) => return CustomerBans { bans: Vec::new(), incomplete: Some(problem.detail) },
     };
@@ -94,11 +94,17 @@ pub async fn ban(
     audit::add_event_detail("key", key);
     let ResetCommand { policy, key, .. } =
         reset::build_reset_command(form.first_value("policy").to_owned(), key.to_owned())?;
-    let (app, ban_ms) = (&console.api, parse_ban_duration(form.first_value("for"))?);
-    let before =
-        customers::read_usage_meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
-    ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
-    let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusal_list::has_refused(app, &policy, &key).await;
+    let (services, ban_ms) = (&console.services, parse_ban_duration(form.first_value("for"))?);
+    let before = customers::read_usage_meter(
+        services,
+        &reset::resolve_policy(services, &policy, deadline).await?,
+        &key,
+        deadline,
+    )
+    .await;
+    ban::ban(services, policy.clone(), key.clone(), ban_ms, deadline).await?;
+    let is_unused =
+        before.is_ok_and(|meter| !meter.is_used()) && !refusal_list::has_refused(services, &policy, &key).await;
     Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }
 

@@ -12,19 +12,19 @@ use axum::{
 };
 use futures::future::{join_all, try_join_all};
 use maud::Markup;
-use onceward_api::{
-    App,
-    limits::assignments::{self, AssignmentBody},
-};
 use onceward_core::{
     limits::{AddressKeys, Policy},
     system::Gate,
 };
-use onceward_gateway::api::gates::account::account_of;
+use onceward_gates::account::account_of;
 use onceward_http::{
     auth::AccessRequirement::{Either, OrSupport},
     call::Deadline,
     problem::Problem,
+};
+use onceward_services::{
+    Services,
+    limits::assignments::{self, AssignmentBody},
 };
 use onceward_settings::Permission;
 use tokio::time::Instant;
@@ -71,17 +71,17 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(OrSupport(Permission::Limits))?;
-    let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());
+    let (services, typed, text) = (&console.services, shown.q.trim(), shown.q.trim().to_lowercase());
     let sees_names = session.has_permission(Permission::Webhooks) || session.has_permission(Permission::Support);
-    let mut policies = app.service.list_policies(deadline).await.map_err(Problem::from)?;
+    let mut policies = services.node.list_policies(deadline).await.map_err(Problem::from)?;
     let metered = sort_shown_policies(&mut policies);
     let metered = &policies[..metered];
     let mut found = OtherSearchResults { sees_names, ..OtherSearchResults::default() };
     let mut names = BTreeMap::new();
     if sees_names && !text.is_empty() {
-        let (named, older) = applications::search(app, &text, None, usize::MAX, deadline).await?;
+        let (named, older) = applications::search(services, &text, None, usize::MAX, deadline).await?;
         found.has_unread_names = older.is_some();
-        let named = named.into_iter().chain(applications::find(app, typed, deadline).await?);
+        let named = named.into_iter().chain(applications::find(services, typed, deadline).await?);
         names.extend(named.map(|found| (found.account(), found.spec.name)).filter(|(key, _)| *key > shown.after));
     }
     // An IPv6 address is counted under the key of its /64.
@@ -91,16 +91,16 @@ pub async fn list(
     let is_wanted =
         |it: &AssignmentBody| matches(&it.key) && (shown.plan.is_empty() || it.plan.as_ref() == Some(&shown.plan));
     let at_once = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
-    let mut page = find_assigned(app, &policies, &shown.after, at_once, &is_wanted, deadline).await?;
+    let mut page = find_assigned(services, &policies, &shown.after, at_once, &is_wanted, deadline).await?;
     if !text.is_empty() {
         let looked_up = Vec::from_iter(names.keys().take(NAMES_LOOKED_UP).map(String::as_str));
         let keys = BTreeSet::from_iter(exact_keys.iter().map(String::as_str).chain(looked_up.iter().copied()));
         let mut rows = Vec::from_iter(keys.into_iter().map(|key| (key, CustomerRow::default())));
         let searches = &refusals::build_searches(Some(typed), &looked_up);
         let (bans, _, refused) = tokio::join!(
-            bans::find_customer_bans(app, &session, searches, deadline),
-            join_all(rows.iter_mut().map(|(key, customer)| customer.load_usage(app, metered, key, deadline))),
-            session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline))
+            bans::find_customer_bans(services, &session, searches, deadline),
+            join_all(rows.iter_mut().map(|(key, customer)| customer.load_usage(services, metered, key, deadline))),
+            session.if_permitted(Permission::Support, refusals::find(services, &session, searches, deadline))
         );
         (found.bans, found.refusals) = (bans, refused.transpose()?);
         if let Some(table) = found.refusals.as_mut().filter(|_| names.len() > NAMES_LOOKED_UP) {
@@ -118,21 +118,21 @@ pub async fn list(
     page.keep_first_after(&shown.after);
     for batch in Vec::from_iter(&mut page.by_key).chunks_mut(READ_CONCURRENCY) {
         join_all(batch.iter_mut().map(|(key, customer)| async {
-            customer.load_usage(app, metered, key, deadline).await;
+            customer.load_usage(services, metered, key, deadline).await;
             if sees_names {
-                customer.name = applications::find(app, key, deadline).await.ok().flatten().map(|it| it.spec.name);
+                customer.name = applications::find(services, key, deadline).await.ok().flatten().map(|it| it.spec.name);
             }
             customer.name = customer.name.take().or_else(|| names.get(*key).cloned());
         }))
         .await;
     }
-    let content = pages::customers::content(&page, &found, &policies, &gates_with_opaque_account_ids(app), &shown);
+    let content = pages::customers::content(&page, &found, &policies, &gates_with_opaque_account_ids(services), &shown);
     Ok(session.render_page(pages::CUSTOMERS, content))
 }
 
 /// Returns the gates whose account ids don't reveal the API key, and so are safe to put in a URL.
-fn gates_with_opaque_account_ids(app: &App) -> Vec<Arc<Gate>> {
-    let here = app.service.local_gates();
+fn gates_with_opaque_account_ids(services: &Services) -> Vec<Arc<Gate>> {
+    let here = services.node.local_gates();
     here.iter()
         .flat_map(|gates| gates.all())
         .filter(|gate| gate.spec.account_differs_from_credential())
@@ -148,7 +148,7 @@ pub async fn find_by_credential(
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     session.authorize(Either(Permission::Limits, Permission::Support))?;
-    let gate = gates_with_opaque_account_ids(&console.api)
+    let gate = gates_with_opaque_account_ids(&console.services)
         .into_iter()
         .find(|gate| gate.name.as_str() == form.first_value("gate"));
     let gate = gate.ok_or_else(|| Problem::not_found("there is no such gate that knows customers by API keys"))?;
@@ -161,7 +161,7 @@ pub async fn find_by_credential(
 /// Finds the keys after `after` that have a wanted assignment. It reads each policy until it has enough for a page, or
 /// its time is up. Keys after the result's `more_after` may be missing.
 async fn find_assigned<'p>(
-    app: &App,
+    services: &Services,
     policies: &[Policy],
     after: &str,
     at_once: usize,
@@ -172,7 +172,7 @@ async fn find_assigned<'p>(
     let scan = async |policy: &Policy| {
         let (mut keys, mut cursor) = (Vec::new(), Some(after.to_owned()).filter(|after| !after.is_empty()));
         for reads in 1.. {
-            let found = assignments::list_page(app, policy, cursor, at_once, deadline).await?;
+            let found = assignments::list_page(services, policy, cursor, at_once, deadline).await?;
             cursor = found.data.last().filter(|_| !found.done).map(|last| last.key.clone());
             keys.extend(found.data.into_iter().filter(is_wanted).map(|assignment| assignment.key));
             let is_late = reads >= READS_ASSURED && Instant::now() >= half_time;
@@ -205,13 +205,13 @@ impl CustomerListPage<'_> {
 }
 
 impl<'p> CustomerRow<'p> {
-    async fn load_usage(&mut self, app: &App, policies: &'p [Policy], key: &str, deadline: Instant) {
+    async fn load_usage(&mut self, services: &Services, policies: &'p [Policy], key: &str, deadline: Instant) {
         if self.meters.is_some() {
             return;
         }
         let mut meters = Vec::new();
         for batch in policies.chunks(READ_CONCURRENCY) {
-            let read = join_all(batch.iter().map(|policy| read_usage_meter(app, policy, key, deadline))).await;
+            let read = join_all(batch.iter().map(|policy| read_usage_meter(services, policy, key, deadline))).await;
             meters.extend(batch.iter().zip(read).filter_map(|(policy, meter)| Some((policy, meter.ok()?))));
         }
         (self.has_unread_usage, self.meters) = (meters.len() < policies.len(), Some(meters));

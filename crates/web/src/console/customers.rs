@@ -11,10 +11,6 @@ use axum::{
 };
 use futures::future::join_all;
 use maud::Markup;
-use onceward_api::{
-    App,
-    limits::{assignments, reset},
-};
 use onceward_core::{
     idempotency::{Account, RecordState, RecordSummary},
     limits::Policy,
@@ -24,6 +20,10 @@ use onceward_http::{
     auth::AccessRequirement::{OrSupport, Unbound},
     call::Deadline,
     problem::Problem,
+};
+use onceward_services::{
+    Services,
+    limits::{assignments, reset},
 };
 use onceward_settings::Permission;
 use serde_json::{Map, Value};
@@ -55,25 +55,31 @@ pub async fn show(
     if !session.has_permission(Permission::Keys) && !session.has_permission(Permission::Webhooks) {
         session.authorize(OrSupport(Permission::Limits))?;
     }
-    let (app, key) = (&console.api, shown.key.as_str());
+    let (services, key) = (&console.services, shown.key.as_str());
     if key.is_empty() {
         return Err(Problem::invalid("enter the key or account of a customer").into());
     }
     let searches = &refusals::build_searches(None, &[key]);
     let (bans, refusals, usage, keys, application) = tokio::join!(
-        bans::find_customer_bans(app, &session, searches, deadline),
-        session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline)),
-        session.if_permitted_or_support(Permission::Limits, read_customer_usage(app, key, deadline)),
-        session.if_permitted_or_support(Permission::Keys, list_idempotency_records(app, key, deadline)),
-        session.if_permitted_or_support(Permission::Webhooks, applications::load_with_endpoints(app, key, deadline)),
+        bans::find_customer_bans(services, &session, searches, deadline),
+        session.if_permitted(Permission::Support, refusals::find(services, &session, searches, deadline)),
+        session.if_permitted_or_support(Permission::Limits, read_customer_usage(services, key, deadline)),
+        session.if_permitted_or_support(Permission::Keys, list_idempotency_records(services, key, deadline)),
+        session
+            .if_permitted_or_support(Permission::Webhooks, applications::load_with_endpoints(services, key, deadline)),
     );
     let page = CustomerPage { key, bans, refusals, usage, keys, application, session: &session };
     Ok(session.render_subpage(pages::CUSTOMERS, key, page.content(&shown.done)))
 }
 
-pub async fn read_usage_meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
+pub async fn read_usage_meter(
+    services: &Services,
+    policy: &Policy,
+    key: &str,
+    deadline: Instant,
+) -> Result<UsageMeter, Problem> {
     let key = reset::build_reset_command(policy.name.to_string(), key.to_owned())?.key;
-    UsageMeter::read(app, policy, &key, deadline).await
+    UsageMeter::read(services, policy, &key, deadline).await
 }
 
 /// A customer's usage under each policy.
@@ -88,25 +94,25 @@ pub fn sort_shown_policies(policies: &mut [Policy]) -> usize {
     policies.len().min(POLICIES_SHOWN)
 }
 
-pub async fn read_customer_usage(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
-    let mut policies = app.service.list_policies(deadline).await?;
+pub async fn read_customer_usage(services: &Services, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
+    let mut policies = services.node.list_policies(deadline).await?;
     let shown = sort_shown_policies(&mut policies);
     let left_out = policies.split_off(shown).len();
     let mut meters = Vec::new();
     for batch in policies.chunks(READ_CONCURRENCY) {
-        meters.extend(join_all(batch.iter().map(|policy| read_usage_meter(app, policy, key, deadline))).await);
+        meters.extend(join_all(batch.iter().map(|policy| read_usage_meter(services, policy, key, deadline))).await);
     }
     Ok(CustomerUsage { policies: policies.into_iter().zip(meters).collect(), left_out })
 }
 
 /// Returns some idempotency keys of an account, and whether there are more. Indeterminate keys come first.
 async fn list_idempotency_records(
-    app: &App,
+    services: &Services,
     account: &str,
     deadline: Instant,
 ) -> Result<(Vec<RecordSummary>, bool), Problem> {
     let Ok(account) = Account::parse(account) else { return Ok((Vec::new(), false)) };
-    let read = |state| app.service.list_records(account.clone(), state, None, KEYS_SHOWN, deadline);
+    let read = |state| services.node.list_records(account.clone(), state, None, KEYS_SHOWN, deadline);
     let (waiting, all) = tokio::try_join!(read(Some(RecordState::Indeterminate)), read(None))?;
     let mut records = waiting.records;
     let others: Vec<_> =
@@ -129,7 +135,7 @@ pub async fn assign_plan_or_anchor(
             audit::add_event_detail(name, value);
         }
     }
-    let policies = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
+    let policies = console.services.node.list_policies(deadline).await.map_err(Problem::from)?;
     let chosen = policies.iter().filter(|policy| only.is_empty() || policy.name.as_str() == only);
     let mut changes: Vec<_> = chosen.map(|policy| (policy, assignment_fields(policy, plan, anchor))).collect();
     changes.retain(|(_, change)| !change.is_empty());
@@ -147,7 +153,7 @@ pub async fn assign_plan_or_anchor(
     let mut saved = Vec::new();
     for (policy, change) in changes {
         let (name, body) = (policy.name.as_str(), Value::from(change).to_string());
-        let stored = assignments::assign_key(&console.api, name, key.to_owned(), body.as_bytes(), deadline).await;
+        let stored = assignments::assign_key(&console.services, name, key.to_owned(), body.as_bytes(), deadline).await;
         stored.map_err(|problem| match saved.is_empty() {
             true => with_labels(problem, &[("anchor", "the billing anchor")]),
             false => Problem::unavailable(format!("this is saved only for {} so far. Try again", saved.join(", "))),

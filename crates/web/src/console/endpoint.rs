@@ -9,11 +9,11 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookAction, WebhookQuery,
 };
 use onceward_http::{audit, auth::AccessRequirement::Either, call::Deadline, problem::Problem};
+use onceward_services::webhooks::request::{run_query, submit_action};
 use onceward_settings::Permission;
 
 use super::{
@@ -41,12 +41,12 @@ pub async fn show(
     Query(pressed): Query<Pressed>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Either(Permission::Webhooks, Permission::Support))?;
-    let (app, (owner, endpoint)) = (&console.api, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
+    let (services, (owner, endpoint)) = (&console.services, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
-        run_query(app, WebhookQuery::App { app: AppRef::Id(owner) }, deadline),
-        run_query(app, WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint }, deadline),
+        run_query(services, WebhookQuery::App { app: AppRef::Id(owner) }, deadline),
+        run_query(services, WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint }, deadline),
     )?;
-    let deliveries = DeliveryReader { app, owner: owner.id, endpoint: &endpoint, deadline };
+    let deliveries = DeliveryReader { services, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let (messages, attempts, health, notice) = tokio::try_join!(
         deliveries.list(shown.q.trim(), false, before),
@@ -84,6 +84,12 @@ pub async fn resend(
     let (app, endpoint) = parse_endpoint_ids(owner, endpoint)?;
     let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
     let resend = WebhookAction::Resend(Resend { app: AppRef::Id(app), message, endpoint });
-    submit_action::<()>(&console.api, resend, form_key::request_key(&console.api, app, &uri, &form), deadline).await?;
+    submit_action::<()>(
+        &console.services,
+        resend,
+        form_key::request_key(&console.services, app, &uri, &form),
+        deadline,
+    )
+    .await?;
     Ok(Redirect::to(&back))
 }

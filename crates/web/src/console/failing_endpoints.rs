@@ -6,13 +6,13 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
-use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, ListPage,
     PageRequest, QualifiedInboxName, WebhookQuery,
 };
 use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
 use onceward_http::problem::{Code, Problem};
+use onceward_services::{Services, webhooks::request::run_query};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
@@ -75,7 +75,7 @@ pub async fn list(console: &Console) -> FailingEndpointList {
     reports.retain(|report| !checked.outdated.contains(&report_key(report)));
     let (mut rows, deadline) = (Vec::new(), Instant::now() + CHECKS_TIMEOUT);
     for batch in reports.chunks(CHECK_CONCURRENCY) {
-        let results = join_all(batch.iter().map(|report| recheck_report(&console.api, report, deadline))).await;
+        let results = join_all(batch.iter().map(|report| recheck_report(&console.services, report, deadline))).await;
         for (report, answer) in batch.iter().zip(results) {
             match answer {
                 Ok(Some(row)) => rows.push(row),
@@ -106,24 +106,24 @@ pub async fn list(console: &Console) -> FailingEndpointList {
 /// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, and
 /// a `not_found` error if it is deleted.
 async fn recheck_report(
-    api: &App,
+    services: &Services,
     report: &FailingEndpoint,
     deadline: Instant,
 ) -> Result<Option<FailingEndpointRow>, Problem> {
     let app = app_ref(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
-    let found: EndpointView = run_query(api, query, deadline).await?;
+    let found: EndpointView = run_query(services, query, deadline).await?;
     let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
-    let last: ListPage<AttemptView> = run_query(api, query, deadline).await?;
+    let last: ListPage<AttemptView> = run_query(services, query, deadline).await?;
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
     if has_recovered || (found.spec.url != report.url && found.spec.public_url() != report.url) {
         return Ok(None);
     }
-    let view: AppView = run_query(api, WebhookQuery::App { app }, deadline).await?;
+    let view: AppView = run_query(services, WebhookQuery::App { app }, deadline).await?;
     let (address, account) = (display_url(&found, true), Some(view.account()));
     Ok(Some(FailingEndpointRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
 }
@@ -136,16 +136,16 @@ pub struct ThrottledEndpointRow {
 }
 
 /// Returns the first throttled endpoints, and how many more there are.
-pub async fn throttled_endpoint_rows(api: &App) -> (Vec<ThrottledEndpointRow>, usize) {
+pub async fn throttled_endpoint_rows(services: &Services) -> (Vec<ThrottledEndpointRow>, usize) {
     let (all, deadline) =
-        (slowed_endpoints::query_throttled_endpoints(api, None).await, Instant::now() + CHECKS_TIMEOUT);
+        (slowed_endpoints::query_throttled_endpoints(services, None).await, Instant::now() + CHECKS_TIMEOUT);
     let row = async |slowed: &SlowedEndpoint| {
         let (app, endpoint) = (app_ref(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
         let found: EndpointView =
-            run_query(api, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
+            run_query(services, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
         let account = match app {
             AppRef::Operational => None,
-            app => Some(run_query::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
+            app => Some(run_query::<AppView>(services, WebhookQuery::App { app }, deadline).await.ok()?.account()),
         };
         (!found.spec.disabled).then(|| ThrottledEndpointRow {
             slowed: *slowed,

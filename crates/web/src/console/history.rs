@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use onceward_api::{App, now_ms};
+use onceward_services::{Services, now_ms};
 use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -27,8 +27,8 @@ pub struct Activity {
 
 impl Activity {
     /// Returns the totals since the node started.
-    fn totals(app: &App) -> Activity {
-        let (node, sent) = (app.service.stats(), app.dispatch_stats());
+    fn totals(services: &Services) -> Activity {
+        let (node, sent) = (services.node.stats(), services.dispatch_stats());
         let rejected = sent.attempts_3xx + sent.attempts_4xx + sent.attempts_5xx + sent.attempts_other;
         Activity {
             delivered: sent.attempts_2xx,
@@ -79,7 +79,7 @@ pub fn start_recording(console: &Arc<Console>) {
         loop {
             seconds.tick().await;
             let Some(console) = console.upgrade() else { return };
-            console.history.record_totals(Activity::totals(&console.api), now_ms());
+            console.history.record_totals(Activity::totals(&console.services), now_ms());
         }
     }));
 }

@@ -8,7 +8,6 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::{
     gates::GateName,
     webhooks::{
@@ -16,13 +15,14 @@ use onceward_core::{
         MessageView, QualifiedInboxName, Resend, SkipDelivery, WebhookAction, WebhookQuery,
     },
 };
-use onceward_gateway::api::gates::inboxes;
+use onceward_gates::receiving::inboxes;
 use onceward_http::{
     audit,
     auth::AccessRequirement::Unbound,
     call::{Deadline, PathSegments},
     problem::Problem,
 };
+use onceward_services::webhooks::request::{run_query, submit_action};
 use onceward_settings::Permission;
 use tokio::time::Instant;
 
@@ -50,8 +50,10 @@ async fn find(
     let names = GateName::parse(gate).ok().zip(InboxName::parse(name).ok());
     let (gate, name) = names.ok_or_else(inbox_not_found)?;
     let inbox = QualifiedInboxName::new(&gate, &name);
-    let stored =
-        inboxes::list_stored_inboxes(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
+    let stored = inboxes::list_stored_inboxes(&console.services, gate, deadline)
+        .await?
+        .into_iter()
+        .find(|view| view.inbox == inbox);
     Ok((inbox, stored))
 }
 
@@ -72,7 +74,7 @@ async fn find_event(
 
 async fn fetch_endpoint(console: &Console, key: EndpointKey, deadline: Instant) -> Result<EndpointView, Problem> {
     let query = WebhookQuery::Endpoint { app: AppRef::Id(key.app), endpoint: EndpointRef::Id(key.endpoint) };
-    run_query(&console.api, query, deadline).await
+    run_query(&console.services, query, deadline).await
 }
 
 pub async fn show(
@@ -83,14 +85,14 @@ pub async fn show(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
-    let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
-    let gates = api.service.local_gates().unwrap_or_default();
+    let ((inbox, stored), services) = (find(&console, &gate, &name, deadline).await?, &console.services);
+    let gates = services.node.local_gates().unwrap_or_default();
     let route = gates.get_by_name(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
     let events = match &stored {
         Some(InboxView { endpoint: key, .. }) => {
             let endpoint = fetch_endpoint(&console, *key, deadline).await?;
             let before: Option<Id> = MessageId::parse(&shown.before).map(|id| id.0);
-            let deliveries = DeliveryReader { app: api, owner: key.app, endpoint: &endpoint, deadline };
+            let deliveries = DeliveryReader { services, owner: key.app, endpoint: &endpoint, deadline };
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
         }
         None if route.is_some() => ListPage { items: Vec::new(), done: true, cursor: None },
@@ -115,12 +117,15 @@ pub async fn show_event(
     let (inbox, key, event) = find_event(&console, &names, deadline).await?;
     let (app, message) = (AppRef::Id(key.app), MessageRef::Id(event));
     let endpoint = fetch_endpoint(&console, key, deadline).await?;
-    let reader = DeliveryReader { app: &console.api, owner: key.app, endpoint: &endpoint, deadline };
+    let reader = DeliveryReader { services: &console.services, owner: key.app, endpoint: &endpoint, deadline };
     let delivery = reader.find_delivery(message.clone()).await?;
-    let attempts = attempts_of_message(&console.api, (key, event), &shown.before, deadline).await?;
-    let event: MessageView =
-        run_query(&console.api, WebhookQuery::Message { app, message, with_payload: !live.is_requested }, deadline)
-            .await?;
+    let attempts = attempts_of_message(&console.services, (key, event), &shown.before, deadline).await?;
+    let event: MessageView = run_query(
+        &console.services,
+        WebhookQuery::Message { app, message, with_payload: !live.is_requested },
+        deadline,
+    )
+    .await?;
     let notice = pressed.message_notice(&endpoint, delivery.as_ref());
     let state = pages::inbox::render_event_state((&event, delivery.as_ref()), &attempts, notice);
     if live.is_requested {
@@ -141,7 +146,7 @@ pub async fn resend_or_skip(
 ) -> Result<Redirect, ErrorPage> {
     session.authorize(Unbound(Permission::Webhooks))?;
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
-    let request = form_key::request_key(&console.api, app, &uri, &form);
+    let request = form_key::request_key(&console.services, app, &uri, &form);
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
     let (action, done) = match form.first_value("action") {
         "resend" => (WebhookAction::Resend(Resend { app, message, endpoint }), "resent"),
@@ -149,6 +154,6 @@ pub async fn resend_or_skip(
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
     audit::add_event_detail("action", form.first_value("action"));
-    submit_action::<()>(&console.api, action, request, deadline).await?;
+    submit_action::<()>(&console.services, action, request, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

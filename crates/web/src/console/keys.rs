@@ -7,7 +7,6 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::idempotency::{self, read::RecordBody};
 use onceward_http::{
     audit,
     auth::{
@@ -17,6 +16,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
+use onceward_services::idempotency::{self, read::RecordBody};
 use onceward_settings::Permission;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(OrSupport(Permission::Keys))?;
-    let found = console.api.service.list_indeterminate(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
+    let found = console.services.node.list_indeterminate(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
     Ok(session.render_page(
         pages::KEYS,
         pages::keys::content(&found, &shown.done, session.has_permission(Permission::Policies)),
@@ -66,7 +66,8 @@ async fn find(
     (account, key): (&str, &str),
     deadline: Instant,
 ) -> Result<Option<RecordBody>, Problem> {
-    match idempotency::read::fetch_record(&console.api, caller, account.to_owned(), key.to_owned(), deadline).await {
+    match idempotency::read::fetch_record(&console.services, caller, account.to_owned(), key.to_owned(), deadline).await
+    {
         Err(problem) if problem.code == Code::NotFound => Ok(None),
         found => found.map(Some),
     }
@@ -81,7 +82,7 @@ pub async fn settle(
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     let caller = session.authorize(Unbound(Permission::Policies))?;
-    let (app, [account, key]) = (&console.api, ["account", "key"].map(|name| form.first_value(name)));
+    let (services, [account, key]) = (&console.services, ["account", "key"].map(|name| form.first_value(name)));
     audit::add_event_detail("account", account);
     audit::add_event_detail("key", key);
     let stored = find(&console, &caller, (account, key), deadline).await?;
@@ -94,13 +95,13 @@ pub async fn settle(
     match action.as_str() {
         "done" => {
             let body = json!({ "account": account, "key": key, "response": response_of(&form) }).to_string();
-            let parsed = idempotency::settle::parse(body.as_bytes(), &caller, app.webhooks.retention_us());
+            let parsed = idempotency::settle::parse(body.as_bytes(), &caller, services.webhooks.retention_us());
             let parsed = parsed.map_err(|problem| with_labels(problem, &LABELS))?;
-            idempotency::settle::record_outcome(app, &caller, parsed, deadline).await?;
+            idempotency::settle::record_outcome(services, &caller, parsed, deadline).await?;
             Ok(Redirect::to("/console/keys?done=settled"))
         }
         "free" => {
-            match idempotency::delete::release(app, &caller, account.to_owned(), key.to_owned(), deadline).await {
+            match idempotency::delete::release(services, &caller, account.to_owned(), key.to_owned(), deadline).await {
                 // A key that is gone is as good as released.
                 Err(problem) if problem.code != Code::NotFound => Err(problem.into()),
                 _ => Ok(Redirect::to("/console/keys?done=freed")),

@@ -31,9 +31,8 @@ use axum::{
 };
 use bytes::Bytes;
 use maud::Markup;
-use onceward_api::App;
 use onceward_core::audit::AuditSection;
-use onceward_gateway::{Gateway, api::gates::explain};
+use onceward_gates::{Gateway, explain};
 use onceward_http::{
     PageRouter,
     audit::AuditMode::{Change, Unaudited},
@@ -41,6 +40,7 @@ use onceward_http::{
     call::Deadline,
     problem::Problem,
 };
+use onceward_services::Services;
 use onceward_settings::Permission;
 use pages::ErrorPage;
 use serde::Deserialize;
@@ -51,7 +51,7 @@ use crate::page::{self, Form, ui};
 
 /// The state of the console.
 pub struct Console {
-    pub(crate) api: App,
+    pub(crate) services: Services,
     gateway: Arc<Gateway>,
     /// The cached responses to the console's recent queries of all nodes.
     response_cache: nodes::ResponseCache,
@@ -60,9 +60,9 @@ pub struct Console {
 }
 
 impl Console {
-    pub fn new(api: App, gateway: Arc<Gateway>) -> Arc<Console> {
+    pub fn new(services: Services, gateway: Arc<Gateway>) -> Arc<Console> {
         let (response_cache, failing, history) = Default::default();
-        Arc::new(Console { api, gateway, response_cache, failing, history })
+        Arc::new(Console { services, gateway, response_cache, failing, history })
     }
 
     /// Starts recording the node's history, and returns the handler for queries from other nodes' consoles. The node
@@ -176,7 +176,7 @@ async fn overview_fragment(State(console): State<Arc<Console>>, session: Console
 
 async fn render_overview_fragment(console: &Console, session: &ConsoleSession) -> Markup {
     let (status, checks, activity) = tokio::join!(
-        console.api.service.cluster_status(false),
+        console.services.node.cluster_status(false),
         session.if_permitted(Permission::Limits, nodes::query_live_report(console)),
         session.if_permitted(Permission::Webhooks, nodes::query_activity(console)),
     );
@@ -205,7 +205,7 @@ async fn gates_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Gates))?;
-    let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
+    let gates = console.services.node.list_gates(deadline).await.map_err(Problem::from)?;
     let content = pages::gates::content(&gates, &nodes::query_gate_reports(&console).await, &Form::default(), None);
     Ok(session.render_page(pages::GATES, nodes::with_missing_nodes(&console, content).await))
 }
@@ -217,7 +217,7 @@ async fn explain_request(
     form: Form,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Unbound(Permission::Gates))?;
-    let gates = console.api.service.list_gates(deadline).await.map_err(Problem::from)?;
+    let gates = console.services.node.list_gates(deadline).await.map_err(Problem::from)?;
     let headers = form.first_value("headers").lines().filter_map(|line| line.split_once(':'));
     let headers: serde_json::Map<String, Value> =
         headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
@@ -249,7 +249,7 @@ async fn render_webhooks_fragment(console: &Console) -> Markup {
     let (activity, failing, (slowed, more)) = tokio::join!(
         nodes::query_activity(console),
         failing_endpoints::list(console),
-        failing_endpoints::throttled_endpoint_rows(&console.api)
+        failing_endpoints::throttled_endpoint_rows(&console.services)
     );
     let slowed = pages::webhooks::render_throttled_endpoints(&slowed, more);
     nodes::with_missing_nodes(console, pages::webhooks::render_live_fragment(&activity, &failing, &slowed)).await
@@ -267,7 +267,7 @@ async fn cluster_fragment(State(console): State<Arc<Console>>, session: ConsoleS
 
 async fn render_cluster_fragment(console: &Console) -> Markup {
     let (status, reports, activity) = tokio::join!(
-        console.api.service.cluster_status(false),
+        console.services.node.cluster_status(false),
         nodes::query_node_reports(console),
         nodes::query_activity(console)
     );

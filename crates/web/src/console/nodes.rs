@@ -8,13 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use maud::{Markup, html};
-use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::QualifiedInboxName};
 use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
-use onceward_gateway::proxy::{
+use onceward_gates::{
     receiving::inboxes::{RejectionsByCause, VerificationStats},
     traffic::CountsByRoute,
 };
+use onceward_services::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_traffic::{CheckCounts, HourReport, LiveReport};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
@@ -91,21 +91,21 @@ pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
     let answerers =
         [refusal_list::handle_peer_request, slowed_endpoints::handle_peer_request, token_renewal::handle_peer_request];
-    if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
+    if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.services, query)) {
         return answer;
     }
     match codec::decode(query) {
-        _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
-        Ok(NodeQuery::Now) => codec::encode(&console.api.traffic.live_report(now_ms())),
+        _ if query == onceward_gates::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
+        Ok(NodeQuery::Now) => codec::encode(&console.services.traffic.live_report(now_ms())),
         Ok(NodeQuery::Policies) => {
-            let mut policies = console.api.traffic.policies(now_ms());
+            let mut policies = console.services.traffic.policies(now_ms());
             if !counts_shadows_apart(console) {
                 policies.values_mut().for_each(CheckCounts::convert_to_format8);
             }
             codec::encode(&policies)
         }
         Ok(NodeQuery::Policy(name)) => {
-            let mut hour = console.api.traffic.hour_report(&name, now_ms());
+            let mut hour = console.services.traffic.hour_report(&name, now_ms());
             if !counts_shadows_apart(console) {
                 hour.minutes.iter_mut().for_each(CheckCounts::convert_to_format8);
             }
@@ -121,24 +121,24 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
 }
 
 fn counts_shadows_apart(console: &Console) -> bool {
-    console.api.service.format().supports(Capability::ShadowCounts)
+    console.services.node.format().supports(Capability::ShadowCounts)
 }
 
 /// Returns whether the nodes report a policy's verdicts as denials although it is a shadow, as they do before format 9.
 fn is_shadow_in_format8(console: &Console, policy: &str) -> bool {
-    !counts_shadows_apart(console) && console.api.service.is_shadow(policy)
+    !counts_shadows_apart(console) && console.services.node.is_shadow(policy)
 }
 
 fn local_node_report(console: &Console) -> NodeReport {
-    let stats = console.api.service.stats();
-    let replicas = console.api.service.shard_statuses().into_iter().filter(|shard| shard.term.is_some());
+    let stats = console.services.node.stats();
+    let replicas = console.services.node.shard_statuses().into_iter().filter(|shard| shard.term.is_some());
     NodeReport {
         disk_free_bytes: stats.disk_free_bytes,
         disk_is_low: stats.disk_is_low,
         log_bytes: stats.log_kept_bytes,
         data_bytes: stats.store.families.iter().map(|family| family.live_bytes).sum(),
         commands_queued: stats.commands_queued,
-        in_flight: console.api.dispatch_stats().in_flight,
+        in_flight: console.services.dispatch_stats().in_flight,
         expiry_late_s: stats.expiry_late.as_secs(),
         replicas: replicas
             .map(|shard| ReplicaReport {
@@ -154,16 +154,16 @@ fn local_node_report(console: &Console) -> NodeReport {
 
 fn local_gates_report(console: &Console) -> GatesReport {
     GatesReport {
-        last_hour: console.gateway.traffic.last_hour(console.api.clock.wall_ms()),
+        last_hour: console.gateway.traffic.last_hour(console.services.clock.wall_ms()),
         verifications: console.gateway.inboxes.verification_stats(),
-        backlogs: console.api.dispatch_stats().backlogs,
+        backlogs: console.services.dispatch_stats().backlogs,
     }
 }
 
 /// Returns all failing endpoints that this node knows. The list isn't truncated, because any number of them may have
 /// been deleted since.
 fn local_failing_endpoints(console: &Console) -> Vec<FailingEndpoint> {
-    console.api.dispatch.get().map(DispatchService::failing_endpoints).unwrap_or_default()
+    console.services.dispatch.get().map(DispatchService::failing_endpoints).unwrap_or_default()
 }
 
 async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuery) -> BTreeMap<NodeId, T> {
@@ -173,7 +173,7 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
     let responses = match asked.get(&query) {
         Some((_, responses)) => responses.clone(),
         None => {
-            let responses = Arc::new(console.api.service.query_all_nodes(query.clone()).await);
+            let responses = Arc::new(console.services.node.query_all_nodes(query.clone()).await);
             asked.insert(query, (Instant::now(), responses.clone()));
             responses
         }
@@ -185,7 +185,7 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
 
 /// Puts a notice before content with figures from all nodes, if some don't answer.
 pub async fn with_missing_nodes(console: &Console, content: Markup) -> Markup {
-    let status = console.api.service.cluster_status(false).await;
+    let status = console.services.node.cluster_status(false).await;
     let missing = Vec::from_iter(status.nodes.iter().filter(|node| !node.reachable).map(|node| node.id.0.to_string()));
     let (nodes, verb) = if missing.len() == 1 { ("node", "doesn't") } else { ("nodes", "don't") };
     let text = format!("The counts of traffic lack those of {nodes} {}, which {verb} answer.", missing.join(", "));

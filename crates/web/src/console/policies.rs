@@ -9,7 +9,6 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{limits, now_ms, policies, policy_warnings};
 use onceward_core::limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     audit,
@@ -17,6 +16,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
+use onceward_services::{limits, now_ms, policies, policy_warnings};
 use onceward_settings::Permission;
 use serde::Deserialize;
 use serde_json::Value;
@@ -68,7 +68,7 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.authorize(Permission::Limits)?;
-    let mut found = console.api.service.list_policies(deadline).await.map_err(Problem::from)?;
+    let mut found = console.services.node.list_policies(deadline).await.map_err(Problem::from)?;
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
     let (checks, may_create) =
         (nodes::query_policy_check_counts(&console).await, session.has_permission(Permission::Policies));
@@ -110,7 +110,7 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
     let new = policy_from_form(&name, None, form)?;
     loop {
-        let before = console.api.service.policy(name.clone(), deadline).await.map_err(Problem::from)?;
+        let before = console.services.node.policy(name.clone(), deadline).await.map_err(Problem::from)?;
         if before.as_ref().is_some_and(|before| before.spec != new.spec) {
             return Err(Problem::new(Code::Conflict, "a policy with this name exists already").into());
         }
@@ -128,12 +128,12 @@ async fn store_if_confirmed(
     form: &Form,
     deadline: Instant,
 ) -> Result<Option<StatusCode>, NotSaved> {
-    let risks = Risks::of_write(&console.api, before, &after, deadline).await?;
+    let risks = Risks::of_write(&console.services, before, &after, deadline).await?;
     if !risks.are_confirmed_by(form.first_value("drops")) {
         let button = if before.is_some() { "Save anyway" } else { "Create anyway" };
         return Err(NotSaved::needs_confirmation(pages::policy_form::render_risks(&risks, button)));
     }
-    Ok(policies::replace_policy(&console.api, (before, after), true, deadline).await?.map(|(status, _)| status))
+    Ok(policies::replace_policy(&console.services, (before, after), true, deadline).await?.map(|(status, _)| status))
 }
 
 fn redirect_after_saving(name: &str, key: &str, status: StatusCode, done: &str) -> Response {
@@ -172,7 +172,7 @@ pub async fn show(
     if let Some(typed) = search.find {
         shown.key = policy_form::parse_key_lines(&typed).pop().unwrap_or_default();
     }
-    let policy = policies::stored_policy(&console.api, &policy, deadline).await?;
+    let policy = policies::stored_policy(&console.services, &policy, deadline).await?;
     let form = policy_form::from_policy(&as_json(&policy));
     Ok(render_policy_page(&console, &session, &policy, &form, &shown, None, deadline).await)
 }
@@ -191,19 +191,22 @@ async fn render_policy_page(
         if shown.key.is_empty() {
             None
         } else {
-            Some(customers::read_usage_meter(&console.api, policy, &shown.key, deadline).await)
+            Some(customers::read_usage_meter(&console.services, policy, &shown.key, deadline).await)
         }
     };
     let assignments = async {
         if policy.spec.plans.is_empty() || !session.has_permission(Permission::Limits) {
             return None;
         }
-        Some(limits::assignments::list_page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
+        Some(limits::assignments::list_page(&console.services, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::query_policy_hour_report(console, policy.name.as_str()),
-        session.if_permitted(Permission::Support, refusals::most_refused_keys(&console.api, session, policy, deadline)),
-        policy_warnings::all_warnings(&console.api, policy),
+        session.if_permitted(
+            Permission::Support,
+            refusals::most_refused_keys(&console.services, session, policy, deadline)
+        ),
+        policy_warnings::all_warnings(&console.services, policy),
         meter,
         assignments
     );
@@ -269,7 +272,7 @@ async fn edit(
         audit::add_event_detail("dry_run", true);
     }
     let (policy, merged, outcome) = loop {
-        let before = policies::stored_policy(&console.api, name, deadline).await?;
+        let before = policies::stored_policy(&console.services, name, deadline).await?;
         let wanted = policy_from_form(&before.name, Some(&before), form);
         // A form that asks for what is stored has no conflict, so it can be sent twice.
         let is_stored = wanted.as_ref().is_ok_and(|wanted| wanted.spec == before.spec);

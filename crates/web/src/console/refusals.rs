@@ -8,20 +8,20 @@ use axum::{
 };
 use futures::future::{join_all, try_join_all};
 use maud::Markup;
-use onceward_api::{
-    App,
-    limits::{
-        refusal_list::{self, RefusalsBody, RefusedBody},
-        reset,
-        usage::query_usage,
-    },
-};
 use onceward_core::limits::{PlanChoice, Policy};
 use onceward_http::{
     audit,
     auth::AccessRequirement::{Either, Unbound},
     call::{Deadline, PathSegments},
     problem::Problem,
+};
+use onceward_services::{
+    Services,
+    limits::{
+        refusal_list::{self, RefusalsBody, RefusedBody},
+        reset,
+        usage::query_usage,
+    },
 };
 use onceward_settings::Permission;
 use onceward_traffic::{RefusalFilter, RefusalSearch};
@@ -50,9 +50,9 @@ pub async fn list(
     let selection = refusal_list::parse_filter(&shown.policy, &shown.order)?;
     let search = RefusalSearch { text: shown.q.trim().to_owned(), only_parts: false, selection };
     let table = build_refusal_table(
-        &console.api,
+        &console.services,
         &session,
-        refusal_list::collect_refusals(&console.api, &search).await?,
+        refusal_list::collect_refusals(&console.services, &search).await?,
         deadline,
     )
     .await;
@@ -69,19 +69,19 @@ pub fn build_searches(text: Option<&str>, customers: &[&str]) -> Vec<RefusalSear
 }
 
 pub async fn find(
-    app: &App,
+    services: &Services,
     session: &ConsoleSession,
     searches: &[RefusalSearch],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
-    let lists = try_join_all(searches.iter().map(|search| refusal_list::collect_refusals(app, search))).await?;
+    let lists = try_join_all(searches.iter().map(|search| refusal_list::collect_refusals(services, search))).await?;
     let mut all = RefusalsBody::default();
     for RefusalsBody { data, incomplete, warnings } in lists {
         extend_unique(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
         extend_unique(&mut all.incomplete, incomplete, String::clone);
         extend_unique(&mut all.warnings, warnings, String::clone);
     }
-    Ok(build_refusal_table(app, session, all, deadline).await)
+    Ok(build_refusal_table(services, session, all, deadline).await)
 }
 
 fn extend_unique<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T) -> K) {
@@ -91,7 +91,7 @@ fn extend_unique<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl
 
 /// Returns the keys that a policy has refused most often, and whether there are more.
 pub async fn most_refused_keys(
-    app: &App,
+    services: &Services,
     session: &ConsoleSession,
     policy: &Policy,
     deadline: Instant,
@@ -100,34 +100,34 @@ pub async fn most_refused_keys(
     let selection =
         RefusalFilter { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
     let mut found =
-        refusal_list::collect_refusals(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
+        refusal_list::collect_refusals(services, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
     let has_more = found.data.len() > POLICY_REFUSALS_SHOWN;
     found.data.truncate(POLICY_REFUSALS_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
     found.warnings.clear();
-    Ok((build_refusal_table(app, session, found, deadline).await, has_more))
+    Ok((build_refusal_table(services, session, found, deadline).await, has_more))
 }
 
 async fn build_refusal_table(
-    app: &App,
+    services: &Services,
     session: &ConsoleSession,
     found: RefusalsBody,
     deadline: Instant,
 ) -> RefusalTable {
     let state = async |row: &RefusedBody| {
-        let Some(policy) = app.service.cached_policy(&row.policy) else {
+        let Some(policy) = services.node.cached_policy(&row.policy) else {
             return RefusedKeyState { may_reset: false, may_ban: false, ban: BanState::Over };
         };
         let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;
         let ban =
-            if may_be_banned { read_ban_state(app, &policy, &row.key, deadline).await } else { BanState::Unknown };
+            if may_be_banned { read_ban_state(services, &policy, &row.key, deadline).await } else { BanState::Unknown };
         RefusedKeyState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
     };
     RefusalTable { states: join_all(found.data.iter().map(state)).await, found }
 }
 
-async fn read_ban_state(app: &App, policy: &Policy, key: &str, deadline: Instant) -> BanState {
-    match query_usage(app, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
+async fn read_ban_state(services: &Services, policy: &Policy, key: &str, deadline: Instant) -> BanState {
+    match query_usage(services, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
         Ok(Some(left_ms)) if !policy.spec.is_shadow => BanState::Running { left_ms },
         Ok(_) => BanState::Over,
         Err(_) => BanState::Unknown,
@@ -144,16 +144,19 @@ pub async fn reset_key(
     let caller = session.authorize(Either(Permission::Policies, Permission::Support))?;
     let key = form.first_value("key");
     audit::add_event_detail("key", key);
-    let (app, lifts_ban) = (&console.api, form.has("ban"));
+    let (services, lifts_ban) = (&console.services, form.has("ban"));
     if lifts_ban {
-        let stored =
-            reset::resolve_policy(app, &reset::build_reset_command(policy.clone(), key.to_owned())?.policy, deadline)
-                .await?;
-        if query_usage(app, &stored, key, PlanChoice::LastUsed, deadline).await?.banned_for_ms.is_none() {
+        let stored = reset::resolve_policy(
+            services,
+            &reset::build_reset_command(policy.clone(), key.to_owned())?.policy,
+            deadline,
+        )
+        .await?;
+        if query_usage(services, &stored, key, PlanChoice::LastUsed, deadline).await?.banned_for_ms.is_none() {
             audit::add_event_detail("changed", "nothing");
             return Ok(pages::key_actions::redirect_back(&form, key, "not-banned"));
         }
     }
-    reset::reset_bucket(app, &caller, policy, key.to_owned(), deadline).await?;
+    reset::reset_bucket(services, &caller, policy, key.to_owned(), deadline).await?;
     Ok(pages::key_actions::redirect_back(&form, key, if lifts_ban { "lifted" } else { "filled" }))
 }

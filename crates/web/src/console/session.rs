@@ -110,7 +110,8 @@ impl FromRequestParts<Arc<Console>> for ConsoleSession {
 async fn authenticate(console: &Console, request: &Parts, token: Option<&str>) -> Result<Caller, Problem> {
     let mut headers = request.headers.clone();
     headers.extend(token.and_then(bearer_header).map(|token| (AUTHORIZATION, token)));
-    let caller = console.api.frontend.authenticator.identify(&headers, request_context(&request.extensions).client)?;
+    let caller =
+        console.services.frontend.authenticator.identify(&headers, request_context(&request.extensions).client)?;
     let access = caller.check_access(AccessRequirement::Either(Permission::Cluster, Permission::Support));
     audit::set_caller(&caller, access.is_ok()).await;
     access.map(|()| caller)
@@ -132,14 +133,14 @@ pub async fn handle_sign_in(State(console): State<Arc<Console>>, request: Reques
     let form = Form::read(Request::from_parts(parts.clone(), body), FORM_BYTES_MAX).await?;
     let (token, next) = (form.first_value("token").trim(), form.first_value("next"));
     let caller = authenticate(&console, &parts, Some(token)).await;
-    let stored = caller.and_then(|_| COOKIE.store_and_redirect(&console.api, token, next));
+    let stored = caller.and_then(|_| COOKIE.store_and_redirect(&console.services, token, next));
     Ok(stored.unwrap_or_else(|problem| sign_in_page_response(Some(&problem), next)))
 }
 
 pub async fn handle_sign_out(State(console): State<Arc<Console>>, parts: Parts) -> Result<Response, ErrorPage> {
     // This names the caller in the audit log. One whose token has expired signs out too.
     let _ = authenticate(&console, &parts, COOKIE.read(&parts.headers)).await;
-    Ok(COOKIE.store_and_redirect(&console.api, "", "")?)
+    Ok(COOKIE.store_and_redirect(&console.services, "", "")?)
 }
 
 #[cfg(test)]

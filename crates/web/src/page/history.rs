@@ -1,7 +1,7 @@
 //! Renders what one key was charged in each period that its quotas keep.
 
 use maud::{Markup, html};
-use onceward_api::limits::periods::KeyPeriodBody;
+use onceward_services::limits::periods::KeyPeriodBody;
 use onceward_shard::time_zones;
 
 use super::{

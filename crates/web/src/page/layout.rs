@@ -51,7 +51,7 @@ impl PageLayout<'_> {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false,"timeout":8000}"#;
-                    meta name="now" content=(onceward_api::now_ms());
+                    meta name="now" content=(onceward_services::now_ms());
                     title { (self.title) " – " (self.name) }
                     @for style in [self.styles, &[STYLE]].concat() { link rel="stylesheet" href=(file(style)); }
                     (self.head)

@@ -8,8 +8,8 @@ use axum::{
     },
     response::{IntoResponse, Redirect, Response},
 };
-use onceward_api::App;
 use onceward_http::problem::Problem;
+use onceward_services::Services;
 
 /// The `HttpOnly` session cookie that holds a token.
 pub struct TokenCookie {
@@ -31,10 +31,10 @@ impl TokenCookie {
 
     /// Stores a token, or removes the cookie if that is empty. Redirects to `next` if that is one of these pages, and
     /// otherwise to the first.
-    pub fn store_and_redirect(&self, app: &App, token: &str, next: &str) -> Result<Response, Problem> {
+    pub fn store_and_redirect(&self, services: &Services, token: &str, next: &str) -> Result<Response, Problem> {
         let TokenCookie { name, root, is_partitioned } = *self;
-        let is_https = app.frontend.settings.tls.cert.is_some()
-            || app.webhooks.portal_url.as_ref().is_some_and(|url| url.starts_with("https:"));
+        let is_https = services.frontend.settings.tls.cert.is_some()
+            || services.webhooks.portal_url.as_ref().is_some_and(|url| url.starts_with("https:"));
         let scope = match (is_partitioned, is_https) {
             (true, _) => "SameSite=None; Secure; Partitioned",
             (false, true) => "SameSite=Lax; Secure",

@@ -1,7 +1,7 @@
 //! Formats numbers, times and errors for the pages.
 
 use maud::{Markup, html};
-use onceward_api::{instant::Instant, now_ms};
+use onceward_services::{instant::Instant, now_ms};
 
 /// The placeholder for a missing value.
 pub const NONE: &str = "–";

@@ -1,16 +1,16 @@
 //! The usage meter of one key under one policy. Customers see it too, so it shows nothing but the key's own numbers.
 
 use maud::{Markup, Render, html};
-use onceward_api::{
-    App,
+use onceward_core::limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX};
+use onceward_duration::format_duration;
+use onceward_http::problem::Problem;
+use onceward_services::{
+    Services,
     limits::{
         periods::{self, KeyPeriodBody},
         usage::{UsageBody, query_usage},
     },
 };
-use onceward_core::limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX};
-use onceward_duration::format_duration;
-use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
 use super::{
@@ -70,10 +70,15 @@ pub struct UsageMeter {
 
 impl UsageMeter {
     /// Reads the meter of an already validated key, under the plan that its last check was counted under.
-    pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
+    pub async fn read(
+        services: &Services,
+        policy: &Policy,
+        key: &str,
+        deadline: Instant,
+    ) -> Result<UsageMeter, Problem> {
         let (mut usage, periods) = tokio::try_join!(
-            query_usage(app, policy, key, PlanChoice::Counted, deadline),
-            periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)
+            query_usage(services, policy, key, PlanChoice::Counted, deadline),
+            periods::latest_periods(services, policy, key, PERIODS_MAX, deadline)
         )?;
         // An exempt key is counted under no plan, but keeps its assignment.
         let assigned = policy.spec.known_plan(usage.assignment.as_ref().and_then(|it| it.plan.as_deref()));

@@ -1,14 +1,6 @@
 //! Handles the buttons on the pages of an endpoint and of a message.
 
 use axum::{extract::State, http::Uri, response::Redirect};
-use onceward_api::{
-    App,
-    webhooks::{
-        endpoint, endpoint_message, headers,
-        request::{ResourceOwner, submit_action},
-        secret,
-    },
-};
 use onceward_core::{
     format::Capability,
     webhooks::{
@@ -20,6 +12,14 @@ use onceward_http::{
     audit,
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
+};
+use onceward_services::{
+    Services,
+    webhooks::{
+        endpoint, endpoint_message, headers,
+        request::{ResourceOwner, submit_action},
+        secret,
+    },
 };
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ use super::{
 use crate::page::Form;
 
 pub async fn endpoint_action(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     PathSegments((endpoint, action)): PathSegments<(String, String)>,
@@ -43,20 +43,20 @@ pub async fn endpoint_action(
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     if action == "delete" {
-        return Ok(delete(&app, &session, &endpoint, &form, deadline).await?);
+        return Ok(delete(&services, &session, &endpoint, &form, deadline).await?);
     }
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?.id;
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?.id;
     let (owner, endpoint) = (session.app_ref(), EndpointRef::Id(found));
-    let request = form_key::request_key(&app, session.app.id, &uri, &form);
+    let request = form_key::request_key(&services, session.app.id, &uri, &form);
     let pressed = match action.as_str() {
         "enable" | "disable" => {
             let patch = EndpointPatch { disabled: Some(action == "disable"), ..EndpointPatch::default() };
-            endpoint::patch(&app, ResourceOwner(owner), endpoint, patch, request, deadline).await?;
+            endpoint::patch(&services, ResourceOwner(owner), endpoint, patch, request, deadline).await?;
             Pressed::new(&format!("{action}d"), "")
         }
         "rotate" => {
             let drawn = (secret::generate(), GRACE_SECONDS_DEFAULT);
-            secret::rotate(&app, owner, endpoint, drawn, request, deadline).await?;
+            secret::rotate(&services, owner, endpoint, drawn, request, deadline).await?;
             Pressed::new("rotated", "")
         }
         "set-header" | "remove-header" => {
@@ -64,24 +64,27 @@ pub async fn endpoint_action(
                 (form.first_value("name").trim(), (action == "set-header").then(|| form.first_value("value").trim()));
             audit::add_event_detail("header", name);
             let patch = header_patch(name, value)?;
-            let stored = headers::store_headers(&app, (owner, endpoint), true, patch, request, deadline).await;
+            let stored = headers::store_headers(&services, (owner, endpoint), true, patch, request, deadline).await;
             stored.map_err(|problem| in_words_of_header_form(problem, "this header"))?;
             Pressed::new(&action, name)
         }
         "example" => {
             let event_type =
                 Name::parse(form.first_value("eventType")).map_err(|_| Problem::invalid("choose an event type"))?;
-            let sent = endpoint_message::publish_example(&app, owner, endpoint, event_type, request, deadline).await?;
+            let sent =
+                endpoint_message::publish_example(&services, owner, endpoint, event_type, request, deadline).await?;
             Pressed::new("example", sent.id)
         }
-        "recover" => Pressed::new("recover", recover(&app, &session, found, (&uri, form), deadline).await?.join(",")),
+        "recover" => {
+            Pressed::new("recover", recover(&services, &session, found, (&uri, form), deadline).await?.join(","))
+        }
         _ => return Err(Problem::not_found("there is no such button").into()),
     };
     Ok(Redirect::to(&pages::endpoint_path(found, &pressed.query())))
 }
 
 async fn delete(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     endpoint: &str,
     form: &Form,
@@ -89,7 +92,7 @@ async fn delete(
 ) -> Result<Redirect, Problem> {
     // An endpoint that isn't found is deleted already, unless the form is from another application's page.
     let is_own_form = form.first_value("app") == session.app.id.to_string();
-    match endpoint::delete(app, session.app_ref(), parse_endpoint_ref(endpoint)?, deadline).await {
+    match endpoint::delete(services, session.app_ref(), parse_endpoint_ref(endpoint)?, deadline).await {
         Err(problem) if problem.code != Code::NotFound || !is_own_form => Err(problem),
         _ => Ok(Redirect::to(&format!("/portal{}", Pressed::new("deleted", endpoint).query()))),
     }
@@ -97,13 +100,13 @@ async fn delete(
 
 /// Starts the jobs for the form *Recover*, and returns their ids.
 async fn recover(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     endpoint: EndpointId,
     (uri, mut form): (&Uri, Form),
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
-    let format = app.service.format();
+    let format = services.node.format();
     let selections: &[JobSelection] = match form.first_value("which") {
         "missing" => &[JobSelection::Missing],
         _ if format.supports(Capability::SkippedDeliveries) => &[JobSelection::Undelivered],
@@ -112,11 +115,11 @@ async fn recover(
     let filter = MessageFilter { after_wall_ms: form.since_wall_ms(), ..MessageFilter::default() };
     let mut ids = Vec::new();
     for &which in selections {
-        let request = form_key::request_key(app, session.app.id, uri, &form);
+        let request = form_key::request_key(services, session.app.id, uri, &form);
         let (endpoint, filter) = (EndpointRef::Id(endpoint), filter.clone());
         let start = WebhookAction::StartJob(StartJob { app: session.app_ref(), endpoint, which, filter });
         let job: JobView =
-            submit_action(app, start, request, deadline).await.map_err(|problem| match problem.code {
+            submit_action(services, start, request, deadline).await.map_err(|problem| match problem.code {
                 Code::LimitReached => {
                     Problem::new(problem.code, "too many recoveries of this endpoint are still running")
                 }
@@ -130,7 +133,7 @@ async fn recover(
 }
 
 pub async fn resend_message(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
@@ -140,12 +143,13 @@ pub async fn resend_message(
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
     let (message, endpoint) = (parse_message_ref(&message)?, parse_endpoint_ref(&endpoint)?);
     let resend = WebhookAction::Resend(Resend { app: session.app_ref(), message, endpoint });
-    submit_action::<()>(&app, resend, form_key::request_key(&app, session.app.id, &uri, &form), deadline).await?;
+    submit_action::<()>(&services, resend, form_key::request_key(&services, session.app.id, &uri, &form), deadline)
+        .await?;
     Ok(Redirect::to(&back))
 }
 
 pub async fn skip_message(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
@@ -155,6 +159,7 @@ pub async fn skip_message(
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
     let (message, endpoint) = (parse_message_ref(&message)?, parse_endpoint_ref(&endpoint)?);
     let skip = WebhookAction::Skip(SkipDelivery { app: session.app_ref(), message, endpoint });
-    submit_action::<()>(&app, skip, form_key::request_key(&app, session.app.id, &uri, &form), deadline).await?;
+    submit_action::<()>(&services, skip, form_key::request_key(&services, session.app.id, &uri, &form), deadline)
+        .await?;
     Ok(Redirect::to(&back))
 }

@@ -3,13 +3,6 @@
 //! A delivery is pending both before its first attempt and between retries. Only its attempts tell the two apart.
 
 use futures::future::try_join_all;
-use onceward_api::{
-    App, now_ms,
-    webhooks::{
-        confidential::decrypt_secret_path,
-        request::{query_page, run_query},
-    },
-};
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
     EndpointKey, EndpointMessageView, EndpointRef, EndpointView, Id, ListPage, MessageFilter, MessageId, MessageRef,
@@ -18,6 +11,13 @@ use onceward_core::webhooks::{
 };
 use onceward_dispatch::SlowedEndpoint;
 use onceward_http::problem::{Code, Problem};
+use onceward_services::{
+    Services, now_ms,
+    webhooks::{
+        confidential::decrypt_secret_path,
+        request::{query_page, run_query},
+    },
+};
 use tokio::time::Instant;
 
 use crate::slowed_endpoints;
@@ -70,7 +70,7 @@ pub struct EndpointStats {
 /// Reads the deliveries to one endpoint.
 #[derive(Clone, Copy)]
 pub struct DeliveryReader<'d> {
-    pub app: &'d App,
+    pub services: &'d Services,
     pub owner: AppId,
     pub endpoint: &'d EndpointView,
     pub deadline: Instant,
@@ -82,8 +82,10 @@ impl DeliveryReader<'_> {
     }
 
     pub async fn health(self) -> Result<EndpointHealth, Problem> {
-        let (last_attempt, slowed) =
-            tokio::join!(self.last_attempt(), slowed_endpoints::query_throttled_endpoints(self.app, Some(self.owner)));
+        let (last_attempt, slowed) = tokio::join!(
+            self.last_attempt(),
+            slowed_endpoints::query_throttled_endpoints(self.services, Some(self.owner))
+        );
         Ok(EndpointHealth { last_attempt: last_attempt?, slowed: slowed.get(&self.endpoint_key()).copied() })
     }
 
@@ -119,7 +121,7 @@ impl DeliveryReader<'_> {
         for _ in 0..QUERIES_MAX {
             let ((app, endpoint), before) = (self.app_and_endpoint_refs(), messages.next);
             let query = WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms: u64::MAX, before };
-            let counted: Tally = run_query(self.app, query, self.deadline).await?;
+            let counted: Tally = run_query(self.services, query, self.deadline).await?;
             messages.succeeded += counted.succeeded;
             messages.pending += counted.pending;
             messages.failed += counted.failed;
@@ -178,7 +180,7 @@ impl DeliveryReader<'_> {
             let query =
                 WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
             let ListPage::<EndpointMessageView> { mut items, done, cursor } =
-                run_query(self.app, query, self.deadline).await?;
+                run_query(self.services, query, self.deadline).await?;
             items.retain(|message| !only_failed || has_ended_undelivered(message) || self.may_be_retrying(message));
             found.items.append(&mut items);
             (found.done, found.cursor) = (done, cursor);
@@ -218,14 +220,14 @@ impl DeliveryReader<'_> {
     /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
     pub async fn find_delivery(self, message: MessageRef) -> Result<Option<DeliveryRow>, Problem> {
         let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
-        let Some(message) = if_found::<MessageView>(run_query(self.app, query, self.deadline).await)? else {
+        let Some(message) = if_found::<MessageView>(run_query(self.services, query, self.deadline).await)? else {
             return Ok(None);
         };
         let mut page = newest_first_page(None, PAGE_MAX);
         loop {
             let query =
                 WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
-            let found: ListPage<DeliveryView> = run_query(self.app, query, self.deadline).await?;
+            let found: ListPage<DeliveryView> = run_query(self.services, query, self.deadline).await?;
             if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
                 let DeliveryView { status, next_attempt_wall_ms, blocks, skipped, .. } = *own;
                 let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks, skipped };
@@ -268,19 +270,19 @@ impl DeliveryReader<'_> {
         let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
         let (id, page) = (MessageRef::Id(message.message.id), newest_first_page(None, 1));
         let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
-        let mut found: ListPage<AttemptView> = run_query(self.app, query, self.deadline).await?;
+        let mut found: ListPage<AttemptView> = run_query(self.services, query, self.deadline).await?;
         Ok(DeliveryRow { message, last_attempt: found.items.pop() })
     }
 
     async fn attempts(self, filter: AttemptFilter, page: PageRequest) -> Result<ListPage<AttemptView>, Problem> {
         let (app, endpoint) = self.app_and_endpoint_refs();
-        run_query(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
+        run_query(self.services, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
     }
 }
 
 /// Returns a page of an application's endpoints, newest first, and the health of each.
 pub async fn list_endpoints_with_health(
-    app: &App,
+    services: &Services,
     owner: AppId,
     before: Option<Id>,
     deadline: Instant,
@@ -288,12 +290,12 @@ pub async fn list_endpoints_with_health(
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest_first_page(before, ENDPOINTS) };
-    let mut found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
-    found.items.iter_mut().for_each(|endpoint| decrypt_secret_path(app, &mut endpoint.spec));
-    let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { app, owner, endpoint, deadline }));
+    let mut found: ListPage<EndpointView> = run_query(services, query, deadline).await?;
+    found.items.iter_mut().for_each(|endpoint| decrypt_secret_path(services, &mut endpoint.spec));
+    let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { services, owner, endpoint, deadline }));
     let (attempts, slowed) = tokio::join!(
         try_join_all(all.iter().map(|it| it.last_attempt())),
-        slowed_endpoints::query_throttled_endpoints(app, Some(owner))
+        slowed_endpoints::query_throttled_endpoints(services, Some(owner))
     );
     let health = |(it, last_attempt): (&DeliveryReader<'_>, _)| EndpointHealth {
         last_attempt,
@@ -306,7 +308,7 @@ pub async fn list_endpoints_with_health(
 /// Returns a page of the attempts to deliver a message to one endpoint, newest first. `before` is the id of an attempt,
 /// or empty.
 pub async fn attempts_of_message(
-    app: &App,
+    services: &Services,
     (key, message): (EndpointKey, MessageId),
     before: &str,
     deadline: Instant,
@@ -315,8 +317,13 @@ pub async fn attempts_of_message(
         let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(key.endpoint)), ..AttemptFilter::default() };
         WebhookQuery::AttemptsOfMessage { app: AppRef::Id(key.app), message: MessageRef::Id(message), filter, page }
     };
-    query_page(app, newest_first_page(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline)
-        .await
+    query_page(
+        services,
+        newest_first_page(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT),
+        query,
+        deadline,
+    )
+    .await
 }
 
 /// Converts the error that something was not found to `None`.

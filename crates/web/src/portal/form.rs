@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use onceward_api::{
-    now_ms,
-    webhooks::{HEADERS_ALLOWED, endpoint, headers},
-};
 use onceward_core::{
     limits::FieldError,
     webhooks::{EndpointOptions, EndpointView, Preset},
 };
 use onceward_http::problem::Problem;
+use onceward_services::{
+    now_ms,
+    webhooks::{endpoint, fields::HEADERS_ALLOWED, headers},
+};
 use serde_json::{json, value::RawValue};
 
 use crate::page::Form;

@@ -5,13 +5,13 @@
 
 use axum::http::Uri;
 use maud::Markup;
-use onceward_api::App;
 use onceward_core::{
     idempotency::Key,
     seams::Entropy,
     sha256::Sha256,
     webhooks::{AppId, RequestIdempotencyKey},
 };
+use onceward_services::Services;
 use onceward_shard::OsEntropy;
 
 use crate::page::{Form, ui};
@@ -30,14 +30,14 @@ pub fn kept_field(form: &Form) -> Markup {
 }
 
 /// Returns the idempotency key of a submitted form, or `None` for a page from a node of version 0.7.0, which lacks the field.
-pub fn request_key(app: &App, owner: AppId, uri: &Uri, form: &Form) -> Option<RequestIdempotencyKey> {
+pub fn request_key(services: &Services, owner: AppId, uri: &Uri, form: &Form) -> Option<RequestIdempotencyKey> {
     let mut hash = Sha256::default();
     for part in form.0.iter().flat_map(|(name, value)| [name.as_str(), value]).chain([uri.path()]) {
         hash.update((part.len() as u64).to_le_bytes());
         hash.update(part.as_bytes());
     }
     // The digest is keyed, because the input may have a secret.
-    let fingerprint = app.vault.keyed_digest(hash.finalize());
+    let fingerprint = services.vault.keyed_digest(hash.finalize());
     let key = Key::parse(&String::from_iter(fingerprint.map(|byte| format!("{byte:02x}")))).ok();
     key.filter(|_| form.has(FIELD)).map(|key| RequestIdempotencyKey { scope: owner.to_string(), key, fingerprint })
 }

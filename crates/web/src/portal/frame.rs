@@ -11,8 +11,8 @@ use axum::{
 };
 use bytes::Bytes;
 use maud::{Markup, Render, html};
-use onceward_api::App;
 use onceward_http::{call::request_context, problem::Problem};
+use onceward_services::Services;
 use onceward_settings::PortalSettings;
 
 use crate::page::{self, PageLayout, guard, icon};
@@ -73,8 +73,9 @@ pub fn layout<'p>(brand: &'p PortalSettings, customer: &'p str, title: &'p str) 
 }
 
 /// Serves the style sheet with the brand's colour. Links get a shade of it that can be read on their background.
-pub async fn serve_style(State(app): State<App>) -> Result<Response, Problem> {
-    let rgb = app.frontend.portal.rgb().ok_or_else(|| Problem::not_found("the portal has no colour of its own"))?;
+pub async fn serve_style(State(services): State<Services>) -> Result<Response, Problem> {
+    let rgb =
+        services.frontend.portal.rgb().ok_or_else(|| Problem::not_found("the portal has no colour of its own"))?;
     let (color, text) = (format!("#{}", hex::encode(rgb)), if luminance(rgb) > LIGHT_FROM { "#000" } else { "#fff" });
     let style = format!(
         ":root {{ --primary: {color}; --on-primary: {text}; \
@@ -83,8 +84,8 @@ pub async fn serve_style(State(app): State<App>) -> Result<Response, Problem> {
     Ok(asset("text/css", style.into()))
 }
 
-pub async fn serve_logo(State(app): State<App>) -> Result<Response, Problem> {
-    let logo = app.frontend.portal.logo.as_ref().ok_or_else(|| Problem::not_found("the portal has no logo"))?;
+pub async fn serve_logo(State(services): State<Services>) -> Result<Response, Problem> {
+    let logo = services.frontend.portal.logo.as_ref().ok_or_else(|| Problem::not_found("the portal has no logo"))?;
     Ok(asset(logo.media_type, Bytes::from_owner(logo.bytes.clone())))
 }
 

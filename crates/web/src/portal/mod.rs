@@ -25,15 +25,6 @@ use axum::{
 use deliveries::DeliveryReader;
 use maud::Markup;
 use notices::Pressed;
-use onceward_api::{
-    App,
-    webhooks::{
-        confidential::decrypt_secret_path,
-        endpoint, endpoint_message, event_type, headers,
-        request::{ResourceOwner, run_query},
-        secret,
-    },
-};
 use onceward_core::webhooks::{
     EndpointId, EndpointKey, EndpointRef, EndpointView, EventTypeView, MessageId, MessageRef, MessageView, WebhookQuery,
 };
@@ -45,6 +36,15 @@ use onceward_http::{
     },
     call::{Deadline, PathSegments},
     problem::Problem,
+};
+use onceward_services::{
+    Services,
+    webhooks::{
+        confidential::decrypt_secret_path,
+        endpoint, endpoint_message, event_type, headers,
+        request::{ResourceOwner, run_query},
+        secret,
+    },
 };
 use pages::{
     ErrorPage,
@@ -59,7 +59,7 @@ use tokio::time::Instant;
 
 use crate::page::{self, Form, live::LivePart};
 
-pub fn page_routes() -> PageRouter<App> {
+pub fn page_routes() -> PageRouter<Services> {
     PageRouter::default()
         .route("/portal", get(endpoints_page), Unaudited)
         .route("/portal/session", post(session::handle_sign_in), Change(AuditSection::Cluster))
@@ -91,15 +91,15 @@ pub fn page_routes() -> PageRouter<App> {
 }
 
 async fn endpoints_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     Query(shown): Query<PortalQuery>,
     Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let notice = pressed.deletion_notice(&app, session.app.id, deadline).await?;
+    let notice = pressed.deletion_notice(&services, session.app.id, deadline).await?;
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
-    let (found, health) = deliveries::list_endpoints_with_health(&app, session.app.id, before, deadline).await?;
+    let (found, health) = deliveries::list_endpoints_with_health(&services, session.app.id, before, deadline).await?;
     Ok(render_page(
         &session,
         "Endpoints",
@@ -108,86 +108,90 @@ async fn endpoints_page(
 }
 
 async fn usage_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let meters = usage::read_account_meters(&app, &session.app.account(), deadline).await?;
+    let meters = usage::read_account_meters(&services, &session.app.account(), deadline).await?;
     Ok(render_page(&session, "Usage", pages::usage::content(&meters)))
 }
 
 /// Returns the event types that the customer may see, sorted by name.
 async fn visible_event_types(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     deadline: Instant,
 ) -> Result<Vec<EventTypeView>, Problem> {
-    event_type::collect_unarchived(app, |found| session.may_see_event_type(&found.spec).then_some(found), deadline)
+    event_type::collect_unarchived(services, |found| session.may_see_event_type(&found.spec).then_some(found), deadline)
         .await
 }
 
 async fn event_types_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let all = visible_event_types(&app, &session, deadline).await?;
+    let all = visible_event_types(&services, &session, deadline).await?;
     Ok(render_page(&session, "Event types", pages::event_types::content(&all)))
 }
 
 async fn new_endpoint_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    form_page(&app, &session, &uri, (&Form::default(), None), FormOutcome::None, deadline).await
+    form_page(&services, &session, &uri, (&Form::default(), None), FormOutcome::None, deadline).await
 }
 
 async fn create_endpoint(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let request = form_key::request_key(&app, session.app.id, &uri, &form);
+    let request = form_key::request_key(&services, session.app.id, &uri, &form);
     let made = match form.endpoint_body().and_then(|body| endpoint::parse(&body)) {
-        Ok(described) => endpoint::create(&app, ResourceOwner(session.app_ref()), described, request, deadline).await,
+        Ok(described) => {
+            endpoint::create(&services, ResourceOwner(session.app_ref()), described, request, deadline).await
+        }
         Err(problem) => Err(problem),
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_page(&app, &session, &uri, (&form, None), FormOutcome::Refused(problem), deadline).await,
+        Err(problem) => {
+            form_page(&services, &session, &uri, (&form, None), FormOutcome::Refused(problem), deadline).await
+        }
     }
 }
 
 async fn preview_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let channels = match uri.path().strip_prefix("/portal/endpoint/").and_then(|rest| rest.split('/').next()) {
-        Some(endpoint) => fetch_endpoint(&app, &session, endpoint, deadline).await?.spec.channels,
+        Some(endpoint) => fetch_endpoint(&services, &session, endpoint, deadline).await?.spec.channels,
         None => None,
     };
-    let outcome = preview::preview_messages(&app, session.app_ref(), &form, channels, deadline).await;
+    let outcome = preview::preview_messages(&services, session.app_ref(), &form, channels, deadline).await;
     let outcome = outcome.map_or_else(FormOutcome::Refused, FormOutcome::Previewed);
-    form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
+    form_page(&services, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
 }
 
 /// Renders an endpoint's form, with its errors or its preview. The form posts back to the path that it came from.
 async fn form_page(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     uri: &Uri,
     (form, original): (&Form, Option<&Form>),
     outcome: FormOutcome,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
-    let types = visible_event_types(app, session, deadline).await?;
+    let types = visible_event_types(services, session, deadline).await?;
     let title = endpoint_form::title(original);
     let path = uri.path().trim_end_matches("/preview");
     let actions = [session.scoped_url(path), session.scoped_url(&format!("{path}/preview"))];
@@ -202,30 +206,30 @@ fn parse_endpoint_ref(text: &str) -> Result<EndpointRef, Problem> {
 }
 
 async fn fetch_endpoint(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     endpoint: &str,
     deadline: Instant,
 ) -> Result<EndpointView, Problem> {
     let query = WebhookQuery::Endpoint { app: session.app_ref(), endpoint: parse_endpoint_ref(endpoint)? };
-    let mut found: EndpointView = run_query(app, query, deadline).await?;
-    decrypt_secret_path(app, &mut found.spec);
+    let mut found: EndpointView = run_query(services, query, deadline).await?;
+    decrypt_secret_path(services, &mut found.spec);
     Ok(found)
 }
 
 async fn edit_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    let form = Form::from_endpoint(&fetch_endpoint(&app, &session, &endpoint, deadline).await?);
-    form_page(&app, &session, &uri, (&form, Some(&form)), FormOutcome::None, deadline).await
+    let form = Form::from_endpoint(&fetch_endpoint(&services, &session, &endpoint, deadline).await?);
+    form_page(&services, &session, &uri, (&form, Some(&form)), FormOutcome::None, deadline).await
 }
 
 async fn update_endpoint(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
@@ -234,9 +238,9 @@ async fn update_endpoint(
 ) -> Result<Response, ErrorPage> {
     let changed = match form.endpoint_body().and_then(|body| endpoint::parse_patch(&body)) {
         Ok(patch) => {
-            let request = form_key::request_key(&app, session.app.id, &uri, &form);
+            let request = form_key::request_key(&services, session.app.id, &uri, &form);
             let (owner, endpoint) = (ResourceOwner(session.app_ref()), parse_endpoint_ref(&endpoint)?);
-            endpoint::patch(&app, owner, endpoint, patch, request, deadline).await
+            endpoint::patch(&services, owner, endpoint, patch, request, deadline).await
         }
         Err(problem) => Err(problem),
     };
@@ -245,9 +249,10 @@ async fn update_endpoint(
         Err(problem) => {
             let original = match form.original() {
                 Some(original) => original,
-                None => Form::from_endpoint(&fetch_endpoint(&app, &session, &endpoint, deadline).await?),
+                None => Form::from_endpoint(&fetch_endpoint(&services, &session, &endpoint, deadline).await?),
             };
-            form_page(&app, &session, &uri, (&form, Some(&original)), FormOutcome::Refused(problem), deadline).await
+            form_page(&services, &session, &uri, (&form, Some(&original)), FormOutcome::Refused(problem), deadline)
+                .await
         }
     }
 }
@@ -271,38 +276,38 @@ impl PortalQuery {
 }
 
 async fn render_message_list(
-    app: &App,
+    services: &Services,
     session: &PortalSession,
     endpoint: &EndpointView,
     shown: &PortalQuery,
     deadline: Instant,
 ) -> Result<Markup, Problem> {
-    let deliveries = DeliveryReader { app, owner: session.app.id, endpoint, deadline };
+    let deliveries = DeliveryReader { services, owner: session.app.id, endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let found = deliveries.list(shown.q.trim(), shown.only_failed(), before).await?;
     Ok(pages::messages::render_list(endpoint.id, &found, shown))
 }
 
 async fn messages_fragment(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    Ok(render_message_list(&app, &session, &found, &shown, deadline).await?)
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
+    Ok(render_message_list(&services, &session, &found, &shown, deadline).await?)
 }
 
 async fn status_fragment(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
+    let deliveries = DeliveryReader { services: &services, owner: session.app.id, endpoint: &found, deadline };
     Ok(render_state(deliveries, &pressed).await?)
 }
 
@@ -313,36 +318,37 @@ async fn render_state(deliveries: DeliveryReader<'_>, pressed: &Pressed) -> Resu
 }
 
 async fn stats_fragment(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let stats = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
+    let stats =
+        DeliveryReader { services: &services, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
     Ok(pages::endpoint::stats(&stats))
 }
 
 async fn endpoint_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
     Query(pressed): Query<Pressed>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
-    let types = visible_event_types(&app, &session, deadline).await?;
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
+    let types = visible_event_types(&services, &session, deadline).await?;
     let with_example = |event_type: &EventTypeView| endpoint_message::first_example_payload(event_type.clone()).is_ok();
-    let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let deliveries = DeliveryReader { services: &services, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
         owner: session.app.id,
         state: render_state(deliveries, &pressed).await?,
         stats: deliveries.stats().await?,
-        secret: secret::newest_secret(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
-        headers: headers::fetch_headers(&app, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
-        messages: render_message_list(&app, &session, &found, &shown, deadline).await?,
+        secret: secret::newest_secret(&services, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
+        headers: headers::fetch_headers(&services, session.app_ref(), EndpointRef::Id(found.id), deadline).await?,
+        messages: render_message_list(&services, &session, &found, &shown, deadline).await?,
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
         shown: &shown,
         pressed: &pressed,
@@ -351,7 +357,7 @@ async fn endpoint_page(
 }
 
 async fn message_page(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Query(shown): Query<PortalQuery>,
@@ -359,14 +365,14 @@ async fn message_page(
     Deadline(deadline): Deadline,
     live: LivePart,
 ) -> Result<Markup, ErrorPage> {
-    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
+    let found = fetch_endpoint(&services, &session, &endpoint, deadline).await?;
     let (message, with_payload) = (parse_message_ref(&message)?, !live.is_requested);
     let query = WebhookQuery::Message { app: session.app_ref(), message, with_payload };
-    let message: MessageView = run_query(&app, query, deadline).await?;
-    let reader = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let message: MessageView = run_query(&services, query, deadline).await?;
+    let reader = DeliveryReader { services: &services, owner: session.app.id, endpoint: &found, deadline };
     let delivery = reader.find_delivery(MessageRef::Id(message.id)).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
-    let attempts = deliveries::attempts_of_message(&app, (key, message.id), &shown.before, deadline).await?;
+    let attempts = deliveries::attempts_of_message(&services, (key, message.id), &shown.before, deadline).await?;
     let state = pages::messages::render_message_state(&found, (&message, delivery.as_ref()), &attempts, &pressed);
     if live.is_requested {
         return Ok(state);

@@ -4,15 +4,15 @@
 //! is shown, because the button may have found nothing to do, and others may have acted since.
 
 use maud::{Markup, Render, html};
-use onceward_api::{
-    App, now_ms,
-    webhooks::{headers::fetch_headers, request::run_query},
-};
 use onceward_core::webhooks::{
     AppId, AppRef, DeliveryStatus, EndpointId, EndpointRef, EndpointView, JobId, JobState, JobView, MessageId,
     MessageRef, WebhookQuery,
 };
 use onceward_http::problem::Problem;
+use onceward_services::{
+    Services, now_ms,
+    webhooks::{headers::fetch_headers, request::run_query},
+};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -73,16 +73,21 @@ impl Pressed {
     }
 
     /// Reads and renders the notice for the list of endpoints.
-    pub async fn deletion_notice(&self, app: &App, owner: AppId, deadline: Instant) -> Result<Markup, Problem> {
+    pub async fn deletion_notice(
+        &self,
+        services: &Services,
+        owner: AppId,
+        deadline: Instant,
+    ) -> Result<Markup, Problem> {
         let Some(id) = EndpointId::parse(&self.subject).filter(|_| self.done == "deleted") else { return Ok(html! {}) };
         let query = WebhookQuery::Endpoint { app: AppRef::Id(owner), endpoint: EndpointRef::Id(id) };
-        let found: Option<EndpointView> = if_found(run_query(app, query, deadline).await)?;
+        let found: Option<EndpointView> = if_found(run_query(services, query, deadline).await)?;
         Ok(html! { @if found.is_none() { (notice(Tone::Good, "The endpoint is deleted.")) } })
     }
 
     async fn header_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
         let (owner, endpoint) = reader.app_and_endpoint_refs();
-        let stored = fetch_headers(reader.app, owner, endpoint, reader.deadline).await?;
+        let stored = fetch_headers(reader.services, owner, endpoint, reader.deadline).await?;
         let name = stored.headers.keys().chain(&stored.sensitive).find(|name| name.eq_ignore_ascii_case(&self.subject));
         Ok(match (self.done == "set-header", name) {
             (true, Some(name)) => notice(Tone::Good, format!("The header {name} is saved.")),
@@ -95,7 +100,9 @@ impl Pressed {
     async fn recovery_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
         let mut jobs: Vec<JobView> = Vec::new();
         for job in self.subject.split(',').filter_map(JobId::parse).take(JOBS_MAX) {
-            jobs.extend(if_found::<JobView>(run_query(reader.app, WebhookQuery::Job { job }, reader.deadline).await)?);
+            jobs.extend(if_found::<JobView>(
+                run_query(reader.services, WebhookQuery::Job { job }, reader.deadline).await,
+            )?);
         }
         jobs.retain(|job| (job.app, job.endpoint) == (reader.owner, reader.endpoint.id));
         if jobs.is_empty() {

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use onceward_api::{
-    App,
-    webhooks::{endpoint, request::query_page},
-};
 use onceward_core::webhooks::{
     AppRef, EndpointOptions, Filter, ListPage, MessageFilter, MessageMetadata, MessageView, OptionsRefusal,
     PageRequest, WebhookQuery,
 };
 use onceward_http::problem::Problem;
+use onceward_services::{
+    Services,
+    webhooks::{endpoint, request::query_page},
+};
 use tokio::time::Instant;
 
 use crate::page::Form;
@@ -26,7 +26,7 @@ pub struct MessagePreview {
 
 /// Applies the form's filter and template to the latest messages of its event types and of the endpoint's channels.
 pub async fn preview_messages(
-    app: &App,
+    services: &Services,
     owner: AppRef,
     form: &Form,
     channels: Option<BTreeSet<String>>,
@@ -35,7 +35,7 @@ pub async fn preview_messages(
     let patch = endpoint::parse_patch(&form.preview_body()?)?;
     let options = patch.options.apply_to(EndpointOptions::default());
     if options.template.is_some() && options.preset.is_some() {
-        return Err(onceward_api::webhooks::options::options_problem(OptionsRefusal::TemplateAndPreset));
+        return Err(onceward_services::webhooks::options::options_problem(OptionsRefusal::TemplateAndPreset));
     }
     let (event_types, mut latest) = (patch.event_types.flatten().map(Vec::from_iter), BTreeMap::new());
     for channel in channels.map_or(vec![None], |all| all.into_iter().map(Some).collect()) {
@@ -43,7 +43,7 @@ pub async fn preview_messages(
         let page = PageRequest { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
         let query =
             |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
-        let found: ListPage<MessageView> = query_page(app, page, query, deadline).await?;
+        let found: ListPage<MessageView> = query_page(services, page, query, deadline).await?;
         latest.extend(found.items.into_iter().map(|message| (message.id, message)));
     }
     let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());

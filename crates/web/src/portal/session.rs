@@ -10,7 +10,6 @@ use axum::{
     http::{StatusCode, Uri, request::Parts},
     response::{IntoResponse, Response},
 };
-use onceward_api::{App, webhooks::request::submit_action};
 use onceward_core::webhooks::{AppRef, AppView, EventTypeSpec, PortalTokenId, WebhookAction};
 use onceward_http::{
     FrontendState, audit,
@@ -18,6 +17,7 @@ use onceward_http::{
     call::{Deadline, request_context},
     problem::{Code, Problem},
 };
+use onceward_services::{Services, webhooks::request::submit_action};
 use url::form_urlencoded;
 
 use super::{
@@ -35,8 +35,8 @@ const EXPIRED: &str = "This link is no longer valid. Open the page again from wh
 const NOT_KEPT: &str = "This browser keeps no sign-in inside the page of another site. Update it, or allow this site's \
                         cookies.";
 
-fn cookie(app: &App) -> TokenCookie {
-    let is_partitioned = !app.frontend.portal.origins.0.is_empty();
+fn cookie(services: &Services) -> TokenCookie {
+    let is_partitioned = !services.frontend.portal.origins.0.is_empty();
     // With one name for both kinds, a browser would send the tokens of two accounts.
     let name = if is_partitioned { "onceward-portal-partitioned" } else { "onceward-portal" };
     TokenCookie { name, root: "/portal", is_partitioned }
@@ -79,32 +79,32 @@ impl PortalSession {
     }
 }
 
-impl FromRequestParts<App> for PortalSession {
+impl FromRequestParts<Services> for PortalSession {
     type Rejection = Response;
 
     /// Authenticates the request, and responds with the sign-in page if it has no valid token.
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PortalSession, Response> {
+    async fn from_request_parts(parts: &mut Parts, services: &Services) -> Result<PortalSession, Response> {
         let has_header = |name: &str, value: &str| parts.headers.get(name).is_some_and(|found| found == value);
         let (is_framed, page) = (has_header("sec-fetch-dest", "iframe"), requested_page(parts));
-        let Some(text) = cookie(app).read(&parts.headers) else {
+        let Some(text) = cookie(services).read(&parts.headers) else {
             let comes_from_sign_in = is_framed && has_header("sec-fetch-site", "same-origin");
             let why = if page.is_none() { Some(EXPIRED) } else { comes_from_sign_in.then_some(NOT_KEPT) };
             return Err(sign_in_page_response(why, page.unwrap_or_default()));
         };
         let context = request_context(&parts.extensions);
         let recognised = match Deadline::from_headers(&context, &parts.headers) {
-            Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, text, context.client, deadline).await,
+            Ok(Deadline(deadline)) => customer::authenticate(&services.frontend, text, context.client, deadline).await,
             Err(problem) => Err(problem),
         };
         match recognised {
             Ok((token, view)) => {
                 // The fragments that htmx loads have no navigation, so skip this lookup for them.
-                let shows_usage = !is_for_part(parts) && usage::has_usage_page(app).await;
+                let shows_usage = !is_for_part(parts) && usage::has_usage_page(services).await;
                 let session = PortalSession {
                     app: view.app.clone(),
                     shows_usage,
                     is_framed,
-                    frontend: app.frontend.clone(),
+                    frontend: services.frontend.clone(),
                     token,
                     caller: Caller::from_portal_token(token, view),
                 };
@@ -127,13 +127,13 @@ fn sign_in_page_response(why: Option<&str>, next: &str) -> Response {
 }
 
 /// Stores the token in the cookie, and redirects to the portal.
-pub fn set_cookie_and_redirect(app: &App, token: &str) -> Result<Response, Problem> {
-    cookie(app).store_and_redirect(app, token, "")
+pub fn set_cookie_and_redirect(services: &Services, token: &str) -> Result<Response, Problem> {
+    cookie(services).store_and_redirect(services, token, "")
 }
 
 /// Signs in with the token from a portal link.
 pub async fn handle_sign_in(
-    State(app): State<App>,
+    State(services): State<Services>,
     Deadline(deadline): Deadline,
     client: ClientIp,
     form: Form,
@@ -141,15 +141,17 @@ pub async fn handle_sign_in(
     // People paste the whole link as a code.
     let text = form.first_value("token").rsplit('#').next().unwrap_or_default().trim();
     let next = form.first_value("next");
-    match customer::authenticate(&app.frontend, text, client.0, deadline).await {
+    match customer::authenticate(&services.frontend, text, client.0, deadline).await {
         Ok((token, view)) => {
             // Another frame may replace the cookie before this one has followed the redirect.
-            let next = match next.contains('?') || !cookie(&app).is_partitioned {
+            let next = match next.contains('?') || !cookie(&services).is_partitioned {
                 true => next.to_owned(),
                 false => format!("{}?app={}", if next.is_empty() { "/portal" } else { next }, view.app.id),
             };
             audit::set_caller(&Caller::from_portal_token(token, view), true).await;
-            cookie(&app).store_and_redirect(&app, text, &next).map_err(|problem| ErrorPage(problem).into_response())
+            cookie(&services)
+                .store_and_redirect(&services, text, &next)
+                .map_err(|problem| ErrorPage(problem).into_response())
         }
         Err(problem) if problem.code == Code::Unauthorized => {
             Err(sign_in_page_response(Some("This link is not valid."), next))
@@ -160,21 +162,21 @@ pub async fn handle_sign_in(
 
 /// Signs out, and revokes the token.
 pub async fn handle_sign_out(
-    State(app): State<App>,
+    State(services): State<Services>,
     session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    submit_action::<()>(&app, WebhookAction::DeletePortalToken { token: session.token }, None, deadline).await?;
-    Ok(set_cookie_and_redirect(&app, "")?)
+    submit_action::<()>(&services, WebhookAction::DeletePortalToken { token: session.token }, None, deadline).await?;
+    Ok(set_cookie_and_redirect(&services, "")?)
 }
 
 /// An extractor for the client's IP address.
 pub struct ClientIp(std::net::IpAddr);
 
-impl FromRequestParts<App> for ClientIp {
+impl FromRequestParts<Services> for ClientIp {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &App) -> Result<ClientIp, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &Services) -> Result<ClientIp, Problem> {
         Ok(ClientIp(request_context(&parts.extensions).client))
     }
 }

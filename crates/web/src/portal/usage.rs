@@ -8,9 +8,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::try_join_all;
-use onceward_api::{App, limits::refusal_list::has_refused};
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
+use onceward_services::{Services, limits::refusal_list::has_refused};
 use tokio::time::Instant;
 
 use crate::page::usage::UsageMeter;
@@ -28,16 +28,21 @@ fn is_customer_facing_policy(Policy { spec, .. }: &Policy) -> bool {
 
 /// Returns whether the portal has a usage page. It doesn't if the cluster sells no limits, and is then only about
 /// webhooks.
-pub async fn has_usage_page(app: &App) -> bool {
-    app.service
+pub async fn has_usage_page(services: &Services) -> bool {
+    services
+        .node
         .list_policies(Instant::now() + POLICIES_TIMEOUT)
         .await
         .is_ok_and(|all| all.iter().any(is_customer_facing_policy))
 }
 
-pub async fn read_account_meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<UsageMeter>, Problem> {
+pub async fn read_account_meters(
+    services: &Services,
+    account: &str,
+    deadline: Instant,
+) -> Result<Vec<UsageMeter>, Problem> {
     let (mut policies, gates) =
-        tokio::try_join!(app.service.list_policies(deadline), app.service.list_gates(deadline))?;
+        tokio::try_join!(services.node.list_policies(deadline), services.node.list_gates(deadline))?;
     policies.retain(is_customer_facing_policy);
     let mut by_account = BTreeSet::new();
     for limit in gates.iter().flat_map(|gate| &gate.spec.routes).flat_map(|route| &route.limits) {
@@ -48,7 +53,7 @@ pub async fn read_account_meters(app: &App, account: &str, deadline: Instant) ->
     let mut meters = Vec::new();
     for batch in policies.chunks(READ_CONCURRENCY) {
         let read = batch.iter().map(|policy| {
-            read_account_meter(app, policy, account, by_account.contains(policy.name.as_str()), deadline)
+            read_account_meter(services, policy, account, by_account.contains(policy.name.as_str()), deadline)
         });
         meters.extend(try_join_all(read).await?.into_iter().flatten());
     }
@@ -58,7 +63,7 @@ pub async fn read_account_meters(app: &App, account: &str, deadline: Instant) ->
 /// Returns the account's meter, or `None` if the policy doesn't apply to it. `is_gated` says that a gate counts each
 /// account's requests under this policy.
 async fn read_account_meter(
-    app: &App,
+    services: &Services,
     policy: &Policy,
     account: &str,
     is_gated: bool,
@@ -68,7 +73,7 @@ async fn read_account_meter(
     // account's name.
     let key = if is_gated { account.to_owned() } else { account.replace('%', "%25").replace(':', "%3A") };
     // Replace the API's error, which may reveal the policy's name.
-    let meter = UsageMeter::read(app, policy, &key, deadline)
+    let meter = UsageMeter::read(services, policy, &key, deadline)
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
@@ -76,6 +81,6 @@ async fn read_account_meter(
     let is_shown = meter.usage.assignment.is_some()
         || (is_counted && is_sold)
         || (policy.spec.kind.calendar().is_some()
-            && (meter.is_used_up() || (meter.is_used() && has_refused(app, policy.name.as_str(), &key).await)));
+            && (meter.is_used_up() || (meter.is_used() && has_refused(services, policy.name.as_str(), &key).await)));
     Ok(is_shown.then_some(meter))
 }

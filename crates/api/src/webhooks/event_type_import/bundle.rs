@@ -6,13 +6,13 @@
 use std::collections::{HashMap, HashSet};
 
 use onceward_core::webhooks::bounds::SCHEMAS_BYTES_MAX;
+use onceward_services::webhooks::schemas::dialect::{standardize, subschemas};
 use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
     document::{LazyDocument, ValueId, compact_json, value_id},
 };
-use crate::webhooks::schemas::dialect::{standardize, subschemas};
 
 /// The maximum depth of schemas and references to which targets are inlined. Each level adds up to four levels of JSON.
 const INLINE_DEPTH_MAX: usize = 28;

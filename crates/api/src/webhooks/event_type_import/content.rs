@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use onceward_core::webhooks::bounds::SCHEMAS_BYTES_MAX;
 use onceward_http::json::truncate_for_error;
+use onceward_services::webhooks::{
+    message::check_payload,
+    schemas::{self, CompiledSchema},
+};
 use serde::Serialize;
 use serde_json::{Value, json, value::RawValue};
 
@@ -11,10 +15,6 @@ use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
     sample::generate_sample,
     webhook::{EXAMPLES_MAX, ParsedWebhook},
-};
-use crate::webhooks::{
-    message::check_payload,
-    schemas::{self, CompiledSchema},
 };
 
 /// The version that an import writes.

@@ -9,9 +9,8 @@ mod scalar;
 
 use std::{collections::HashMap, ptr};
 
+use onceward_services::webhooks::schemas::CompiledSchema;
 use serde_json::{Map, Value, json};
-
-use crate::webhooks::schemas::CompiledSchema;
 
 /// How many levels of an example include their optional members. If the example gets too large, the next number is
 /// tried.

@@ -7,6 +7,7 @@ use onceward_core::webhooks::{
     bounds::{DESCRIPTION_BYTES_MAX, EVENT_TYPES_MAX},
 };
 use onceward_http::json::truncate_for_error;
+use onceward_services::webhooks::fields::{NAME_ALLOWED, RemovableFieldPatch};
 use serde_json::{Value, value::RawValue};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     bundle::bundle,
     document::{LazyDocument, compact_json},
 };
-use crate::webhooks::fields::{NAME_ALLOWED, RemovableFieldPatch};
 
 const METHODS: [&str; 5] = ["post", "put", "patch", "get", "delete"];
 /// The maximum number of a webhook's examples that are considered.

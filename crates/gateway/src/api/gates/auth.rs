@@ -8,23 +8,22 @@ use axum::{
     http::{HeaderMap, HeaderName, Method, StatusCode, Uri, request::Parts as Head},
     response::{IntoResponse, Response},
 };
+use onceward_gates::{
+    Gateway,
+    definition::{not_found, parse_gate_name},
+    request::{
+        context::{RequestContext, with_parser_guess_hint},
+        cors::{self, CorsDecision},
+        parts::RequestAddresses,
+    },
+};
 use onceward_http::{
     auth::{Caller, PROXY_TOKEN_HEADER},
     call::{PathSegments, request_context},
     problem::{Code, Problem},
 };
 
-use super::{not_found, parse_gate_name};
-use crate::{
-    Gateway,
-    proxy::{
-        cors::{self, CorsDecision},
-        error_response,
-        headers::account_header,
-        request_context::{RequestContext, with_parser_guess_hint},
-        request_parts::RequestAddresses,
-    },
-};
+use crate::proxy::{error_response, headers::account_header};
 
 /// The forward-auth conventions of one reverse proxy. Only headers that the proxy always sets itself are read, because
 /// a client could forge the others.
@@ -88,14 +87,15 @@ pub async fn auth(
     })?;
     let peer = request_context(request.extensions()).peer;
     let head = original_request_head(request.into_parts().0, proxy)?;
-    let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
+    let gates =
+        gateway.services.node.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.get_by_name(&gate).ok_or_else(|| not_found(&gate))?;
     let context = RequestContext {
         gateway: &gateway,
         gates: &gates,
         gate,
         head: &head,
-        sender: RequestAddresses::new(&gateway.api.frontend.settings, peer, &head),
+        sender: RequestAddresses::new(&gateway.services.frontend.settings, peer, &head),
     };
     let (cors, mut added) = (CorsDecision::for_request(&gate.spec, &head), HeaderMap::new());
     let mut response = match decide(&context, &caller, &cors, &mut added).await {

@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Json, extract::State};
-use onceward_api::{App, webhooks::request::run_query};
-use onceward_core::{
-    gates::GateName,
-    webhooks::{InboxView, WebhookQuery},
+use onceward_core::webhooks::InboxView;
+use onceward_gates::{
+    Gateway,
+    definition::{not_found, parse_gate_name},
+    receiving::inboxes::list_stored_inboxes,
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
@@ -14,11 +15,7 @@ use onceward_http::{
     problem::Problem,
 };
 use serde::Serialize;
-use tokio::time::Instant;
 use utoipa::ToSchema;
-
-use super::{not_found, parse_gate_name};
-use crate::Gateway;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Inboxes)]
@@ -42,11 +39,6 @@ pub struct InboxOut {
     waiting: u64,
 }
 
-/// Returns the inboxes of a gate that have stored an event.
-pub async fn list_stored_inboxes(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
-    run_query(api, WebhookQuery::Inboxes { gate }, deadline).await
-}
-
 /// Lists the inboxes of a gate by name.
 ///
 /// An inbox stays when its route or its gate is deleted. Deleting its application removes its events and their ids.
@@ -64,12 +56,13 @@ pub async fn list_inboxes(
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<InboxesBody>, Problem> {
     let name = parse_gate_name(&gate)?;
-    let found = gateway.api.service.list_gates(deadline).await?.into_iter().find(|gate| gate.name == name);
+    let found = gateway.services.node.list_gates(deadline).await?.into_iter().find(|gate| gate.name == name);
     let mut all = BTreeMap::<String, InboxOut>::new();
     for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving_routes()) {
         all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());
     }
-    for InboxView { inbox, endpoint, stored, waiting } in list_stored_inboxes(&gateway.api, name, deadline).await? {
+    for InboxView { inbox, endpoint, stored, waiting } in list_stored_inboxes(&gateway.services, name, deadline).await?
+    {
         let out = all.entry(inbox.gate_and_inbox_names().1.to_owned()).or_default();
         (out.app_id, out.endpoint_id) = (Some(endpoint.app.to_string()), Some(endpoint.endpoint.to_string()));
         (out.stored, out.waiting) = (stored, waiting);

@@ -1,20 +1,9 @@
 //! `/v1/gates`: creates, reads and deletes gates, the reverse proxies in front of users' APIs.
 
-pub mod abandoned_ids;
 pub mod account;
 pub mod auth;
-pub mod body;
-mod edit;
 pub mod explain;
-pub mod hazards;
-mod identify;
 pub mod inboxes;
-pub mod policies;
-pub mod receive;
-mod response;
-pub mod stranded_events;
-mod successors;
-mod waiting_events;
 mod yaml;
 
 use std::sync::Arc;
@@ -25,29 +14,28 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use body::GateBody;
-use onceward_api::hazards::{Force, refuse};
-use onceward_core::{
-    format::Capability,
-    gates::{GateName, GateSpec, PathPattern, RouteSpec},
-    limits::FieldError,
-    system::Gate,
+use onceward_core::limits::FieldError;
+use onceward_gates::{
+    Gateway,
+    definition::{
+        body::GateBody, edit_warnings, missing_listener_warning, not_found, parse_gate, parse_gate_name, policies,
+        response::GateAnswerBody, secret_masker,
+    },
+    hazards::{self, abandoned_ids, stranded_events},
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
     openapi::{NoQuorumResponse, NotAppliedResponse, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::{GateTable, PutGateOutcome};
-use receive::{SecretContext, SecretMasker};
-pub use response::{GateAnswerBody, warnings};
+use onceward_services::hazards::{Force, refuse};
+use onceward_shard::PutGateOutcome;
 use serde::Serialize;
 use tracing::info;
 use utoipa::ToSchema;
 use yaml::GateDocument;
 
 use super::node_numbers;
-use crate::Gateway;
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Gates)]
@@ -61,73 +49,6 @@ pub struct GatesAnswerBody {
 pub struct GateDeletionBody {
     /// Nodes that the cluster can't reach now. They learn of the deletion as soon as it can.
     pending_nodes: Vec<u16>,
-}
-
-/// A gate as a write would store it.
-pub struct WrittenGate {
-    pub gate: Gate,
-    /// The paths of the receiving routes that name no inbox.
-    paths_without_inbox: Vec<PathPattern>,
-}
-
-pub fn parse_gate_name(text: &str) -> Result<GateName, Problem> {
-    GateName::parse(text).map_err(|error| {
-        Problem::invalid_fields(vec![FieldError { field: "gate".to_owned(), message: error.to_string() }])
-    })
-}
-
-fn not_found(name: &str) -> Problem {
-    Problem::not_found(format!("there is no gate {name:?}"))
-}
-
-fn secret_masker(gates: Option<&GateTable>) -> SecretMasker<'_> {
-    SecretMasker(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
-}
-
-/// Parses and validates a gate from JSON. The JSON may refer to secrets of the `stored` gate by their masks.
-pub fn parse_gate(
-    gateway: &Gateway,
-    name: &GateName,
-    stored: Option<&GateSpec>,
-    json: &[u8],
-) -> Result<WrittenGate, Problem> {
-    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
-    let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: secret_masker(here.as_deref()), format };
-    let written = body::parse(&gateway.upstreams, secrets, name, json)?;
-    let spec = &written.gate.spec;
-    // Nodes of version 0.7.0 would require a key of every method. Stored gates may have such a route, so this is
-    // not part of the format that the gate's command requires.
-    let requires_keys =
-        |route: &RouteSpec| route.methods.is_empty() && route.idempotency.as_ref().is_some_and(|it| it.required);
-    let of_methods = spec
-        .routes
-        .iter()
-        .any(requires_keys)
-        .then(|| ("required on a route without methods", Capability::StatedCallers.format()));
-    match spec.required_format().into_iter().chain(of_methods).find(|(_, needed)| *needed > format) {
-        Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
-        None => Ok(written),
-    }
-}
-
-/// Returns warnings about the secrets that an edit of a gate adds or removes.
-pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
-    let secrets = SecretContext {
-        vault: &gateway.api.vault,
-        stored: Some(before),
-        masks: secret_masker(here.as_deref()),
-        format,
-    };
-    edit::unlinked_secret_warnings(secrets, before, after)
-}
-
-/// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
-pub async fn missing_listener_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
-    spec.receiving_routes().next().filter(|_| !gateway.has_listener())?;
-    let responses = gateway.api.service.query_all_nodes(crate::HAS_GATE_PORT.into()).await;
-    let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
-    responses.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
 }
 
 /// Creates or replaces a gate.
@@ -164,10 +85,10 @@ pub async fn put_gate(
     GateDocument(body): GateDocument,
 ) -> Result<Response, Problem> {
     let name = parse_gate_name(&gate)?;
-    let here = gateway.api.service.local_gates();
+    let here = gateway.services.node.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.get_by_name(&gate)?.spec));
     let mut written = parse_gate(&gateway, &name, before, &body)?;
-    let all_policies = gateway.api.service.list_policies(deadline).await?;
+    let all_policies = gateway.services.node.list_policies(deadline).await?;
     let mut warnings = policies::validate_limits(&written.gate.spec, &all_policies)?;
     if !is_forced {
         let new = &written.gate;
@@ -185,7 +106,7 @@ pub async fn put_gate(
     warnings.extend(hazards::of_spec(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
     warnings.extend(missing_listener_warning(&gateway, &spec).await);
-    match gateway.api.service.put_gate(name, spec, deadline).await? {
+    match gateway.services.node.put_gate(name, spec, deadline).await? {
         PutGateOutcome::Stored { gate, created, pending_nodes } => {
             info!(gate = %gate.name, revision = gate.revision, "gate stored");
             let status = match (pending_nodes.is_empty(), created) {
@@ -193,7 +114,7 @@ pub async fn put_gate(
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let here = gateway.api.service.local_gates();
+            let here = gateway.services.node.local_gates();
             let mut stored = GateAnswerBody::new(&gate, secret_masker(here.as_deref()), node_numbers(pending_nodes));
             stored.warnings.extend(warnings);
             Ok((status, Json(stored)).into_response())
@@ -223,9 +144,9 @@ pub async fn get_gate(
     PathSegments(gate): PathSegments<String>,
 ) -> Result<Json<GateAnswerBody>, Problem> {
     let name = parse_gate_name(&gate)?;
-    let gates = gateway.api.service.list_gates(deadline).await?;
+    let gates = gateway.services.node.list_gates(deadline).await?;
     let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
-    Ok(Json(GateAnswerBody::new(found, secret_masker(gateway.api.service.local_gates().as_deref()), Vec::new())))
+    Ok(Json(GateAnswerBody::new(found, secret_masker(gateway.services.node.local_gates().as_deref()), Vec::new())))
 }
 
 /// Lists all gates by name.
@@ -240,8 +161,8 @@ pub async fn list_gates(
     State(gateway): State<Arc<Gateway>>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<GatesAnswerBody>, Problem> {
-    let gates = gateway.api.service.list_gates(deadline).await?;
-    let here = gateway.api.service.local_gates();
+    let gates = gateway.services.node.list_gates(deadline).await?;
+    let here = gateway.services.node.local_gates();
     Ok(Json(GatesAnswerBody {
         gates: gates.iter().map(|gate| GateAnswerBody::new(gate, secret_masker(here.as_deref()), Vec::new())).collect(),
     }))
@@ -272,7 +193,7 @@ pub async fn delete_gate(
     PathSegments(gate): PathSegments<String>,
     Force(is_forced): Force,
 ) -> Result<Response, Problem> {
-    let (name, here) = (parse_gate_name(&gate)?, gateway.api.service.local_gates());
+    let (name, here) = (parse_gate_name(&gate)?, gateway.services.node.local_gates());
     if let Some(stored) = here.as_ref().and_then(|gates| gates.get_by_name(&gate)).filter(|_| !is_forced) {
         let hazards = stranded_events::of_deletion(&gateway, &name, &stored.spec, deadline).await?;
         if !hazards.is_empty() {
@@ -282,7 +203,7 @@ pub async fn delete_gate(
             return Err(Problem::new(Code::Conflict, detail));
         }
     }
-    match gateway.api.service.delete_gate(name, deadline).await? {
+    match gateway.services.node.delete_gate(name, deadline).await? {
         None => Err(not_found(&gate)),
         Some(pending) if pending.is_empty() => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(pending) => {

@@ -5,11 +5,11 @@ use axum::{
     http::header,
 };
 use bytes::Bytes;
-use onceward_api::bounds::POLICY_BODY_BYTES_MAX;
 use onceward_http::{
     call::{JsonBody, TextBody},
     problem::{Code, Problem},
 };
+use onceward_services::bounds::POLICY_BODY_BYTES_MAX;
 use onceward_yaml::{YamlNode, find_no_break_space};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 

@@ -2,8 +2,8 @@
 //! also publishes the event.
 
 use axum::http::HeaderName;
-use onceward_api::webhooks::message;
 use onceward_core::webhooks::{GateEvent, Name, NewMessage};
+use onceward_services::webhooks::message;
 use sha2::{Digest, Sha256};
 
 use super::{IdempotentRequest, hex, response::BufferedResponse};
@@ -48,9 +48,9 @@ impl IdempotentRequest {
             plain_digest: None,
         };
         self.gateway
-            .api
+            .services
             .schemas
-            .check(self.gateway.api.service.as_ref(), &message)
+            .check(self.gateway.services.node.as_ref(), &message)
             .map_err(|why| format!("its payload {why}"))?;
         Ok(message)
     }

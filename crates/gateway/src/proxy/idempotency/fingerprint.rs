@@ -1,9 +1,9 @@
 //! Request fingerprints, which distinguish a retry from a different request with the same idempotency key.
 
 use onceward_core::{sha256::Sha256, system::Gate};
+use onceward_gates::request::multipart;
 
 use super::{BufferedRequest, hex};
-use crate::proxy::multipart;
 
 /// A request's fingerprint.
 pub struct RequestFingerprint {

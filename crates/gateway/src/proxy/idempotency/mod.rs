@@ -1,7 +1,6 @@
 //! Handles requests with an idempotency key. This node calls the upstream once and stores the response, which retries
 //! then get. The call continues if the client disconnects.
 
-mod budget;
 mod event;
 mod fingerprint;
 mod relay;
@@ -14,16 +13,25 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
     response::Response,
 };
-pub use budget::{MemoryReservation, ResponseMemoryBudget};
 use bytes::Bytes;
 pub use fingerprint::RequestFingerprint;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
-    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, IdempotencySpec, RouteMatch},
+    gates::{GateName, GateSpec, IdempotencySpec, RouteMatch},
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, ExtendCommand,
         Key, OnLeaseExpiry, Outbox, bounds::TTL_MS_MIN,
+    },
+};
+use onceward_gates::{
+    Gateway,
+    bounds::CALL_LEASE_MS,
+    request::{idempotency_key::key_of, unguessable_id},
+    upstreams::{
+        UpstreamError, UpstreamTarget, build_request,
+        idle_timeout::IdleTimeoutBody,
+        overtime::{CallTimeout, Overtime},
     },
 };
 use onceward_http::{
@@ -38,18 +46,8 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{
-    headers,
-    idle_timeout::IdleTimeoutBody,
-    leases::LeaseGuard,
-    overtime::{CallTimeout, Overtime},
-    unguessable_id,
-    upstreams::{UpstreamError, UpstreamTarget, build_request},
-};
-use crate::{
-    Gateway,
-    bounds::{CALL_LEASE_MS, RETRY_WAIT_MS, WRITE_RETRY_TIMEOUT},
-};
+use super::{headers, leases::LeaseGuard};
+use crate::bounds::{RETRY_WAIT_MS, WRITE_RETRY_TIMEOUT};
 
 /// The header with the attempt's fencing token. The upstream can store it with its writes, and recognise an earlier
 /// attempt by its smaller token.
@@ -88,23 +86,6 @@ pub struct IdempotentRequest {
 
 type ResponseSender = oneshot::Sender<Result<Response, Problem>>;
 
-/// Returns the request's idempotency key. The errors use the titles of the IETF draft
-/// (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
-pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Option<Key>, Problem> {
-    let mut values = headers.get_all(gate.key_header()).iter();
-    let value = match (values.next(), values.next()) {
-        (None, _) if required => {
-            return Err(Problem::invalid(
-                "Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry",
-            ));
-        }
-        (None, _) => return Ok(None),
-        (Some(_), Some(_)) => return Err(Problem::invalid("the request has more than one Idempotency-Key")),
-        (Some(value), None) => str::from_utf8(value.as_bytes()).unwrap_or("\u{0}"),
-    };
-    Key::parse(value).map(Some).map_err(|error| Problem::invalid(format!("Idempotency-Key {error}")))
-}
-
 /// Returns the key and the settings under which a request runs, or `None` if it runs without a key.
 pub fn key_and_settings(
     matched: &RouteMatch<'_, '_>,
@@ -124,11 +105,6 @@ pub fn key_and_settings(
         }
         None => None,
     })
-}
-
-/// Replaces `Idempotency-Key` in an error message with the header name that this gate uses.
-pub fn with_key_header_name(gate: &GateSpec, problem: Problem) -> Problem {
-    Problem { detail: problem.detail.replace(DEFAULT_KEY_HEADER, gate.key_header()), ..problem }
 }
 
 /// Rejects an idempotency key on a WebSocket upgrade, which has no response that could be stored.
@@ -194,7 +170,7 @@ impl IdempotentRequest {
     async fn claim_key(&self, is_unclear: &mut bool) -> Result<BeginOutcome, ServiceError> {
         let until = Instant::now() + DEADLINE;
         loop {
-            match self.gateway.api.service.begin(self.begin_request()).await {
+            match self.gateway.services.node.begin(self.begin_request()).await {
                 Err(ServiceError::Unknown) => *is_unclear = true,
                 Err(ServiceError::Unavailable { .. }) if *is_unclear => {}
                 answer => return answer,
@@ -225,19 +201,19 @@ impl IdempotentRequest {
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
     async fn release_key_if_claimed(&self) {
-        if !self.gateway.api.service.format().supports(Capability::AbandonedAttempts) {
+        if !self.gateway.services.node.format().supports(Capability::AbandonedAttempts) {
             return self.release_key_by_second_begin().await;
         }
         let (account, key, attempt_id) = (self.account.clone(), self.key.clone(), self.attempt.clone());
         let abandon = AbandonAttemptCommand { account, key, attempt_id };
-        retry_abandon(|deadline| self.gateway.api.service.abandon_attempt(abandon.clone(), deadline)).await;
+        retry_abandon(|deadline| self.gateway.services.node.abandon_attempt(abandon.clone(), deadline)).await;
     }
 
     /// Until the upgrade to format 9, only a fencing token frees a key. A `begin` with the same attempt id gets it.
     async fn release_key_by_second_begin(&self) {
         let until = Instant::now() + WRITE_RETRY_TIMEOUT;
         while Instant::now() < until {
-            match self.gateway.api.service.begin(BeginRequest { wait_ms: 0, ..self.begin_request() }).await {
+            match self.gateway.services.node.begin(BeginRequest { wait_ms: 0, ..self.begin_request() }).await {
                 Ok(BeginOutcome::Started { token, .. }) => return self.release_key(token).await,
                 Ok(_) => return,
                 Err(_) => sleep(RETRY_BACKOFF).await,
@@ -359,7 +335,7 @@ impl IdempotentRequest {
     async fn extend_lease(&self, token: u64, lease_ms: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let extend = ExtendCommand { account, key, token, lease_us: lease_ms * 1_000, wall_ms: 0 };
-        if let Err(error) = self.gateway.api.service.extend(extend, Instant::now() + DEADLINE).await {
+        if let Err(error) = self.gateway.services.node.extend(extend, Instant::now() + DEADLINE).await {
             warn!(gate = %self.gate, ?error, "the lease of an idempotency key was not renewed");
         }
     }
@@ -375,12 +351,12 @@ impl IdempotentRequest {
     async fn release_key(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let abandon = AbandonCommand { account, key, token, retires: true };
-        retry_abandon(|deadline| self.gateway.api.service.abandon(abandon.clone(), deadline)).await;
+        retry_abandon(|deadline| self.gateway.services.node.abandon(abandon.clone(), deadline)).await;
     }
 
     fn complete_command(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
         let publishing = Outbox {
-            retention_us: self.gateway.api.webhooks.retention_us(),
+            retention_us: self.gateway.services.webhooks.retention_us(),
             event: self.event_to_publish(token, answer).map(Box::new),
             ..Outbox::default()
         };
@@ -393,7 +369,7 @@ impl IdempotentRequest {
     async fn store_response(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(notify));
         while begun.elapsed() < WRITE_RETRY_TIMEOUT {
-            let reply = self.gateway.api.service.complete(command.clone(), Instant::now() + DEADLINE).await;
+            let reply = self.gateway.services.node.complete(command.clone(), Instant::now() + DEADLINE).await;
             if let Ok(reply) = reply {
                 let Some(notify) = waiting else { return };
                 return notify(match reply {

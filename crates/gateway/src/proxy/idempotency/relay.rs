@@ -69,3 +69,24 @@ impl HttpBody for RelayedBody {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::response::Response;
+    use http_body_util::BodyExt;
+    use onceward_core::idempotency::bounds::BODY_BYTES_MAX;
+    use onceward_gates::upstreams::budget::ResponseMemoryBudget;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn stream_holds_its_reservation_only_for_the_buffered_part() {
+        let (budget, (relay, body)) = (ResponseMemoryBudget::new(BODY_BYTES_MAX as u64), BodyRelay::open());
+        let mut body = budget.reserve("ann").unwrap().attach_to(Response::new(body)).await.into_body();
+        for is_counted in [true, true, false] {
+            relay.send(Bytes::from(vec![0; 100_000]));
+            drop(body.frame().await);
+            assert_eq!(budget.reserve("bob").is_none(), is_counted);
+        }
+    }
+}

@@ -13,6 +13,10 @@ use onceward_core::{
     gates::bounds::CALL_MS_MAX,
     idempotency::{Body as StoredBody, HeaderValues, Response as Stored, bounds::BODY_BYTES_MAX},
 };
+use onceward_gates::{
+    request::cors,
+    upstreams::{UpstreamError, overtime::CallTimeout},
+};
 use onceward_http::{
     REPLAYED, REQUEST_ID,
     problem::{Code, Problem},
@@ -22,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use super::relay::BodyRelay;
 use crate::{
     bounds::{STORED_HEADER_BYTES_MAX, STREAM_AFTER},
-    proxy::{cors, headers, overtime::CallTimeout, upstreams::UpstreamError},
+    proxy::headers,
 };
 
 /// The media types that clients read incrementally, as streams.

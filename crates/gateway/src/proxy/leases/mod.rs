@@ -7,12 +7,10 @@
 //! - [`task`]: the check, the renewals and the settlement; [`cost`]: what the call has cost
 //! - [`guard`]: the request's side, which observes the response; [`background_read`]: the same after the client has
 //!   disconnected
-//! - [`quotas`]: checks without a lease, and their refunds
 
 mod background_read;
 mod cost;
 mod guard;
-mod quotas;
 mod task;
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
@@ -26,10 +24,17 @@ use onceward_core::{
     gates::{LimitSpec, RequestPlan, RouteMatch},
     limits::{CheckItem, CheckMode, ItemResult, LimitRefusal, UsageKind},
 };
+use onceward_gates::{
+    Gateway,
+    bounds::CALL_LEASE_MS,
+    request::{
+        context::{RequestContext, check_limits},
+        unguessable_id,
+    },
+};
 use onceward_http::problem::Problem;
 use onceward_shard::{CheckDecision, CheckError, CheckResult, ServiceError};
 use onceward_trace::{Span, SpanKind};
-pub use quotas::check_at_final_cost;
 use task::LeaseTask;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -38,14 +43,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
-use super::{
-    request_context::{RequestContext, check_limits},
-    unguessable_id,
-};
-use crate::{
-    Gateway,
-    bounds::{CALL_LEASE_MS, SETTLE_WAIT, UNCERTAIN_CALLS_MAX},
-};
+use crate::bounds::{SETTLE_WAIT, UNCERTAIN_CALLS_MAX};
 
 pub struct LeaseTracker {
     /// The policies that are known to count concurrency slots. The node learns this when a shard rejects a check
@@ -121,7 +119,7 @@ impl LeaseTracker {
         let policy = limit.policy.as_str();
         limit.options.cost_depends_on_response()
             || self.slot_policies.load().contains(policy)
-            || gateway.api.service.test_policy(policy, |spec| spec.kind.calendar().is_some()) == Some(true)
+            || gateway.services.node.test_policy(policy, |spec| spec.kind.calendar().is_some()) == Some(true)
     }
 
     fn set_counts_slots(&self, policy: &str, has_slots: bool) {

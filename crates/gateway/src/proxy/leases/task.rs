@@ -6,6 +6,11 @@ use onceward_core::{
     gates::GateName,
     limits::{CheckItem, CheckMode, LeaseCommand, LeaseItem, LeaseOutcome, LimitRefusal},
 };
+use onceward_gates::{
+    Gateway,
+    bounds::CALL_LEASE_MS,
+    request::context::{RequestContext, check_limits},
+};
 use onceward_http::bounds::DEADLINE_MS_MAX;
 use onceward_shard::{CheckError, CheckResult, ServiceError};
 use tokio::{
@@ -16,11 +21,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::cost::CostTracker;
-use crate::{
-    Gateway,
-    bounds::CALL_LEASE_MS,
-    proxy::request_context::{RequestContext, check_limits},
-};
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 const LEASE: Duration = Duration::from_millis(CALL_LEASE_MS);
@@ -74,7 +74,7 @@ impl LeaseTask {
         }
         let permit = is_uncertain.then(|| uncertain_calls.try_acquire());
         let retries_forever = permit.as_ref().is_none_or(Result::is_ok);
-        let items = self.report.settlement_items(&self.gateway.api.frontend.metrics);
+        let items = self.report.settlement_items(&self.gateway.services.frontend.metrics);
         let outcomes = self.settle(&items, retries_forever).await;
         // The check may still be in flight and take the leases later, so settle again after its deadline.
         if !is_admitted && outcomes.contains(&LeaseOutcome::NoLease) {
@@ -101,7 +101,7 @@ impl LeaseTask {
                 return outcomes;
             }
             if expires_at.take_if(|at| Instant::now() >= *at).is_some() {
-                self.gateway.api.frontend.metrics.gate_settlements_failed.inc();
+                self.gateway.services.frontend.metrics.gate_settlements_failed.inc();
                 if !retries_forever {
                     return Vec::new();
                 }
@@ -123,7 +123,7 @@ impl LeaseTask {
                 )
             )
         };
-        let outcomes = self.gateway.api.extend_or_settle_leases(command, Instant::now() + DEADLINE).await;
+        let outcomes = self.gateway.services.extend_or_settle_leases(command, Instant::now() + DEADLINE).await;
         outcomes.ok().filter(|outcomes| !outcomes.iter().any(is_open))
     }
 }

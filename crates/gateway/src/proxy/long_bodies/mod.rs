@@ -18,14 +18,13 @@ use onceward_core::{
     gates::{RequestPlan, RouteMatch, bounds::LIMITS_MAX},
     limits::{CheckItem, PolicyKind},
 };
+use onceward_gates::request::{
+    context::{RequestContext, with_parser_guess_hint},
+    fields::{FieldValues, METHOD_FIELD},
+};
 use onceward_http::problem::Problem;
 use splitter::{FIELD_BYTES_MAX, FieldExcerpt, FieldSplitter};
 use tokio::sync::{mpsc, oneshot};
-
-use super::{
-    fields::{FieldValues, METHOD_FIELD},
-    request_context::{RequestContext, with_parser_guess_hint},
-};
 
 const TOO_LATE: &str = "comes too late for its route; put it into the query";
 
@@ -173,7 +172,7 @@ fn add_uncharged_checks(
     for (check, limit) in plan.checks.into_iter().zip(plan.limits) {
         let paid = charged.checks.iter().filter(|it| it.shares_counter_with(&check)).map(|it| it.cost).sum();
         let cost @ 1.. = check.cost.saturating_sub(paid) else { continue };
-        let policy = context.gateway.api.service.cached_policy(&check.policy);
+        let policy = context.gateway.services.node.cached_policy(&check.policy);
         if policy.is_some_and(|it| it.spec.kind == PolicyKind::Slots)
             || (limit.options.cost_depends_on_response() && limit.options.resets.is_empty())
         {

@@ -4,12 +4,12 @@ use std::mem::take;
 
 use axum::http::HeaderMap;
 use memchr::memmem;
-
-use crate::proxy::{
+use onceward_gates::request::{
     fields::{content_type_of, may_have_part_named, may_mention, media_type_of},
-    json::{JsonScanner, TokenKind},
     multipart::unambiguous_boundary,
 };
+
+use crate::proxy::json::{JsonScanner, TokenKind};
 
 pub const FIELD_BYTES_MAX: usize = 8 << 10;
 

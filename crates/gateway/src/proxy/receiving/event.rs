@@ -12,12 +12,15 @@ use onceward_core::{
         bounds::{NAME_BYTES_MAX, ORDERING_KEY_BYTES_MAX},
     },
 };
-
-use super::{
-    IncomingWebhook, arrival_tags,
-    signer::{RouteSigner, hash_secret},
+use onceward_gates::{
+    receiving::{
+        arrival_tags,
+        signer::{RouteSigner, hash_secret},
+    },
+    request::{context::RequestContext, parts::RequestParts},
 };
-use crate::proxy::{request_context::RequestContext, request_parts::RequestParts};
+
+use super::IncomingWebhook;
 
 /// The event type that is used if the provider sends none.
 const UNTYPED: &str = "event";
@@ -85,7 +88,7 @@ impl IncomingWebhook<'_> {
             Box::new(self.identify_subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
         });
         let ordering_key = self.spec.ordering_key.as_ref().and_then(fill);
-        let retention_us = gateway.api.webhooks.retention_us();
+        let retention_us = gateway.services.webhooks.retention_us();
         let message = NewMessage {
             event_type: sanitize_event_type(named_type.as_deref().unwrap_or(UNTYPED)),
             event_id: Some(event_id),

@@ -15,20 +15,19 @@ use onceward_core::{
     webhooks::{QualifiedInboxName, bounds::RESPONSE_BYTES_MAX},
 };
 use onceward_dispatch::{ForwardError, InboxEvent, InboxForwarder, InboxLimits};
+use onceward_gates::{
+    Gateway,
+    receiving::destination::EventDestination,
+    upstreams::{UpstreamError, build_request},
+};
 use onceward_schemes::{
     signature::{SignedContent, VerifyError},
     token::mask_token,
 };
 use tokio::time::timeout;
 
-use super::{MESSAGE_ID, destination::EventDestination};
-use crate::{
-    Gateway,
-    proxy::{
-        headers,
-        upstreams::{UpstreamError, build_request},
-    },
-};
+use super::MESSAGE_ID;
+use crate::proxy::headers;
 
 /// The gateway's implementation of event forwarding for the dispatchers. It holds a weak reference, because the gateway
 /// in turn owns the dispatchers.
@@ -43,7 +42,7 @@ impl GateForwarder {
 
 impl InboxForwarder for GateForwarder {
     fn limits(&self, inbox: &QualifiedInboxName) -> Option<InboxLimits> {
-        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.local_gates()?, inbox.gate_and_inbox_names());
+        let (gates, (gate, name)) = (self.0.upgrade()?.services.node.local_gates()?, inbox.gate_and_inbox_names());
         let gate = gates.get_by_name(gate)?;
         // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
@@ -74,11 +73,11 @@ async fn forward(
     inbox: &QualifiedInboxName,
     event: InboxEvent,
 ) -> Result<Response<Bytes>, ForwardError> {
-    let (gates, (gate, name)) = (gateway.api.service.local_gates(), inbox.gate_and_inbox_names());
+    let (gates, (gate, name)) = (gateway.services.node.local_gates(), inbox.gate_and_inbox_names());
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.get_by_name(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =
-        EventDestination::resolve(&event.request, (&gate.spec, name), &gateway.api, &gates)
+        EventDestination::resolve(&event.request, (&gate.spec, name), &gateway.services, &gates)
             .map_err(ForwardError::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();

@@ -1,24 +1,19 @@
 //! Routes that receive webhooks. A request is verified, stored in the route's inbox, and only then acknowledged with
 //! 200.
 //!
-//! - [`signer`]: the secrets of a route
-//! - [`event`], [`arrival_tags`]: the stored form of a request
+//! - [`onceward_gates::receiving`]: the secrets of a route, and a node's in-memory state for each inbox
+//! - [`event`]: the stored form of a request
 //! - [`subscriber`]: detection of duplicates
 //! - [`handshake`]: the requests with which providers verify a URL
-//! - [`inboxes`]: a node's in-memory state for each inbox
-//! - [`destination`], [`forward`]: delivery of stored events to the upstream
+//! - [`forward`]: delivery of stored events to the upstream
 //! - [`format5`]: duplicates of the events that format 5 has stored
 
-pub mod arrival_tags;
-mod destination;
 mod event;
 mod format5;
 pub mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handshake;
-pub mod inboxes;
-mod signer;
 mod subscriber;
 
 use axum::{
@@ -27,14 +22,20 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-pub use destination::is_deliverable;
-use inboxes::{LocalInboxState, RejectionCause};
 use onceward_core::{
     faults::{self, Fault},
     gates::{ReceiveSpec, RouteMatch},
     webhooks::{
         AppId, MessageId, QualifiedInboxName, ReceiveEvent, WebhookAction, WebhookReply, bounds::RECEIVED_BYTES_MAX,
     },
+};
+use onceward_gates::{
+    bounds::STORE_RETRY_BACKOFF,
+    receiving::{
+        inboxes::{LocalInboxState, RejectionCause},
+        signer::{RouteSigner, decrypt_secret},
+    },
+    request::context::RequestContext,
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
@@ -47,16 +48,14 @@ use onceward_schemes::{
     token::TokenLocation,
 };
 use onceward_shard::WebhookWrite;
-use signer::RouteSigner;
-pub use signer::{SecretFingerprints, decrypt_secret};
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
 use tracing::warn;
 
-use super::{error_response, request_context::RequestContext};
-use crate::bounds::{STORE_RETRY_BACKOFF, STORE_WAIT};
+use super::error_response;
+use crate::bounds::STORE_WAIT;
 
 /// The header with a stored event's message id, which both the provider and the upstream get.
 pub(super) const MESSAGE_ID: HeaderName = HeaderName::from_static("onceward-message-id");
@@ -127,14 +126,16 @@ impl IncomingWebhook<'_> {
     pub(super) async fn respond(&self, headers: HeaderMap, body: Body) -> WebhookHandling {
         let (gateway, inbox) =
             (self.context.gateway, QualifiedInboxName::new(&self.context.gate.name, &self.spec.inbox));
-        let (local, signer) =
-            (gateway.inboxes.get(&inbox), RouteSigner::from_spec(self.spec, &gateway.api.vault, self.context.gates));
+        let (local, signer) = (
+            gateway.inboxes.get(&inbox),
+            RouteSigner::from_spec(self.spec, &gateway.services.vault, self.context.gates),
+        );
         let taken = match &signer {
             Ok(signer) => self.verify_and_store(signer, &inbox, &local, headers, body).await,
             Err(why) => Err(cannot_verify_error(&inbox, why).into()),
         };
         let scheme_has = |has: fn(&SigningScheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
-        let count = |outcome| gateway.api.frontend.metrics.record_inbox_request(inbox.as_str(), outcome);
+        let count = |outcome| gateway.services.frontend.metrics.record_inbox_request(inbox.as_str(), outcome);
         WebhookHandling::Responded(match taken {
             Ok(AcceptedWebhook::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
@@ -155,9 +156,9 @@ impl IncomingWebhook<'_> {
             Err(WebhookRejection(cause, problem)) => {
                 count(cause.metric_label());
                 if cause == RejectionCause::TooLarge {
-                    gateway.api.frontend.metrics.received_too_large.inc();
+                    gateway.services.frontend.metrics.received_too_large.inc();
                 }
-                local.record_rejection(cause, &problem.detail, gateway.api.clock.wall_ms());
+                local.record_rejection(cause, &problem.detail, gateway.services.clock.wall_ms());
                 // Some providers send their credentials only after a `WWW-Authenticate` challenge.
                 let asks =
                     cause == RejectionCause::Header && scheme_has(|scheme| scheme.token == Some(TokenLocation::Basic));
@@ -182,7 +183,8 @@ impl IncomingWebhook<'_> {
                     .with_status(StatusCode::METHOD_NOT_ALLOWED)
                     .into());
             };
-            let token = decrypt_secret(&gateway.api.vault, token).map_err(|why| cannot_verify_error(inbox, &why))?;
+            let token =
+                decrypt_secret(&gateway.services.vault, token).map_err(|why| cannot_verify_error(inbox, &why))?;
             return Ok(AcceptedWebhook::Challenge(handshake::meta_challenge(
                 head.uri.query().unwrap_or_default(),
                 &token,
@@ -196,7 +198,7 @@ impl IncomingWebhook<'_> {
             None => scheme.parse_signature_headers(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
-        let read = |bytes_max| read_with_sender_budget(body, bytes_max, &gateway.api.frontend, &local.buffered);
+        let read = |bytes_max| read_with_sender_budget(body, bytes_max, &gateway.services.frontend, &local.buffered);
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {
@@ -212,7 +214,7 @@ impl IncomingWebhook<'_> {
         }
         let content =
             SignedContent { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
-        let now_ms = gateway.api.clock.wall_ms();
+        let now_ms = gateway.services.clock.wall_ms();
         let (verified_by, signed_id) = match proof {
             WebhookCredentials::Token(number) => (vec![number], None),
             WebhookCredentials::Signature(claimed) => {
@@ -237,10 +239,10 @@ impl IncomingWebhook<'_> {
     /// Stores the event. It retries through a leader election, because some providers never retry. The event's id makes
     /// that safe.
     async fn store(&self, event: ReceiveEvent) -> Result<AcceptedWebhook, Problem> {
-        let (api, action) = (&self.context.gateway.api, WebhookAction::Receive(event));
+        let (services, action) = (&self.context.gateway.services, WebhookAction::Receive(event));
         if faults::active(Fault::AnswerUnstored) {
             let call = WebhookWrite { action, request: None };
-            return Ok(match api.service.webhook_write(call, Instant::now() + STORE_RETRY_BACKOFF).await {
+            return Ok(match services.node.webhook_write(call, Instant::now() + STORE_RETRY_BACKOFF).await {
                 Ok(WebhookReply::Published { message, repeated }) => {
                     AcceptedWebhook::Event { message: message.id, is_duplicate: repeated }
                 }
@@ -249,15 +251,17 @@ impl IncomingWebhook<'_> {
         }
         let (deadline, mut unknown) = (Instant::now() + STORE_WAIT, None);
         loop {
-            let problem =
-                match api.service.webhook_write(WebhookWrite { action: action.clone(), request: None }, deadline).await
-                {
-                    Ok(WebhookReply::Published { message, repeated }) => {
-                        return Ok(AcceptedWebhook::Event { message: message.id, is_duplicate: repeated });
-                    }
-                    Ok(_) => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
-                    Err(error) => Problem::from(error),
-                };
+            let problem = match services
+                .node
+                .webhook_write(WebhookWrite { action: action.clone(), request: None }, deadline)
+                .await
+            {
+                Ok(WebhookReply::Published { message, repeated }) => {
+                    return Ok(AcceptedWebhook::Event { message: message.id, is_duplicate: repeated });
+                }
+                Ok(_) => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
+                Err(error) => Problem::from(error),
+            };
             if problem.code == Code::OutcomeUnknown {
                 unknown = Some(problem.clone());
             }

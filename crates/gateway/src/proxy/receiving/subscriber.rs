@@ -12,12 +12,12 @@ use onceward_core::{
     sha256::Sha256,
     webhooks::{InboxSubscriber, Name, ReceivedRequest},
 };
+use onceward_gates::{receiving::signer::RouteSigner, request::context::host_of};
 use onceward_schemes::{scheme::SignedPart, signature::BODY_HASH};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
-use super::{IncomingWebhook, signer::RouteSigner};
-use crate::proxy::request_context::host_of;
+use super::IncomingWebhook;
 
 impl IncomingWebhook<'_> {
     pub(super) fn identify_subscriber(

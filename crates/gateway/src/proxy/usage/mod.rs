@@ -19,10 +19,9 @@ use bytes::Bytes;
 use edited_body::{BodyEditor, EditedBody};
 pub use estimate::FieldFinder;
 use events::UsageEventFilter;
+use onceward_gates::upstreams::UpstreamError;
 pub use request::BackgroundDetector;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
-
-use super::upstreams::UpstreamError;
 
 /// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
 /// The flag stays unset if the request couldn't be parsed.

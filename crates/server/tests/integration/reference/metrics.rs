@@ -46,7 +46,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     let backlogs =
         vec![InboxBacklog { inbox: QualifiedInboxName::from_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
     let build = Some(BuildInfo::of_this_binary(Format::NEWEST));
-    let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.api.service.stats() };
+    let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.services.node.stats() };
     let text = metrics.render(&stats, &DispatchStats { backlogs, ..DispatchStats::default() });
 
     let mut rows = BTreeMap::new();

@@ -16,10 +16,9 @@ use axum::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use http_body_util::{BodyExt, Full};
-use onceward_api::webhooks::UrlGuard;
-use onceward_core::format::Format;
 use onceward_core::{
     cluster::{Generation, NodeEntry, NodeId, ShardId},
+    format::Format,
     gates::{GateName, GateSpec, HashSecret},
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand,
@@ -39,6 +38,7 @@ use onceward_core::{
 use onceward_dispatch::SsrfGuard;
 use onceward_http::HttpService;
 use onceward_server::Frontends;
+use onceward_services::webhooks::url_guard::UrlGuard;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
     BeginOutcome, BeginRequest, BuildInfo, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus,
@@ -621,7 +621,7 @@ impl ClusterCalls for FakeService {
     }
 
     fn wall_ms(&self) -> u64 {
-        onceward_api::now_ms()
+        onceward_services::now_ms()
     }
 
     fn readiness(&self) -> Readiness {
@@ -643,7 +643,7 @@ pub fn policy(name: &str) -> Policy {
     let body = br#"{"rate": "2/s", "burst": 20, "exempt": ["health", "internal-*"],
         "overrides": {"vip": {"rate": "5000/15min"}, "bad": "deny"}}"#;
     let name = PolicyName::parse(name).unwrap();
-    let spec = onceward_api::policies::parse(&name, body, None).unwrap();
+    let spec = onceward_services::policies::parse(&name, body, None).unwrap();
     Policy { name, revision: 7, created_revision: 3, spec, placement: Default::default() }
 }
 

@@ -8,9 +8,9 @@ mod errors;
 mod event_types;
 mod messages;
 
+#[cfg(test)]
 use axum::http::Request;
 use bytes::Bytes;
-use onceward_api::bounds::PAYLOAD_DEPTH_MAX;
 use onceward_core::{
     idempotency::{CompleteReply, PublishedMessage},
     webhooks::{
@@ -18,11 +18,14 @@ use onceward_core::{
         WebhookRefusal, bounds::PAYLOAD_BYTES_MAX,
     },
 };
+use onceward_services::bounds::PAYLOAD_DEPTH_MAX;
 use onceward_settings::Settings;
 use onceward_shard::ServiceError;
 use serde_json::{Value, json};
 
-use crate::support::{TestApi, TestResponse, WALL_MS, api, api_with, api_with_slow_dns, call_as, with_tokens};
+use crate::support::{TestApi, TestResponse, WALL_MS, api, api_with_slow_dns};
+#[cfg(test)]
+use crate::support::{api_with, call_as, with_tokens};
 
 const WHSEC: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 

@@ -1,7 +1,7 @@
 //! The page *Bans*: the keys that are banned now.
 
 use maud::{Markup, html};
-use onceward_api::limits::ban_list::{BannedBody, BansBody};
+use onceward_services::limits::ban_list::{BannedBody, BansBody};
 
 use super::{BANS, customer_path, key_actions, render_action_confirmation};
 use crate::{

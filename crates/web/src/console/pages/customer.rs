@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use onceward_api::limits::assignments::idle_plan_warning;
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
     limits::Policy,
     webhooks::EndpointView,
 };
 use onceward_http::problem::Problem;
+use onceward_services::limits::assignments::idle_plan_warning;
 use onceward_settings::Permission;
 
 use super::{

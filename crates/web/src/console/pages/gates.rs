@@ -6,9 +6,10 @@ use onceward_core::{
     system::Gate,
     webhooks::QualifiedInboxName,
 };
-use onceward_gateway::{
-    api::gates::{explain::ExplanationBody, warnings},
-    proxy::traffic::{self, CountsByRoute, RouteId},
+use onceward_gates::{
+    definition::response::warnings,
+    explain::ExplanationBody,
+    traffic::{self, CountsByRoute, RouteId},
 };
 
 use super::{inbox, policy_path, warning};

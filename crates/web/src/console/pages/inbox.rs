@@ -7,7 +7,7 @@ use onceward_core::{
         AttemptView, InboxView, ListPage, MessageId, MessageView, QualifiedInboxName, bounds::WAITING_COUNTED_MAX,
     },
 };
-use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionsByCause};
+use onceward_gates::receiving::inboxes::{RejectionCause, RejectionsByCause};
 
 use super::{GATES, warning};
 use crate::{

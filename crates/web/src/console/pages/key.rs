@@ -1,7 +1,7 @@
 //! The page of one idempotency key, and the search for it.
 
 use maud::{Markup, html};
-use onceward_api::idempotency::read::RecordBody;
+use onceward_services::idempotency::read::RecordBody;
 
 use super::{KEYS, customer_path, keys::render_settle_buttons};
 use crate::page::{

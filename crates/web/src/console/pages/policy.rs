@@ -1,10 +1,10 @@
 //! The page of one policy: its last hour, its limits, a form to change it, and the usage of a key.
 
 use maud::{Markup, html};
-use onceward_api::limits::assignments::PageBody;
 use onceward_core::limits::Policy;
 use onceward_duration::format_exact_duration;
 use onceward_http::problem::Problem;
+use onceward_services::limits::assignments::PageBody;
 use onceward_traffic::{CheckCounts, PolicyEstimate};
 
 use super::{

@@ -1,10 +1,10 @@
 //! The *Refusals* page, and its table, which the customer pages also show.
 
 use maud::{Markup, html};
-use onceward_api::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_core::limits::Policy;
 use onceward_duration::format_duration;
 use onceward_http::problem::Problem;
+use onceward_services::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_traffic::RefusalSearch;
 
 use super::{REFUSALS, customer_path, key_actions, policy_path, render_action_confirmation, warning};

@@ -5,10 +5,10 @@
 pub mod labels;
 pub mod risks;
 
-use onceward_api::policies::NO_RATE;
 use onceward_core::limits::Rate;
 use onceward_duration::format_exact_duration;
 use onceward_http::problem::Problem;
+use onceward_services::policies::NO_RATE;
 use serde_json::{Map, Value};
 
 use crate::{console::bans::parse_ban_duration, page::Form};

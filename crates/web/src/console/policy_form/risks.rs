@@ -2,9 +2,9 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use onceward_api::{App, hazards, lost_counts};
 use onceward_core::limits::{Override, Policy, PolicySpec};
 use onceward_http::{json::truncate_for_error, problem::Problem};
+use onceward_services::{Services, hazards, lost_counts};
 use tokio::time::Instant;
 
 use super::labels::in_form_words;
@@ -15,16 +15,16 @@ pub struct Risks(pub Vec<String>);
 
 impl Risks {
     pub async fn of_write(
-        app: &App,
+        services: &Services,
         before: Option<&Policy>,
         after: &Policy,
         deadline: Instant,
     ) -> Result<Risks, Problem> {
         let mut all = match before {
             Some(before) => losses(&before.spec, &after.spec),
-            None => hazards::of_keys(app, None, after, deadline).await?,
+            None => hazards::of_keys(services, None, after, deadline).await?,
         };
-        all.extend(hazards::of_policy_at_gates(app, before, after).iter().map(|text| in_form_words(text)));
+        all.extend(hazards::of_policy_at_gates(services, before, after).iter().map(|text| in_form_words(text)));
         Ok(Risks(all))
     }
 

@@ -1,8 +1,8 @@
 //! The page of an endpoint: its health, its messages, its secret and its headers.
 
 use maud::{Markup, html};
-use onceward_api::webhooks::{endpoint::warnings, headers::HeadersOut};
 use onceward_core::webhooks::{AppId, AttemptView, EndpointView, PING};
+use onceward_services::webhooks::{endpoint::warnings, headers::HeadersOut};
 
 use super::{
     endpoint_path,

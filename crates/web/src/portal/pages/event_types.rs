@@ -1,8 +1,8 @@
 //! The page *Event types*: the catalogue, with examples and schemas.
 
 use maud::{Markup, html};
-use onceward_api::webhooks::endpoint_message;
 use onceward_core::webhooks::EventTypeView;
+use onceward_services::webhooks::endpoint_message;
 
 use crate::page::{
     icon, render_pretty_json,

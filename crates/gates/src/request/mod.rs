@@ -1,0 +1,25 @@
+//! Reads a request as a gate does, and checks its limits. The proxy, forward auth and dry runs all go through here.
+//!
+//! - [`context`]: the route, the plan of checks, and their result; `quotas`: checks without a lease
+//! - [`parts`], [`fields`], [`multipart`]: the values for keys
+//! - `callers`: the caller's account; [`idempotency_key`]: the key in its header
+//! - [`headers`], [`cors`]: the headers that a gate treats specially
+
+mod callers;
+pub mod context;
+pub mod cors;
+pub mod fields;
+pub mod headers;
+pub mod idempotency_key;
+pub mod multipart;
+pub mod parts;
+mod quotas;
+
+use onceward_core::seams::Entropy;
+use onceward_shard::OsEntropy;
+
+/// Returns a random id for a lease or an attempt. It must be unguessable, because anyone who knows it can end that
+/// lease or attempt.
+pub fn unguessable_id() -> String {
+    format!("{:032x}", OsEntropy.nonce())
+}
