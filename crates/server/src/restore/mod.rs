@@ -10,13 +10,13 @@ use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 use clap::{ArgAction, Args};
 pub use from_backup::{RestoreArgs, VerifyArgs, restore, verify};
 pub use from_survivors::{RecoverArgs, recover};
-use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
     format::Format,
     restore::RestoreRecord,
 };
 use onceward_dispatch::SecretPurpose;
+use onceward_services::instant::Instant;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, PeerConfig, Restoration, RestoreTarget};
 use onceward_storage::{RestoreDir, Store};
@@ -102,7 +102,7 @@ fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings)
     loop {
         let page = restoration.endpoint_secrets_page(shard, after).map_err(to_process_error)?;
         for (endpoint, values) in &page.endpoints {
-            if let Some(why) = values.iter().find_map(|(of, value)| vault.open(*of, value).err()) {
+            if let Some(why) = values.iter().find_map(|(purpose, value)| vault.open(*purpose, value).err()) {
                 let endpoint = endpoint.endpoint;
                 return Err(to_process_error(format!(
                     "webhooks.keys can't decrypt a secret of the endpoint {endpoint}: {why}"

@@ -2,8 +2,8 @@
 //! also publishes the event.
 
 use axum::http::HeaderName;
-use onceward_api::webhooks::message;
 use onceward_core::webhooks::{GateEvent, Name, NewMessage};
+use onceward_services::webhooks::message;
 use sha2::{Digest, Sha256};
 
 use super::{IdempotentRequest, hex, response::BufferedResponse};
@@ -33,8 +33,8 @@ impl IdempotentRequest {
             Some(id) => Name::parse(&String::from_utf8_lossy(id.as_bytes()))
                 .map_err(|error| format!("Onceward-Event-Id {error}"))?,
             None => {
-                let of = [self.account.as_str(), self.key.as_str(), &token.to_string()].join("\n");
-                Name::parse(&hex(&Sha256::digest(of)[..16])).expect("hex digits are a name")
+                let attempt = [self.account.as_str(), self.key.as_str(), &token.to_string()].join("\n");
+                Name::parse(&hex(&Sha256::digest(attempt)[..16])).expect("hex digits are a name")
             }
         };
         let message = NewMessage {
@@ -48,9 +48,9 @@ impl IdempotentRequest {
             plain_digest: None,
         };
         self.gateway
-            .api
+            .services
             .schemas
-            .check(self.gateway.api.service.as_ref(), &message)
+            .check(self.gateway.services.node.as_ref(), &message)
             .map_err(|why| format!("its payload {why}"))?;
         Ok(message)
     }
