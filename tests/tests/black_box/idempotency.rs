@@ -17,8 +17,6 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::WAIT_MAX;
-
 const ACCOUNT: &str = "shop 1/ü";
 const ACCOUNT_PATH: &str = "shop%201%2F%C3%BC";
 

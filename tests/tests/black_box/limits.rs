@@ -6,7 +6,7 @@ use onceward_tests::{client::ApiResponse, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::{WAIT_MAX, attempts::strict, fixed, item, until};
+use crate::{attempts::strict, fixed, item};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_concurrent_checks_of_a_bucket_through_all_nodes_admit_exactly_its_limit() {
@@ -58,7 +58,7 @@ async fn check_response_and_headers_report_the_buckets_state() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ratelimit_header_t_is_the_time_until_the_next_token() {
-    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    let cluster = Cluster::builder().data_shards(1).start().await;
     let t = |answer: &ApiResponse| -> u64 {
         answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap()
     };

@@ -6,7 +6,7 @@ use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver:
 use serde_json::json;
 
 use super::{Envoy, listening, put_domain};
-use crate::{WAIT_MAX, command, until};
+use crate::{WAIT_MAX, until};
 
 /// Configurations that bend the rules, each with a part of its warning, if it has one.
 const LENIENT: [(&str, &str); 12] = [

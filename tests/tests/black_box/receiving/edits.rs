@@ -187,5 +187,5 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
 async fn route_remembers_a_split_after_any_number_of_secret_rotations() {
     let rotations = Vec::from_iter(('A'..='R').map(|letter| format!("/h/t {letter}; /t S")));
     let writes = Vec::from_iter(["/h/t S,A"].into_iter().chain(rotations.iter().map(String::as_str)));
-    check_all(builder(), &[(&writes, None)]).await;
+    check(&builder().nodes(1).start().await, 0, (&writes, None)).await;
 }

@@ -18,7 +18,8 @@ async fn format_4_response_and_a_compressed_one_are_both_replayed_after_a_kill()
     let begin = |key| json!({ "account": "shop", "key": key, "fingerprint": "f" });
     let completion = |key, token: u64| json!({ "account": "shop", "key": key, "token": token, "response": { "status": 201, "body": body } });
 
-    let api = cluster.api(cluster.leader_of_shard(1).await);
+    let leader = cluster.leader_of_shard(1).await;
+    let api = cluster.api(leader);
     let before = api.metric("onceward_log_bytes_total").await;
     let token = post(&api, "/v1/idempotency/begin", begin("compressed")).await.json()["token"].as_u64().unwrap();
     post(&api, "/v1/idempotency/complete", completion("compressed", token)).await.expect_status(200);
