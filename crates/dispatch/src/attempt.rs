@@ -98,7 +98,6 @@ struct DeliveryRows {
     delivery: PendingDelivery,
     /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
     event: Option<MessageMetadata>,
-    omits_failed_probes: bool,
 }
 
 /// An endpoint's URL, headers and credentials, decrypted for one attempt.
@@ -279,7 +278,7 @@ impl DispatchContext {
     async fn send(&self, feed: &dyn ShardFeed, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
         let StartedDelivery { endpoint, item, .. } = started;
         let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
-        let DeliveryRows { target, delivery, omits_failed_probes, .. } = found;
+        let DeliveryRows { target, delivery, .. } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
@@ -362,7 +361,7 @@ impl DispatchContext {
             annotate_span(&span, &outcome);
         }
         self.failing.record_outcome(&outcome);
-        if verdict == DeliveryVerdict::Probed && (omits_failed_probes || !was_sent) {
+        if verdict == DeliveryVerdict::Probed && !was_sent {
             return AttemptResult::ProbeFailed { was_sent, status: outcome.response.status_code };
         }
         let urgency = OutcomeUrgency::of(verdict, delivery.is_ordered);
@@ -422,12 +421,11 @@ fn read_delivery_rows(
             return Ok(None);
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
-        let omits_failed_probes = now < delivery.item.at && onceward_core::replay::omits_failed_probes(rows)?;
         let event = match target.options.has_custom_body() || target.options.second_signature.is_some() {
             true => webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };
-        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, omits_failed_probes }))
+        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event }))
     })
 }
 

@@ -108,7 +108,7 @@ impl DemoCluster {
         Ok(ApiResponse { status, headers, body })
     }
 
-    /// Returns the shard of a bucket. This is correct for policies that were created at format 3.
+    /// Returns the shard of a bucket.
     pub fn shard_of(&self, policy: &str, key: &str) -> u16 {
         Placement::Key.shard(policy, key, self.placement.data_shards).0
     }
