@@ -72,7 +72,6 @@ pub use self::{
     expiring_hold_rows::ABORTED_ATTEMPTS_MAX,
     expiring_holds::{EndLegacyHold, EndLegacyHoldReply, LegacyHold},
     row_advances::{ROW_ADVANCE_AGE_US, SpendCommand},
-    webhook_rules::omits_failed_probes,
 };
 pub(crate) use self::{
     bucket_grants::Grant, capabilities::PastCapability, expiring_hold_rows::LegacyHoldRow, inbox_duplicates::*,

@@ -1,11 +1,6 @@
 //! The switches for the old rules of webhooks. Each says whether a shard's format is too old for one of today's rules.
 
-use crate::{
-    format::Format,
-    replay::PastCapability,
-    rows::{ReadRows, RowsError},
-    webhooks::WebhookTx,
-};
+use crate::{replay::PastCapability, rows::RowsError, webhooks::WebhookTx};
 
 /// Returns whether an endpoint may have credentials both in its URL and in a header.
 pub(crate) fn allows_two_credentials(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
@@ -41,11 +36,6 @@ pub(crate) fn omits_carried_debt(tx: &WebhookTx<'_>) -> Result<bool, RowsError> 
 /// Returns whether a successful probe wakes an event regardless of how often that event has failed.
 pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.supports(PastCapability::ListedProbes))
-}
-
-/// Returns whether the shard can't record that a probe has failed.
-pub fn omits_failed_probes(rows: &dyn ReadRows) -> Result<bool, RowsError> {
-    Ok(!Format::load(rows)?.supports(PastCapability::ListedProbes))
 }
 
 /// Returns whether the shard's format has no delivery counts, so that statistics must read each message that is

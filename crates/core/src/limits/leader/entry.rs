@@ -44,9 +44,10 @@ impl LeaderBuckets {
     }
 
     /// Returns the earliest time at which the leader may log `Open`, which lets it admit checks from memory. Returns
-    /// `None` if the shard is open already, or is being handed over.
+    /// `None` if the shard is open already, is being handed over, or has applied no entry for buckets in this term, as
+    /// the system shard never does.
     fn earliest_open_time(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.leader_history.is_open();
+        let wants = self.is_caught_up() && !self.is_closing && !self.leader_history.is_open();
         wants.then(|| self.leader_history.earliest_open_time())
     }
 
