@@ -8,7 +8,10 @@ use onceward_core::{
 use onceward_services::Services;
 use onceward_shard::GateTable;
 
-use super::{inboxes::default_inbox_name, signer::RouteSigner};
+use super::{
+    inboxes::default_inbox_name,
+    signer::{RouteSigner, SecretFingerprints},
+};
 
 const NO_SECRET: &str = "no route of the gate has both the event's path and its secret; give that secret to the route \
                          for the path, with a successor if it was rotated";
@@ -31,13 +34,14 @@ pub fn is_deliverable(
     services: &Services,
     gates: &GateTable,
 ) -> bool {
-    EventDestination::resolve(request, (gate, inbox), services, gates).is_ok()
+    EventDestination::resolve((request, false), (gate, inbox), services, gates).is_ok()
 }
 
 impl<'g> EventDestination<'g> {
-    /// Resolves the destination of an event. The error says why it can't be sent.
+    /// Resolves the destination of an event. The error says why it can't be sent. `is_untagged` says that a version
+    /// before 0.8.0 has stored the event.
     pub fn resolve(
-        request: &ReceivedRequest,
+        (request, is_untagged): (&ReceivedRequest, bool),
         (gate, inbox): (&'g GateSpec, &str),
         services: &Services,
         gates: &GateTable,
@@ -75,10 +79,23 @@ impl<'g> EventDestination<'g> {
         let (route, spec) = receiving_at(respelled.as_deref().unwrap_or(path)).ok_or(NO_SECRET)?;
         let signer = RouteSigner::from_spec(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
-        // An event of format 4 names neither its route nor its secret. If the inbox is named after the event's path, its
-        // route had no wildcard.
-        if then.is_none() && (at_path.is_some() || default_inbox_name(path) == inbox) {
-            secrets = signer.fingerprints.signing_indexes_for(&signer.fingerprints.present);
+        // Formats up to 5 have recorded no successors, so an edit that looks like a rotation counts as one.
+        let SecretFingerprints { present, replaced, .. } = &signer.fingerprints;
+        let looks_rotated = || match then {
+            Some(then) => {
+                let has_moved = respelled.is_some() && then.path.is_literal_or_has_same_wildcards(&heir.path);
+                let mut routes = at_path.map(|(route, _)| route).into_iter().chain(respelled.as_ref().map(|_| route));
+                is_untagged
+                    && matches!((&then.secrets[..], &present[..]), ([only], [_]) if !replaced.contains(only))
+                    && (then.path == heir.path || has_moved)
+                    && routes.all(|route| route.path == heir.path)
+            }
+            // Format 4 stored neither the route nor the secret. If the inbox is named after the event's path, the route
+            // had no wildcard.
+            None => at_path.is_some() || default_inbox_name(path) == inbox,
+        };
+        if secrets.is_empty() && looks_rotated() {
+            secrets = signer.fingerprints.signing_indexes_for(present);
         }
         if secrets.is_empty() {
             return Err(NO_SECRET.to_owned());

@@ -53,12 +53,17 @@ async fn format_4_event_follows_a_route_move_but_not_a_split() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_5_event_is_not_signed_with_a_secret_that_is_not_known_to_succeed_its_own() {
+async fn format_5_event_follows_the_replacement_of_its_routes_only_secret() {
+    require!("faketime");
+    let cases = [("respelled", "/h/t/* N", "/h/t/"), ("renamed", "/h/{id}* N", "/h/t"), ("moved", "/v* N", "/v")];
+    let cases = cases.map(|(name, last, path)| (name, vec![routes(last)], Some((path, "N"))));
+    check_all("cases/format-5-events", cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_5_event_is_not_signed_with_the_secret_of_another_subscriber() {
     require!("faketime");
     let cases = [
-        ("respelled", "/h/t/* N"),
-        ("renamed", "/h/{id}* N"),
-        ("moved", "/v* N"),
         ("shared", "/h/t* N; /b S"),
         ("split", "/h/{id}* D; /t S"),
         ("split-and-rotated", "/h/{id}* N; /t S"),
