@@ -95,6 +95,10 @@ impl LineReader {
         let line = str::from_utf8(&line).ok().filter(|line| self.number > 1 || !line.contains('\0'));
         let line =
             line.ok_or_else(|| self.error_at_line(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
+        // The decoder puts this character in place of invalid UTF-16.
+        if line.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(self.error_at_line(self.number, "a character is damaged (U+FFFD); export the file again"));
+        }
         // Concatenated files have byte order marks in the middle, which the decoder doesn't remove.
         Ok(Some(line.trim_start_matches('\u{feff}').to_owned()))
     }

@@ -259,6 +259,17 @@ mod tests {
     }
 
     #[test]
+    fn damaged_utf_16_is_refused() {
+        let wide = |units: &[u16]| Vec::from_iter([0xfeff].iter().chain(units).flat_map(|unit| unit.to_le_bytes()));
+        let units = Vec::from_iter("plan,key\npro,anna".encode_utf16());
+        let (whole, with_surrogate) = (wide(&units), wide(&[&units[..], &[0xd800, 0x61]].concat()));
+        assert!(read(whole.clone()).is_ok());
+        for file in [whole[..whole.len() - 1].to_vec(), with_surrogate] {
+            assert!(read(file).unwrap_err().contains("line 2: a character is damaged"));
+        }
+    }
+
+    #[test]
     fn import_error_names_its_line_and_its_cause() {
         let endless = format!("ann,pro\n\"bob,pro\n{}", "cy,pro\n".repeat(ROW_BYTES_MAX / 6));
         let cases: [(&[u8], &str); 19] = [

@@ -10,7 +10,7 @@ use percent_encoding::{percent_decode, percent_decode_str};
 
 use super::multipart;
 
-const ODD_CHARSET: &str = "send text in UTF-8";
+const ODD_CHARSET: &str = "send text in UTF-8, and name no other charset in Content-Type";
 const TWO_CONTENT_TYPES: &str = "send one Content-Type";
 const ODD_JSON: &str = "a body in JSON must be valid, in UTF-8 without a byte order mark";
 const ODD_PARTS: &str = "a multipart body must follow RFC 7578, with one plain boundary and no encoded names or values";
@@ -33,13 +33,17 @@ impl FieldValues {
         let (kind, query) = (content_type_of(&head.headers), head.uri.query().unwrap_or_default());
         let mut found = FieldValues::default();
         found.read_form(query, name);
+        let in_query = found.values.len();
         if !body.trim_ascii().is_empty() {
             found.read_body(&head.headers, media_type_of(&kind), body, name);
         }
+        // The escapes of JSON mean the same in every character set.
+        let is_escaped = media_type_of(&kind).ends_with("json") && body.is_ascii();
+        let decoded = if is_escaped { &found.values[..in_query] } else { &found.values[..] };
         let is_utf_8 = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii"].contains(&it));
         // Django decodes the query in the character set of the body.
         if (has_ascii_incompatible_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
-            || !(is_utf_8 || found.values.iter().all(|value| value.is_ascii()))
+            || !(is_utf_8 || decoded.iter().all(|value| value.is_ascii()))
         {
             found.ambiguity = found.form_ambiguity().or(Some(ODD_CHARSET));
         }
@@ -242,6 +246,8 @@ mod tests {
             (latin, &b"a=M%FCller&b=ann"[..], Ok("ann")),
             (form, b"a=M\xfcller&b=ann", Ok("ann")),
             (form, b"b=M%C3%BCller", Ok("Müller")),
+            ("application/json; charset=ISO-8859-1", br#"{"b": "M\u00fcller"}"#, Ok("Müller")),
+            ("application/json; charset=ISO-8859-1", b"{\"b\": \"M\xc3\xbcller\"}", Err(ODD_CHARSET)),
             (latin, b"b=M%FCller", Err(ODD_CHARSET)),
             (form, b"b=M\xfcller", Err(ODD_CHARSET)),
             (form, b"a=\xfc&b=M\xc3\xbcller", Err(ODD_CHARSET)),
