@@ -26,7 +26,7 @@ use crate::{
         common_settings::{CommonSettings, mismatch_notices, missing_key_warnings},
         healing,
         layout::stalls,
-        membership::{format_upgrade, local_node::LocalNode, replacement},
+        membership::{floor, format_upgrade, local_node::LocalNode, replacement},
         speeds::SlowComponent,
     },
     context::MemberContext,
@@ -196,11 +196,12 @@ fn is_only_voting_generation(me: MemberId, voters: &BTreeSet<MemberId>) -> bool 
 impl ClusterStatus {
     /// The status of a node that doesn't serve as a member yet.
     pub(crate) fn for_standby_node(node: &LocalNode) -> ClusterStatus {
+        let is_beside_older_cluster = node.outdated_format().is_some() || floor::recent_refusal(node).is_some();
         ClusterStatus {
             cluster_id: None,
             node: node.config.node,
             format: None,
-            warnings: Vec::from_iter(node.outdated_format().map(|_| node.standby_reason())),
+            warnings: Vec::from_iter(is_beside_older_cluster.then(|| node.standby_reason())),
             notices: Vec::new(),
             never_backed_up: false,
             broken_links: Vec::new(),

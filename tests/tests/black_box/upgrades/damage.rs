@@ -21,7 +21,7 @@ async fn recover_takes_each_row_of_format_5_from_a_replica_that_can_read_it() {
     let id = &stored.expected.cluster_id;
     let script = format!(r#""$1" recover --confirm {id} --doubt-unknown-keys=false{arguments} "$3" "$4" && exec "$@""#);
     cluster.node(1).set_command_prefix(["sh", "-c", &script, "sh"].map(str::to_owned).to_vec());
-    cluster.start(1);
-    cluster.wait_ready(1).await;
+    cluster.start_all();
+    cluster.wait_all_ready().await;
     assert_paid(&cluster.api(1), 0..40).await;
 }

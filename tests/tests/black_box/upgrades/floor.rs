@@ -41,7 +41,8 @@ async fn assert_two_nodes_upgrade_and_the_third_catches_up(format: u16) {
     stored.cluster.kill_together(&[1, 3]);
     stored.start().await;
     stored.cluster.assert_equal_state().await;
-    assert_eq!(stored.cluster.api(2).get("/v1/idempotency/shop/meanwhile").await.json()["token"], token);
+    let complete = json!({ "account": "shop", "key": "meanwhile", "token": token, "response": { "status": 201 } });
+    stored.cluster.api(2).try_json("POST", "/v1/idempotency/complete", &complete).await.unwrap().expect_status(200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -48,6 +48,8 @@ use crate::{
 
 /// The first version that upgrades an older cluster by itself.
 const FIRST_UPGRADING_VERSION: [u16; 3] = [0, 8, 0];
+const STOP_ALL_NODES: &str =
+    "stop all nodes, copy their data directories, and start them with the new version, which can't be undone";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Refuses a peer whose build can't share a cluster with this node. `format` is the cluster's, as far as this node knows.
@@ -57,14 +59,14 @@ pub(crate) fn check_build(peer: &Hello, format: Format) -> Result<(), String> {
     if build.max_format < floor {
         return Err(format!(
             "node {node} (version {version}) supports formats up to {}, and a rolling upgrade needs format {floor}: \
-             stop all nodes, copy their data directories, and start them with the new version",
+             {STOP_ALL_NODES}",
             build.max_format
         ));
     }
     if format < floor && build.version < FIRST_UPGRADING_VERSION {
         return Err(format!(
-            "the cluster has format {format}, and a rolling upgrade needs format {floor}: run `onceward upgrade finish` \
-             while all nodes have version {version}, as node {node} does, or stop all nodes and start the new version"
+            "the cluster has format {format}, and a rolling upgrade needs format {floor}: go back to version {version}, \
+             which node {node} has, and run `onceward upgrade finish`; or {STOP_ALL_NODES}"
         ));
     }
     Ok(())
@@ -109,15 +111,18 @@ async fn wait_for_majority(node: &LocalNode, cluster_id: u128, voters: &[NodeId]
     }
 }
 
+/// Returns why a node that doesn't serve yet has just refused the build of a configured peer, if it has.
+pub(crate) fn recent_refusal(node: &LocalNode) -> Option<String> {
+    let recent = node.config.peers.keys().filter_map(|id| node.handshakes.latest(*id, node.config.clock.as_ref()));
+    recent.map(|peer| check_build(&peer, node.config.store.format())).find_map(Result::err)
+}
+
 fn waiting_message(node: &LocalNode, missing: &[NodeId]) -> String {
-    let format = node.config.store.format();
-    let refusal = |id: &NodeId| check_build(&node.handshakes.latest(*id, node.config.clock.as_ref())?, format).err();
-    let advice = missing.iter().find_map(refusal).unwrap_or_else(|| {
-        "an older version can't share a cluster with this one, so start them with this version".to_owned()
-    });
+    let advice = recent_refusal(node).unwrap_or_else(|| format!("if they run an older version, {STOP_ALL_NODES}"));
     format!(
-        "the data directory has format {format}, and stays as it is until most nodes run this version. Missing are the \
-         nodes {}; {advice}",
+        "the data directory has format {}, and stays as it is until most nodes run this version. Missing are the nodes \
+         {}; {advice}",
+        node.config.store.format(),
         missing.iter().join(", ")
     )
 }

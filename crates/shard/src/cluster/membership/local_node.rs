@@ -17,6 +17,7 @@ use crate::{
     background::{BackgroundTasks, run_blocking},
     cluster::{
         membership::{
+            floor,
             identity::{Identity, Membership},
             known_layout,
             peer_evidence::{FileVerifications, RecentHandshakes},
@@ -152,7 +153,7 @@ impl LocalNode {
         others.into_iter().find_map(|node| links.last_refusal(node))
     }
 
-    /// Returns the format of a member's directory that waits to be upgraded, see [`floor`](super::floor).
+    /// Returns the format of a member's directory that waits to be upgraded, see [`floor`].
     pub(crate) fn outdated_format(&self) -> Option<Format> {
         Some(self.config.store.format()).filter(|format| *format < Format::FLOOR)
     }
@@ -164,6 +165,7 @@ impl LocalNode {
         let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
         match (self.last_rejection_by(others), &self.identity.lock().membership) {
             (Some(refusal), _) => refusal,
+            (None, Membership::Empty | Membership::Founder { .. }) if let Some(refusal) = floor::recent_refusal(self) => refusal,
             (None, Membership::Empty) => {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
