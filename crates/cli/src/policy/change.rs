@@ -280,7 +280,7 @@ mod tests {
         };
         change.apply(&mut policy);
         let expected = json!({ "algorithm": "token_bucket", "rate": "5/min", "burst": 20, "exempt": ["health"],
-            "overrides": { "big": "deny" } });
+            "overrides": { "big": "deny" }, "plans": {} });
         assert_eq!(Value::Object(policy.clone()), expected);
         PolicyChange { algorithm: Some(Algorithm::SlidingWindow), ..PolicyChange::default() }.apply(&mut policy);
         assert_eq!((policy.get("burst"), &policy["algorithm"]), (None, &json!("sliding_window")));

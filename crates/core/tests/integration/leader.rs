@@ -126,14 +126,21 @@ fn leader_admits_its_advance_from_memory_and_more_after_each_flush() {
 
 #[test]
 fn leader_can_deny_but_not_admit_from_memory_before_its_shard_is_open() {
-    let mut leader = Leader::of(Shard::with_leader(standard_bucket()));
-    leader.check_in_log(75);
+    let mut shard = Shard::with_leader(standard_bucket());
+    shard.upgrade_to_format_3();
+    shard.apply(Command::Check(CheckCommand { items: items_of(&[("api", "k", 75)]), request_id: None }));
+    let mut leader = Leader::of(shard);
     assert_eq!([6, 5].map(|cost| leader.admits("k", cost)), [Some(false), None]);
-    assert_eq!(leader.memory.next_entry_deadline(), None);
-    leader.shard.upgrade_to_format_3();
-    leader.entry(Vec::new());
     leader.wait(0);
     assert_eq!(leader.admits("k", 5), Some(true));
+}
+
+/// The system shard has no buckets, so its leader's cache is never told of an applied entry.
+#[test]
+fn cache_that_has_seen_no_entry_of_its_term_asks_for_none() {
+    let mut memory = LeaderBuckets::new(1, ShardIdAndCount::default());
+    memory.enter_term(1);
+    assert_eq!(memory.next_entry_deadline(), None);
 }
 
 #[test]

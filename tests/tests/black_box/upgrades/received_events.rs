@@ -5,10 +5,14 @@
 //! that followed, in the notation of [`crate::receiving::edits`].
 
 use futures::future::join_all;
-use onceward_tests::{providers::paddle, receiver::Receiver};
+use onceward_tests::{
+    providers::paddle,
+    receiver::{Behaviour, Receiver},
+};
 use serde_json::{Value, json};
 
 use super::fixture::ReleaseFixture;
+use crate::WAIT_MAX;
 use crate::receiving::{
     edits::{next_delivery, routes},
     put_on_all_nodes,
@@ -36,20 +40,33 @@ async fn check_all(archive: &str, cases: impl IntoIterator<Item = Case>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_4_event_follows_a_route_move_but_not_a_split() {
+async fn format_4_event_follows_a_rotation_but_not_a_split() {
     require!("faketime");
-    let mut moved = routes("/v N");
-    moved[0]["receive"]["inbox"] = json!("h-t");
     let cases = [
         // The route was edited before the upgrade.
         ("rotated", vec![routes("/h/t* N")], Some(("/h/t", "N"))),
-        ("moved", vec![moved.clone()], Some(("/v", "N"))),
         ("split", vec![routes("/h/d* D")], None),
         // It is edited only now.
-        ("unedited", vec![moved], Some(("/v", "N"))),
         ("unedited-wildcard", vec![routes("/h/d* D")], None),
     ];
     check_all("cases/format-4-events", cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_4_event_follows_a_route_move_if_the_app_lacks_its_old_path() {
+    require!("faketime");
+    let mut stored = ReleaseFixture::unpack("cases/format-4-events");
+    stored.start().await;
+    let mut moved = routes("/v N");
+    moved[0]["receive"]["inbox"] = json!("h-t");
+    for name in ["moved", "unedited"] {
+        let app = Receiver::start().await;
+        app.behave_by_default(Behaviour::Answer(404));
+        let gate = json!({ "upstream": app.url(""), "hosts": [format!("{name}.test")], "routes": moved });
+        put_on_all_nodes(&stored.cluster, name, &gate).await;
+        assert_eq!(next_delivery(&stored.cluster.api(1), name, &app).await, Some(("/h/t".into(), "N".into())));
+        app.wait("/v", 1, WAIT_MAX).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
