@@ -98,8 +98,8 @@ struct DeliveryRows {
     delivery: PendingDelivery,
     /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
     event: Option<MessageMetadata>,
-    /// See [`InboxEvent::is_untagged`].
-    is_untagged: bool,
+    /// See [`InboxEvent::predates_successors`].
+    predates_successors: bool,
 }
 
 /// An endpoint's URL, headers and credentials, decrypted for one attempt.
@@ -280,7 +280,7 @@ impl DispatchContext {
     async fn send(&self, feed: &dyn ShardFeed, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
         let StartedDelivery { endpoint, item, .. } = started;
         let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
-        let DeliveryRows { target, delivery, is_untagged, .. } = found;
+        let DeliveryRows { target, delivery, predates_successors, .. } = found;
         let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
@@ -314,7 +314,7 @@ impl DispatchContext {
             }
             AttemptRequest::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
-                let event = InboxEvent { message: item.message, request, is_untagged, timestamp_s };
+                let event = InboxEvent { message: item.message, request, predates_successors, timestamp_s };
                 span.in_scope(self.forward_to_upstream(&inbox, event)).await
             }
         };
@@ -427,9 +427,9 @@ fn read_delivery_rows(
             true => webhooks::read_message_metadata(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };
-        let is_untagged = QualifiedInboxName::from_url(&target.url).is_some()
-            && webhooks::is_message_untagged(rows, delivery.endpoint.app, delivery.item.message)?;
-        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, is_untagged }))
+        let predates_successors = QualifiedInboxName::from_url(&target.url).is_some()
+            && onceward_core::replay::predates_successors(rows, delivery.endpoint.app, delivery.item.message)?;
+        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, predates_successors }))
     })
 }
 

@@ -48,8 +48,8 @@ pub struct InboxLimits {
 pub struct InboxEvent {
     pub message: MessageId,
     pub request: ReceivedRequest,
-    /// Whether the event lacks the tags that gates give it, so that a version before 0.8.0 has stored it.
-    pub is_untagged: bool,
+    /// Whether the event was stored when gates recorded no successors of secrets yet.
+    pub predates_successors: bool,
     /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,
 }

@@ -182,6 +182,10 @@ def events_of_format_5(cluster: Cluster) -> None:
     send(cluster, "paddle.test", "/hooks?a", {"paddle-signature": f"ts={now_s};h1={signature}"}, event)
 
 
+def events_of_format_8(cluster: Cluster) -> None:
+    edit_with_waiting_event(cluster, "unedited", ["/h/t* S"])
+
+
 @dataclass
 class Case:
     format: int
@@ -203,6 +207,7 @@ CASES = [
     Case(5, "events", events_of_format_5),
     Case(5, "large-payload", large_payload, nodes=3),
     Case(5, "responses-in-tables", responses_in_tables, nodes=3, ending=signal.SIGTERM),
+    Case(8, "events", events_of_format_8),
 ]
 
 

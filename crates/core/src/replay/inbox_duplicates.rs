@@ -8,7 +8,7 @@ use crate::{
     codec::{self, keys},
     id::{AppId, MessageId},
     names::Name,
-    rows::{RowsError, read},
+    rows::{ReadRows, RowsError, read},
     webhooks::{
         DeliveryOrder, Digest, EventIdRow, InboxSubscriber, MessageRow, NewMessage, QueueId, ReceiveEvent,
         ReceivedRequest, WebhookTx, event_id_with_hash_suffix, uncompressed_payload,
@@ -49,6 +49,11 @@ pub(crate) fn is_legacy_duplicate(
     }
     let route = ReceivedRequest::load(tx.rows, app, *id)?.and_then(|request| request.route);
     Ok(route.is_none_or(|then| then.verified_by.iter().any(|secret| !subscriber.others.contains(secret))))
+}
+
+/// Returns whether a received event was stored by a format that recorded no successors of secrets.
+pub fn predates_successors(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<bool, RowsError> {
+    Ok(read::<MessageRow>(rows, &keys::message(app, id))?.is_some_and(|row| row.subscriber_index.is_none()))
 }
 
 /// Returns the ordering queue that format 5 used for this key, which all subscribers shared.

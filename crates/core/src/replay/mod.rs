@@ -71,6 +71,7 @@ pub use self::{
     bucket_grants::GRANTS_MAX,
     expiring_hold_rows::ABORTED_ATTEMPTS_MAX,
     expiring_holds::{EndLegacyHold, EndLegacyHoldReply, LegacyHold},
+    inbox_duplicates::predates_successors,
     row_advances::{ROW_ADVANCE_AGE_US, SpendCommand},
 };
 pub(crate) use self::{

@@ -38,10 +38,9 @@ pub fn is_deliverable(
 }
 
 impl<'g> EventDestination<'g> {
-    /// Resolves the destination of an event. The error says why it can't be sent. `is_untagged` says that a version
-    /// before 0.8.0 has stored the event.
+    /// Resolves the destination of an event. The error says why it can't be sent.
     pub fn resolve(
-        (request, is_untagged): (&ReceivedRequest, bool),
+        (request, predates_successors): (&ReceivedRequest, bool),
         (gate, inbox): (&'g GateSpec, &str),
         services: &Services,
         gates: &GateTable,
@@ -85,7 +84,7 @@ impl<'g> EventDestination<'g> {
             Some(then) => {
                 let has_moved = respelled.is_some() && then.path.is_literal_or_has_same_wildcards(&heir.path);
                 let mut routes = at_path.map(|(route, _)| route).into_iter().chain(respelled.as_ref().map(|_| route));
-                is_untagged
+                predates_successors
                     && matches!((&then.secrets[..], &present[..]), ([only], [_]) if !replaced.contains(only))
                     && (then.path == heir.path || has_moved)
                     && routes.all(|route| route.path == heir.path)

@@ -103,6 +103,13 @@ async fn format_5_event_follows_a_rotation_once_its_successor_is_named() {
     check_all("cases/format-5-events", cases).await;
 }
 
+/// The new secret may be a live one in place of a test secret. Only events of format 5 get the benefit of the doubt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_8_event_is_not_signed_by_a_route_that_was_removed_and_added_with_another_secret() {
+    require!("faketime");
+    check_all("cases/format-8-events", [("unedited", vec![routes("/o O"), routes("/h/t* N")], None)]).await;
+}
+
 /// The archive has the event with the first secret. Format 5 didn't tell the subscribers of one route apart by their
 /// secrets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -247,11 +247,6 @@ pub fn read_message_metadata(
     Ok(message.map(|it| MessageMetadata { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
 }
 
-/// Returns whether a message exists and has no tags.
-pub fn is_message_untagged(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<bool, RowsError> {
-    Ok(read::<MessageRow>(rows, &keys::message(app, id))?.is_some_and(|message| message.tags.is_empty()))
-}
-
 /// Returns at most `limit` endpoints of the shard, starting after `after`.
 pub fn endpoints_after(
     rows: &dyn ReadRows,

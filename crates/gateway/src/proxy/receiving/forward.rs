@@ -77,8 +77,13 @@ async fn forward(
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.get_by_name(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =
-        EventDestination::resolve((&event.request, event.is_untagged), (&gate.spec, name), &gateway.services, &gates)
-            .map_err(ForwardError::unsent)?;
+        EventDestination::resolve(
+            (&event.request, event.predates_successors),
+            (&gate.spec, name),
+            &gateway.services,
+            &gates,
+        )
+        .map_err(ForwardError::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
