@@ -64,6 +64,7 @@ impl BufferedInput {
 pub struct LineReader {
     pub name: String,
     reader: BufReader<Box<dyn Read>>,
+    is_utf_16: bool,
     /// The number of the last line that was read.
     pub number: u64,
 }
@@ -76,7 +77,10 @@ impl LineReader {
     }
 
     pub fn new(name: String, source: impl Read + 'static) -> LineReader {
-        LineReader { name, reader: BufReader::new(Box::new(text_file::decode(source))), number: 0 }
+        let mut source = BufReader::new(source);
+        // Both byte order marks of UTF-16 begin with a byte that UTF-8 never has.
+        let is_utf_16 = source.fill_buf().is_ok_and(|start| start.first() >= Some(&0xfe));
+        LineReader { name, reader: BufReader::new(Box::new(text_file::decode(source))), is_utf_16, number: 0 }
     }
 
     /// Returns an error that names this file and the given line.
@@ -96,7 +100,7 @@ impl LineReader {
         let line =
             line.ok_or_else(|| self.error_at_line(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
         // The decoder puts this character in place of invalid UTF-16.
-        if line.contains(char::REPLACEMENT_CHARACTER) {
+        if self.is_utf_16 && line.contains(char::REPLACEMENT_CHARACTER) {
             return Err(self.error_at_line(self.number, "a character is damaged (U+FFFD); export the file again"));
         }
         // Concatenated files have byte order marks in the middle, which the decoder doesn't remove.

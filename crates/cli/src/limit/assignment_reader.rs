@@ -263,7 +263,7 @@ mod tests {
         let wide = |units: &[u16]| Vec::from_iter([0xfeff].iter().chain(units).flat_map(|unit| unit.to_le_bytes()));
         let units = Vec::from_iter("plan,key\npro,anna".encode_utf16());
         let (whole, with_surrogate) = (wide(&units), wide(&[&units[..], &[0xd800, 0x61]].concat()));
-        assert!(read(whole.clone()).is_ok());
+        assert!(read(whole.clone()).is_ok() && read("key,plan,name\nann,pro,M\u{fffd}ller").is_ok());
         for file in [whole[..whole.len() - 1].to_vec(), with_surrogate] {
             assert!(read(file).unwrap_err().contains("line 2: a character is damaged"));
         }
