@@ -162,10 +162,13 @@ impl LocalNode {
         if self.has_left_cluster() {
             return known_layout::drained_message(self.config.node);
         }
+        // A node that waits to upgrade its own directory has this refusal in a longer message.
+        if let Some(refusal) = floor::recent_refusal(self).filter(|_| self.outdated_format().is_none()) {
+            return refusal;
+        }
         let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
         match (self.last_rejection_by(others), &self.identity.lock().membership) {
             (Some(refusal), _) => refusal,
-            (None, Membership::Empty | Membership::Founder { .. }) if let Some(refusal) = floor::recent_refusal(self) => refusal,
             (None, Membership::Empty) => {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
