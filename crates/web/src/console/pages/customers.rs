@@ -127,8 +127,8 @@ fn render_api_key_search_dialog(gates: &[Arc<Gate>]) -> Markup {
         }
         div.field {
             label for="api-key" { "API key" }
-            input #services-key name="credential" type="password" required aria-describedby="api-key-hint" autocomplete="off";
-            p.hint #services-key-hint {
+            input #api-key name="credential" type="password" required aria-describedby="api-key-hint" autocomplete="off";
+            p.hint #api-key-hint {
                 "Enter it exactly as the customer sends it"
                 @if gates.iter().any(reads_scheme) { ": for the header Authorization, like " code { "Bearer sk-ann" } }
                 ". It is neither stored nor logged."
