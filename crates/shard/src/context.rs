@@ -45,8 +45,8 @@ pub(crate) struct MemberContext {
 }
 
 impl MemberContext {
-    /// Returns the format that a shard must have before this node serves it: the floor, or the cluster's format when the
-    /// node became a member, if that is newer.
+    /// Returns the format that a shard must have before this node serves it: the floor, or the cluster's format when
+    /// the node became a member, if that is newer.
     pub(crate) fn served_format(&self) -> Format {
         self.manifest.format.max(Format::FLOOR)
     }

@@ -65,8 +65,8 @@ struct Arguments {
     /// A fault of the product that the run should catch.
     #[arg(long)]
     fault: Option<String>,
-    /// Bootstraps the cluster with this `onceward-faults` of an earlier release. Nodes are upgraded and rolled back during
-    /// the run, and near its end the upgrade is finished. scripts/upgrade-test builds such a program.
+    /// Bootstraps the cluster with this `onceward-faults` of an earlier release. Nodes are upgraded and rolled back
+    /// during the run, and near its end the upgrade is finished. scripts/upgrade-test builds such a program.
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     old: Option<PathBuf>,
     /// Like --old, but the old nodes run this build with node.max_format set to this format.

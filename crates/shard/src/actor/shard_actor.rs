@@ -55,7 +55,8 @@ use crate::{
     },
 };
 
-/// The retry interval of a leader that needs to log its cached bucket levels or an upgrade, but has lost contact with its majority.
+/// The retry interval of a leader that needs to log its cached bucket levels or an upgrade, but has lost contact with
+/// its majority.
 const ENTRY_RETRY: Duration = Duration::from_millis(100);
 /// After this long without an outcome of a proposed log entry, its callers are told that the outcome is unknown. Raft
 /// may leave it open for much longer.
@@ -173,8 +174,8 @@ impl Shard {
         })
     }
 
-    /// Returns whether the shard has the format from which this node serves it. Until then, its leader proposes only the
-    /// upgrade to that format, and for all other purposes counts as not elected yet.
+    /// Returns whether the shard has the format from which this node serves it. Until then, its leader proposes only
+    /// the upgrade to that format, and for all other purposes counts as not elected yet.
     pub(crate) fn has_served_format(&self) -> bool {
         if self.has_served_format.load(Ordering::Acquire) {
             return true;

@@ -57,8 +57,8 @@ pub trait ClusterCalls {
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply>;
     /// Sends a query to the leader of a shard.
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer>;
-    /// Returns the cluster's format as far as this node knows, and at least [`Format::FLOOR`]. Features of a newer format
-    /// must not be used yet.
+    /// Returns the cluster's format as far as this node knows, and at least [`Format::FLOOR`]. Features of a newer
+    /// format must not be used yet.
     fn format(&self) -> Format;
     /// Upgrades the cluster to the newest format that all its nodes support. After that, no node can roll back to an
     /// older build.

@@ -33,8 +33,9 @@ pub fn has_unsynced_replicas(rows: &(impl ReadRows + ?Sized)) -> Result<bool, Ro
     Ok(Format::load(rows)? == Format::ONE || rows.get(Table::State, &keys::CONVERSION)?.is_some())
 }
 
-/// Keeps a row from a converted shard's upgrade until [`REPLICAS_SYNCED`], so that the shard can serve while a replica is
-/// down. Logs that upgrade it to a format below the floor need no row, because their leaders synced all replicas first.
+/// Keeps a row from a converted shard's upgrade until [`REPLICAS_SYNCED`], so that the shard can serve while a replica
+/// is down. Logs that upgrade it to a format below the floor need no row, because their leaders synced all replicas
+/// first.
 pub(crate) fn track_unsynced_replicas(rows: &mut dyn Rows, before: Format, command: &RaiseFormat) {
     if before == Format::ONE && command.to >= Format::FLOOR {
         rows.put(Table::State, keys::CONVERSION.clone(), codec::encode(&()));

@@ -16,13 +16,15 @@
 //! # Invariants
 //!
 //! - A replica gets the upgrade's entry only after its directory is marked.
-//! - Only the row of a shard's format says whether it may serve. A marked directory may still have old entries to apply.
+//! - Only the row of a shard's format says whether it may serve. A marked directory may still have old entries to
+//!   apply.
 //! - Below the floor, the node has no link to a build that would lead a shard without upgrading it.
 //!
 //! # Example
 //!
 //! Three nodes have format 5. Node 1 starts with this build, refuses the other two, and waits. Once node 2 has it too,
-//! both mark their directories, elect leaders, and serve at format 8. When node 3 follows, it catches up from their logs.
+//! both mark their directories, elect leaders, and serve at format 8. When node 3 follows, it catches up from their
+//! logs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,7 +54,8 @@ const STOP_ALL_NODES: &str =
     "stop all nodes, copy their data directories, and start them with the new version, which can't be undone";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Refuses a peer whose build can't share a cluster with this node. `format` is the cluster's, as far as this node knows.
+/// Refuses a peer whose build can't share a cluster with this node. `format` is the cluster's, as far as this node
+/// knows.
 pub(crate) fn check_build(peer: &Hello, format: Format) -> Result<(), String> {
     let (node, build, floor) = (peer.node, peer.build(), Format::FLOOR);
     let version = build.version_string();
