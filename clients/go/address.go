@@ -34,11 +34,15 @@ func AddressKey(address string) string {
 }
 
 // isUntrustedProxy reports whether the key of a request's address is that of its proxy, which all of the proxy's clients
-// would share. A router that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
+// would share. A router that trusts a proxy takes the address from one of these headers. All loopback addresses count as one,
+// and so does a Unix socket.
 func isUntrustedProxy(key string, header http.Header) bool {
 	values := slices.Concat(header["X-Forwarded-For"], header["Forwarded"], header["X-Real-Ip"])
 	if len(values) == 0 {
 		return false
+	}
+	if key == unknownAddress {
+		key = "127.0.0.1"
 	}
 	ip, _ := netip.ParseAddr(strings.TrimSuffix(key, "/64"))
 	if !isLoopback(key) && !ip.IsPrivate() && !ip.IsLinkLocalUnicast() && !sharedRange.Contains(ip) {

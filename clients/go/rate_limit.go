@@ -220,10 +220,11 @@ func (a *admission) chooseKey() error {
 		a.key = a.Key(a.request)
 	}
 	if a.isOwnKey = a.key != ""; !a.isOwnKey {
-		if a.key = AddressKey(router.Address(a.request)); a.key == unknownAddress && a.logged.noAddress.isDue(logEvery) {
-			a.client.log().WarnContext(a.request.Context(), "onceward: a request has neither a Key nor an address, and all such requests share one bucket")
-		} else if isUntrustedProxy(a.key, a.request.Header) {
+		if a.key = AddressKey(router.Address(a.request)); isUntrustedProxy(a.key, a.request.Header) {
 			return errUntrustedProxy
+		}
+		if a.key == unknownAddress && a.logged.noAddress.isDue(logEvery) {
+			a.client.log().WarnContext(a.request.Context(), "onceward: a request has neither a Key nor an address, and all such requests share one bucket")
 		}
 	}
 	if a.Scope != "" {

@@ -17,7 +17,7 @@ export { attemptOf } from "./src/middleware/attempt.js";
 export function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
-    const admitted = limiter.admit(request, request.ip, request.headers).then((verdict) => {
+    const admitted = limiter.admit(request, request.ip, request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
       setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));

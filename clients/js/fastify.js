@@ -17,7 +17,7 @@ export { attemptOf } from "./src/middleware/attempt.js";
 export function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (request, reply) => {
-    const verdict = await limiter.admit(request, request.ip, request.headers);
+    const verdict = await limiter.admit(request, request.ip, request);
     if (verdict instanceof Reply) send(reply, verdict);
     else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();

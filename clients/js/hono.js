@@ -23,7 +23,8 @@ export function rateLimit(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (context, next) => {
-    const verdict = await limiter.admit(recognizeContext(context), addressOf(context), headersOf(context));
+    const incoming = nodeRequestOf(context);
+    const verdict = await limiter.admit(recognizeContext(context), incoming?.socket?.remoteAddress, incoming);
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -117,8 +118,5 @@ function setResponse(context, response) {
   context.res = response;
 }
 
-/** @type {(context: Context) => string | undefined} Only Hono's server for Node.js has this binding. */
-const addressOf = (context) => context.env?.incoming?.socket?.remoteAddress;
-
-/** @type {(context: Context<any>) => import("node:http").IncomingHttpHeaders | undefined} */
-const headersOf = (context) => context.env?.incoming?.headers;
+/** @type {(context: Context<any>) => import("node:http").IncomingMessage | undefined} Only Hono's server for Node.js has this binding. */
+const nodeRequestOf = (context) => context.env?.incoming;

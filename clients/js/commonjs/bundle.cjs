@@ -4082,10 +4082,10 @@ function addressKey(reported) {
 __name(addressKey, "addressKey");
 function isUntrustedProxy(key, headers) {
   const values2 = FORWARDING_HEADERS.flatMap((name) => headers?.[name] ?? []);
-  const isLoopback = LOOPBACK.test(key);
+  const isLoopback = key === "unknown" || LOOPBACK.test(key);
   if (values2.length === 0 || !(isLoopback || PRIVATE.test(key))) return false;
   const named = values2.join().toLowerCase().split(/[,;]/).map((part) => addressKey(part.trim().replace(/^for=|"/g, "")));
-  return !named.some((other) => other === key || isLoopback && LOOPBACK.test(other));
+  return !named.some((other) => isLoopback ? LOOPBACK.test(other) : other === key);
 }
 __name(isUntrustedProxy, "isUntrustedProxy");
 
@@ -4249,15 +4249,15 @@ var Limiter = class {
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
    * @param {string} [address] The client's address, as the framework reports it.
-   * @param {IncomingHttpHeaders} [headers]
+   * @param {Incoming} [incoming] Only a server of Node.js has it.
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address, headers) {
+  async admit(request, address, incoming) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address, headers);
+    const limits = await this.#limits(request, admission, address, incoming);
     if (!Array.isArray(limits)) {
       attemptOf(request)?.release();
       await waive(request);
@@ -4312,10 +4312,10 @@ var Limiter = class {
    * @param {R} request
    * @param {Admission} admission
    * @param {string} [address]
-   * @param {IncomingHttpHeaders} [headers]
+   * @param {Incoming} [incoming]
    * @returns {Promise<Limit[] | Reply>}
    */
-  async #limits(request, admission, address, headers) {
+  async #limits(request, admission, address, incoming) {
     const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
@@ -4332,8 +4332,8 @@ var Limiter = class {
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf2?.(request), "key");
     const own = chosen ?? addressKey(address);
-    if (chosen === void 0 && isUntrustedProxy(own, headers)) {
-      this.#logs.mistake(UNTRUSTED_PROXY);
+    if (chosen === void 0 && isUntrustedProxy(own, incoming?.headers)) {
+      if (!incoming?.socket?.destroyed) this.#logs.mistake(UNTRUSTED_PROXY);
       return unavailable(UNTRUSTED_PROXY);
     }
     const scoped = scope ? `${scope}:${own}` : own;
@@ -4406,7 +4406,7 @@ __name(bucketOf, "bucketOf");
 function rateLimit(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (request, response, next) => {
-    const admitted = limiter.admit(request, request.ip, request.headers).then((verdict) => {
+    const admitted = limiter.admit(request, request.ip, request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
       setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));
@@ -4445,7 +4445,7 @@ __export(fastify_exports, {
 function rateLimit2(onceward, limit, options) {
   const limiter = new Limiter(onceward, limit, options, rateLimit2);
   return async (request, reply) => {
-    const verdict = await limiter.admit(request, request.ip, request.headers);
+    const verdict = await limiter.admit(request, request.ip, request);
     if (verdict instanceof Reply) send2(reply, verdict);
     else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();
@@ -4662,7 +4662,8 @@ function rateLimit4(onceward, limit, options) {
   if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
   const limiter = new Limiter(onceward, limit, options, rateLimit4);
   return async (context, next) => {
-    const verdict = await limiter.admit(recognizeContext(context), addressOf(context), headersOf(context));
+    const incoming = nodeRequestOf(context);
+    const verdict = await limiter.admit(recognizeContext(context), incoming?.socket?.remoteAddress, incoming);
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch2(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -4724,8 +4725,7 @@ function setResponse(context, response) {
   context.res = response;
 }
 __name(setResponse, "setResponse");
-var addressOf = /* @__PURE__ */ __name((context) => context.env?.incoming?.socket?.remoteAddress, "addressOf");
-var headersOf = /* @__PURE__ */ __name((context) => context.env?.incoming?.headers, "headersOf");
+var nodeRequestOf = /* @__PURE__ */ __name((context) => context.env?.incoming, "nodeRequestOf");
 
 // index.js
 var index_exports = {};

@@ -1,14 +1,20 @@
 """The default key of a limit behind a proxy."""
 
 import json
+import os
+import socket
+import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import httpx
 import pytest
 import sites
+import werkzeug.test
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from werkzeug.middleware.proxy_fix import ProxyFix
 
@@ -36,6 +42,62 @@ def test_the_cases_that_all_clients_share(site: Site) -> None:
     for peer, name, value, status in CASES:
         response = httpx.Client(transport=httpx.WSGITransport(app, remote_addr=peer)).post("http://app/a", headers={name: value})
         assert response.status_code == status, (peer, name, value)
+
+
+@pytest.mark.parametrize("kind", ["wsgi"])
+@pytest.mark.parametrize("reported", ["", "localhost", "<local>"], ids=["gunicorn", "waitress", "werkzeug"])
+def test_a_unix_socket_counts_as_loopback(site: Site, reported: str) -> None:
+    http = httpx.Client(transport=httpx.WSGITransport(site(limit="1000/s"), remote_addr=reported))
+    for peer, name, value, status in CASES:
+        if peer == "127.0.0.1":
+            assert http.post("http://app/a", headers={name: value}).status_code == status, (name, value)
+
+
+def served(kind: str) -> Any:
+    """The application of a server in another process."""
+    client = {"nodes": ["http://fake"], "transport": FakeCluster()}
+    return sites.application(kind, client, {"a": [{"limit": "1/hour"}]}, lambda *_: (200, b""), ExitStack())
+
+
+def served_with_proxy_fix() -> Any:
+    return ProxyFix(served("wsgi"))
+
+
+def served_by_uvicorn() -> Any:
+    return served("asgi")
+
+
+GUNICORN = ["gunicorn", "--no-control-socket", "--bind=fd://{}"]
+UVICORN = ["uvicorn", "--factory", "test_proxies:served_by_uvicorn", "--fd={}"]
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ([*GUNICORN, "test_proxies:served('wsgi')"], [503, 503, 503]),
+        ([*GUNICORN, "test_proxies:served_with_proxy_fix()"], [200, 429, 200]),
+        (UVICORN, [503, 503, 503]),
+        ([*UVICORN, "--forwarded-allow-ips=*"], [200, 429, 200]),
+    ],
+    ids=["gunicorn", "gunicorn with ProxyFix", "uvicorn", "uvicorn that trusts the proxy"],
+)
+def test_a_proxy_on_a_unix_socket_must_be_trusted(command: list[str], expected: list[int], ending: ExitStack) -> None:
+    # The path of a socket must be short.
+    path = f"{ending.enter_context(TemporaryDirectory(dir='/tmp'))}/app"
+    with socket.create_server(path, family=socket.AF_UNIX) as listener:
+        arguments = [sys.executable, "-m", *(part.format(listener.fileno()) for part in command)]
+        environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+        server = ending.enter_context(subprocess.Popen(arguments, pass_fds=[listener.fileno()], env=environment))
+    ending.callback(server.terminate)
+    http = ending.enter_context(httpx.Client(transport=httpx.HTTPTransport(uds=path), base_url="http://app", timeout=100))
+    assert statuses(http.post, "x-forwarded-for") == expected
+    assert http.post("/a").status_code == 200
+
+
+@pytest.mark.parametrize("kind", ["wsgi"])
+def test_a_test_client_needs_no_address(site: Site) -> None:
+    client = werkzeug.test.Client(site(limit="1/hour"))
+    assert [client.post("/a").status_code for _ in range(2)] == [200, 429]
 
 
 @every_adapter

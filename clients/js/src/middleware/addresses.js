@@ -31,15 +31,16 @@ export function addressKey(reported) {
 
 /**
  * Returns whether the key of a request's address is that of its proxy, which all of the proxy's clients would share.
- * A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
+ * A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one, and
+ * so does a Unix socket, which has no address.
  * @param {string} key
  * @param {import("node:http").IncomingHttpHeaders} [headers]
  * @returns {boolean}
  */
 export function isUntrustedProxy(key, headers) {
   const values = FORWARDING_HEADERS.flatMap((name) => headers?.[name] ?? []);
-  const isLoopback = LOOPBACK.test(key);
+  const isLoopback = key === "unknown" || LOOPBACK.test(key);
   if (values.length === 0 || !(isLoopback || PRIVATE.test(key))) return false;
   const named = values.join().toLowerCase().split(/[,;]/).map((part) => addressKey(part.trim().replace(/^for=|"/g, "")));
-  return !named.some((other) => other === key || (isLoopback && LOOPBACK.test(other)));
+  return !named.some((other) => (isLoopback ? LOOPBACK.test(other) : other === key));
 }

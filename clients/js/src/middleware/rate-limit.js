@@ -17,10 +17,12 @@ import { nameOf, nodesOf } from "./options.js";
 import { claimRates } from "./rate-claims.js";
 import { tooMany, unavailable } from "./replies.js";
 
-/** @import { IncomingHttpHeaders } from "node:http" */
+/** @import { IncomingMessage } from "node:http" */
 /** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
 /** @import { Undecided } from "../batches/queue.js" */
 /** @import { Reply } from "./replies.js" */
+
+/** @typedef {Pick<IncomingMessage, "headers" | "socket">} Incoming */
 
 /** The longest key of a bucket. A longer one is replaced by its hash. */
 const KEY_BYTES_MAX = 512;
@@ -60,15 +62,15 @@ export class Limiter {
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
    * @param {string} [address] The client's address, as the framework reports it.
-   * @param {IncomingHttpHeaders} [headers]
+   * @param {Incoming} [incoming] Only a server of Node.js has it.
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address, headers) {
+  async admit(request, address, incoming) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address, headers);
+    const limits = await this.#limits(request, admission, address, incoming);
     if (!Array.isArray(limits)) {
       attemptOf(request)?.release();
       await waive(request);
@@ -126,10 +128,10 @@ export class Limiter {
    * @param {R} request
    * @param {Admission} admission
    * @param {string} [address]
-   * @param {IncomingHttpHeaders} [headers]
+   * @param {Incoming} [incoming]
    * @returns {Promise<Limit[] | Reply>}
    */
-  async #limits(request, admission, address, headers) {
+  async #limits(request, admission, address, incoming) {
     const { when, cost: costOf, plan: planOf, key: keyOf, scope, policies, slots, reserve, reserves, counts } = this.#options;
     if (when && !(await when(request))) return [];
     const cost = typeof costOf === "function" ? await costOf(request) : costOf;
@@ -149,8 +151,9 @@ export class Limiter {
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf?.(request), "key");
     const own = chosen ?? addressKey(address);
-    if (chosen === undefined && isUntrustedProxy(own, headers)) {
-      this.#logs.mistake(UNTRUSTED_PROXY);
+    if (chosen === undefined && isUntrustedProxy(own, incoming?.headers)) {
+      // A closed socket has no address either, even that of a trusted proxy.
+      if (!incoming?.socket?.destroyed) this.#logs.mistake(UNTRUSTED_PROXY);
       return unavailable(UNTRUSTED_PROXY);
     }
     const scoped = scope ? `${scope}:${own}` : own;

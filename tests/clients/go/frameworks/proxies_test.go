@@ -1,6 +1,7 @@
 package frameworks
 
 import (
+	"context"
 	"encoding/json"
 	"io"
 	"net"
@@ -27,10 +28,31 @@ func byAddress(t *testing.T, log io.Writer, rate string, key func(*http.Request)
 
 func getFrom(app http.Handler, peer, name, value string) *httptest.ResponseRecorder {
 	request, response := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
-	request.RemoteAddr = net.JoinHostPort(peer, "1")
+	if request.RemoteAddr = peer; net.ParseIP(peer) != nil {
+		request.RemoteAddr = net.JoinHostPort(peer, "1")
+	}
 	request.Header.Set(name, value)
 	app.ServeHTTP(response, request)
 	return response
+}
+
+// onUnixSocket serves the app, and returns a client for it.
+func onUnixSocket(t *testing.T, app http.Handler) *http.Client {
+	// The path of a socket must be short.
+	directory, err := os.MkdirTemp("/tmp", "onceward-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(directory) })
+	listener, err := net.Listen("unix", directory+"/app")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: app}}
+	server.Start()
+	t.Cleanup(server.Close)
+	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", directory+"/app") }
+	return &http.Client{Transport: &http.Transport{DialContext: dial}}
 }
 
 var ok = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
@@ -39,6 +61,12 @@ func TestTheCasesOfProxiesThatAllClientsShare(t *testing.T) {
 	var cases [][4]any
 	if text, err := os.ReadFile("../../js/proxies.json"); err != nil || json.Unmarshal(text, &cases) != nil {
 		t.Fatal("the cases can't be read", err)
+	}
+	// A Unix socket counts as loopback. Its clients have the address "@" on Linux, and none elsewhere.
+	for _, c := range cases {
+		if c[0] == "127.0.0.1" {
+			cases = append(cases, [4]any{"@", c[1], c[2], c[3]}, [4]any{"", c[1], c[2], c[3]})
+		}
 	}
 	var log strings.Builder
 	app := byAddress(t, &log, "1000/s", nil)(ok)
@@ -92,6 +120,45 @@ func TestOnlyAProxyThatTheAppTrustsNamesTheClient(t *testing.T) {
 		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestAProxyOnAUnixSocketNeedsAKey(t *testing.T) {
+	realIP := func(r *http.Request) string {
+		if ip := r.Header.Get("X-Real-IP"); ip != "" {
+			return onceward.AddressKey(ip)
+		}
+		return ""
+	}
+	for _, c := range []struct {
+		key  func(*http.Request) string
+		want []int
+	}{{nil, []int{503, 503, 503, 200}}, {realIP, []int{200, 429, 200, 200}}} {
+		// These settings name proxies by their addresses, so they don't help.
+		inGin, inEcho := gin.New(), echo.New()
+		_ = inGin.SetTrustedProxies([]string{"127.0.0.1"})
+		inEcho.IPExtractor = echo.ExtractIPFromXFFHeader()
+		inGin.GET("/", oncewardgin.Wrap(byAddress(t, io.Discard, "1/hour", c.key)), gin.WrapH(ok))
+		inEcho.GET("/", echo.WrapHandler(ok), oncewardecho.Wrap(byAddress(t, io.Discard, "1/hour", c.key)))
+		for name, app := range map[string]http.Handler{"net/http": byAddress(t, io.Discard, "1/hour", c.key)(ok), "Gin": inGin, "Echo": inEcho} {
+			var got []int
+			client := onUnixSocket(t, app)
+			for _, address := range []string{"203.0.113.1", "203.0.113.1", "192.168.0.2", ""} {
+				request, _ := http.NewRequest("GET", "http://app/", nil)
+				if address != "" {
+					request.Header = http.Header{"X-Forwarded-For": {address}, "X-Real-Ip": {address}}
+				}
+				response, err := client.Do(request)
+				if err != nil {
+					t.Fatal(err)
+				}
+				_ = response.Body.Close()
+				got = append(got, response.StatusCode)
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("%s: got %v, want %v", name, got, c.want)
+			}
 		}
 	}
 }

@@ -11,6 +11,8 @@ _WITH_PORT = re.compile(r"\[([^]]+)\](?::[0-9]*)?|([^:]+|.*\.[0-9]+|(?:[^:]+:){7
 # Nothing longer is an address, and the cache must stay small.
 _CHARACTERS_MAX = 100
 _FORWARDING_HEADERS = ("x-forwarded-for", "forwarded", "x-real-ip")
+# The keys of requests on a Unix socket. Most servers report no address there, but Waitress and Werkzeug make up a name.
+_UNIX_SOCKET = ("unknown", "localhost", "<local>")
 # The keys of loopback addresses, and those of private, link-local and shared (100.64.0.0/10) ones.
 _LOOPBACK = re.compile(r"127\.|::/64")
 _PRIVATE = re.compile(
@@ -28,8 +30,10 @@ def address_key(client: str | None) -> str:
 def is_untrusted_proxy(key: str, headers: Mapping[str, str]) -> bool:
     """Whether the key of a request's address is that of its proxy, which all of the proxy's clients would share.
 
-    A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
+    A framework that trusts a proxy takes the address from one of these headers. All loopback addresses count as one, and
+    so does a Unix socket.
     """
+    key = "127.0.0.1" if key in _UNIX_SOCKET else key
     values = [headers[name] for name in _FORWARDING_HEADERS if name in headers]
     if not values or not ((is_loopback := _LOOPBACK.match(key)) or _PRIVATE.match(key)):
         return False

@@ -202,11 +202,11 @@ class Limiter:
         chosen = None if self.key is None else (yield from _value(self.key, request))
         if (name := name_of(chosen, "key")) is None:
             name = address_key(request.client)
-            if not request.client:
-                self._warnings.once(NO_ADDRESS)
-            elif is_untrusted_proxy(name, request.headers):
+            if is_untrusted_proxy(name, request.headers):
                 self._warnings.once(UNTRUSTED_PROXY)
                 return unavailable(UNTRUSTED_PROXY)
+            if not request.client:
+                self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
         key_of_rates = _bucket(route, name) if route and self.scope is None else key
