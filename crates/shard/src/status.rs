@@ -232,7 +232,8 @@ pub(crate) async fn cluster_status(node: &LocalNode, router: &Arc<Router>, state
         node: context.me.node,
         format: Some(router.cluster_format()),
         warnings: [node.peer_config_warnings(&layout), missing_key_warnings(&settings)].concat(),
-        notices: [notices(router), of_nodes, critical_zone_notices(&layout), mismatch_notices(&settings)].concat(),
+        notices: [notices(router, &nodes), of_nodes, critical_zone_notices(&layout), mismatch_notices(&settings)]
+            .concat(),
         never_backed_up: is_never_backed_up(router),
         broken_links: context.mesh.broken_links(),
         nodes,
@@ -256,7 +257,7 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
     join_all(layout.voters(shard).into_iter().map(leads)).await.into_iter().flatten().next()
 }
 
-fn notices(router: &Router) -> Vec<String> {
+fn notices(router: &Router, nodes: &[NodeStatus]) -> Vec<String> {
     let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
     let speeds = &router.context.speeds;
     let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.slowness_message(node, SlowComponent::Links));
@@ -264,8 +265,9 @@ fn notices(router: &Router) -> Vec<String> {
     let unread = map.0.iter().filter(|(_, health)| health.drops_log_lines);
     let unread =
         unread.map(|(node, _)| format!("Node {node} can't write its log: check what reads its standard error."));
-    let damaged = map.0.iter().filter_map(|(node, health)| {
-        let file = health.damaged_file.as_ref()?;
+    // The map may have changed since `nodes` were read, and a status must not contradict itself.
+    let damaged = nodes.iter().filter_map(|NodeStatus { id: node, damaged_file, .. }| {
+        let file = damaged_file.as_ref()?;
         Some(format!(
             "Node {node} has damage in {file}, so it may exit, and may not start again. It must heal itself, or be \
              replaced with `onceward replace {node}`."
