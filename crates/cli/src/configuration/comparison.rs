@@ -106,9 +106,7 @@ impl ConfigurationDiff {
             return response.parse();
         }
         let Ok(ValidationErrors { errors }) = response.parse() else {
-            return Err(response
-                .to_error()
-                .with_advice_for_code("not_found", "This node is older than the command. Upgrade it first."));
+            return Err(response.to_error());
         };
         let more =
             (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());

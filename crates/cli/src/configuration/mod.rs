@@ -21,7 +21,7 @@ mod section;
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use comparison::ConfigurationDiff;
+use comparison::{ConfigurationDiff, EntryChange};
 pub use files::Configuration;
 
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
     client::Client,
     error::CliError,
     input::ask_confirmation,
-    output::{pluralize, print},
+    output::{join_non_empty, pluralize, print},
     target::ClusterOptions,
 };
 
@@ -86,7 +86,7 @@ pub async fn apply(
         print(NO_DIFFERENCE)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if changes.iter().any(comparison::EntryChange::is_deletion) && !ask_confirmation("Type yes to delete this:") {
+    if changes.iter().any(EntryChange::is_deletion) && !ask_confirmation("Type yes to delete this:") {
         print("Nothing was changed.")?;
         return Ok(ExitCode::from(EXIT_NO));
     }
@@ -99,6 +99,24 @@ pub async fn apply(
                 .with_progress_note(format_args!("This run has made {made} of {all}. The next one goes on from there."))
         })?;
     }
+    confirm_no_difference(client, configuration, flags)
+        .await
+        .map_err(|failure| failure.with_progress_note(format_args!("This run has made its {all}.")))?;
     print(&format!("Applied {all}."))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the cluster differs from the files after a run. Runs that overlap make their changes one by one, so they
+/// can leave a mix of their files, which the last one to end must not call a success.
+async fn confirm_no_difference(
+    client: &Client,
+    configuration: &Configuration,
+    flags: RunFlags,
+) -> Result<(), CliError> {
+    let changes = ConfigurationDiff::fetch(client, configuration, flags, false).await?.changes;
+    match join_non_empty(changes.iter().map(EntryChange::title), ", ") {
+        Some(titles) => Err(CliError::new(format!("somebody else has changed these meanwhile: {titles}"))
+            .with_advice("run this again once they have finished")),
+        None => Ok(()),
+    }
 }

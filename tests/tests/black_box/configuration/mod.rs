@@ -2,6 +2,7 @@
 
 mod mistakes;
 mod outages;
+mod overlaps;
 mod slips;
 
 use std::{fs, process::Command};
