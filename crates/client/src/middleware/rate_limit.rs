@@ -345,7 +345,7 @@ impl RateLimit {
         let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let Some(client) = real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0)) else {
             return Err(self.checker.report_misconfigured(
-                "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()",
+                "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>(), or set key",
             ));
         };
         if is_untrusted_proxy(client.ip(), &head.headers) {
