@@ -54,7 +54,8 @@ impl PeerAuthorizer for PeerRequestHandler {
         }
         match node.serving.load().as_ref() {
             Some(serving) => admit_to_cluster(&serving.router, peer),
-            None => floor::check_build(peer, node.config.store.format()),
+            // An older member may refuse this node's own connections, so only this handshake tells its build.
+            None => floor::check_build(peer, node.config.store.format()).inspect_err(|_| self.on_peer_reached(peer)),
         }
     }
 
@@ -82,6 +83,8 @@ pub(super) async fn handle_adoption(node: &Arc<LocalNode>, request: InboundReque
     let Adoption { manifest, layout } =
         wire::decode(&request.body).map_err(|error| CallRefusal::new(RefusalCode::Invalid, error))?;
     validate_adoption(&node.identity.lock(), &request.from.hello, &manifest)
+        .map_err(|why| CallRefusal::new(RefusalCode::WrongMember, why))?;
+    floor::check_adoption(node, &request.from.hello, &manifest)
         .map_err(|why| CallRefusal::new(RefusalCode::WrongMember, why))?;
     if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
         return Err(CallRefusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));

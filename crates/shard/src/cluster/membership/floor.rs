@@ -75,6 +75,14 @@ pub(crate) fn check_build(peer: &Hello, format: Format) -> Result<(), String> {
     Ok(())
 }
 
+/// Refuses to become a member of a cluster that older builds serve below the floor. A node with an empty directory
+/// learns the cluster's format only from this manifest.
+pub(crate) fn check_adoption(node: &LocalNode, from: &Hello, manifest: &Manifest) -> Result<(), String> {
+    let checked = check_build(from, manifest.format);
+    *node.refused_adoption.lock() = checked.clone().err();
+    checked
+}
+
 /// Waits until enough nodes run a new build, and then makes this node's directory one of the floor's format.
 pub(crate) async fn upgrade_directory(node: &Arc<LocalNode>, manifest: &Manifest) -> Result<(), StartError> {
     let layout = known_layout::load(node.config.store.as_ref(), manifest)?;
@@ -114,10 +122,11 @@ async fn wait_for_majority(node: &LocalNode, cluster_id: u128, voters: &[NodeId]
     }
 }
 
-/// Returns why a node that doesn't serve yet has just refused the build of a configured peer, if it has.
+/// Returns why a node that doesn't serve yet has just refused a configured peer's build or an adoption, if it has.
 pub(crate) fn recent_refusal(node: &LocalNode) -> Option<String> {
     let recent = node.config.peers.keys().filter_map(|id| node.handshakes.latest(*id, node.config.clock.as_ref()));
-    recent.map(|peer| check_build(&peer, node.config.store.format())).find_map(Result::err)
+    let of_peer = recent.map(|peer| check_build(&peer, node.config.store.format())).find_map(Result::err);
+    of_peer.or_else(|| node.refused_adoption.lock().clone())
 }
 
 fn waiting_message(node: &LocalNode, missing: &[NodeId]) -> String {

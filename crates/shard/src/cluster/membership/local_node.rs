@@ -59,6 +59,8 @@ pub(crate) struct LocalNode {
     pub background: Arc<BackgroundTasks>,
     /// The reason why this node can't bootstrap its cluster, or upgrade its directory, yet.
     pub start_blocker: Mutex<Option<String>>,
+    /// The reason why this node has refused the latest member that tried to adopt it, see [`floor::check_adoption`].
+    pub refused_adoption: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
     pub broadcast_handler: OnceLock<Box<BroadcastHandler>>,
 }
@@ -86,6 +88,7 @@ impl LocalNode {
             quarantined: SetOnce::new(),
             background: Arc::default(),
             start_blocker: Mutex::default(),
+            refused_adoption: Mutex::default(),
             broadcast_handler: OnceLock::new(),
             config,
         }
