@@ -91,9 +91,31 @@ impl ConfigurationDiff {
     pub async fn fetch(
         client: &Client,
         configuration: &Configuration,
-        RunFlags { prune, force }: RunFlags,
+        flags: RunFlags,
         only_reads: bool,
     ) -> Result<ConfigurationDiff, CliError> {
+        ConfigurationDiff::try_fetch(client, configuration, flags, only_reads).await?.map_err(|errors| {
+            let more =
+                (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());
+            invalid_configuration_error(
+                &errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>(),
+            )
+        })
+    }
+
+    /// Returns whether the cluster has this configuration.
+    pub async fn is_empty(client: &Client, configuration: &Configuration, flags: RunFlags) -> Result<bool, CliError> {
+        let comparison = ConfigurationDiff::try_fetch(client, configuration, flags, false).await?;
+        Ok(comparison.is_ok_and(|comparison| comparison.changes.is_empty()))
+    }
+
+    /// Returns the differences, or else the errors for which the node refuses the configuration.
+    async fn try_fetch(
+        client: &Client,
+        configuration: &Configuration,
+        RunFlags { prune, force }: RunFlags,
+        only_reads: bool,
+    ) -> Result<Result<ConfigurationDiff, Vec<ValidationFinding>>, CliError> {
         let sections = configuration.sections.iter().map(|(section, entries)| {
             (*section, entries.iter().map(|(name, entry)| (name.as_str(), &entry.body)).collect())
         });
@@ -103,16 +125,9 @@ impl ConfigurationDiff {
         let request = DiffRequest { sections: sections.collect(), prune, force, owners };
         let response = client.send_with_retries(&diff_call.query("read_only", only_reads).with_body(&request)?).await?;
         if response.is_success() {
-            return response.parse();
+            return response.parse().map(Ok);
         }
-        let Ok(ValidationErrors { errors }) = response.parse() else {
-            return Err(response.to_error());
-        };
-        let more =
-            (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());
-        Err(invalid_configuration_error(
-            &errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>(),
-        ))
+        response.parse().map(|ValidationErrors { errors }| Err(errors)).map_err(|_| response.to_error())
     }
 
     /// Prints the changes with `print`, and the warnings and notices to standard error.

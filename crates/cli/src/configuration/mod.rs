@@ -29,7 +29,7 @@ use crate::{
     client::Client,
     error::CliError,
     input::ask_confirmation,
-    output::{join_non_empty, pluralize, print},
+    output::{pluralize, print},
     target::ClusterOptions,
 };
 
@@ -99,24 +99,12 @@ pub async fn apply(
                 .with_progress_note(format_args!("This run has made {made} of {all}. The next one goes on from there."))
         })?;
     }
-    confirm_no_difference(client, configuration, flags)
-        .await
-        .map_err(|failure| failure.with_progress_note(format_args!("This run has made its {all}.")))?;
-    print(&format!("Applied {all}."))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Fails if the cluster differs from the files after a run. Runs that overlap make their changes one by one, so they
-/// can leave a mix of their files, which the last one to end must not call a success.
-async fn confirm_no_difference(
-    client: &Client,
-    configuration: &Configuration,
-    flags: RunFlags,
-) -> Result<(), CliError> {
-    let changes = ConfigurationDiff::fetch(client, configuration, flags, false).await?.changes;
-    match join_non_empty(changes.iter().map(EntryChange::title), ", ") {
-        Some(titles) => Err(CliError::new(format!("somebody else has changed these meanwhile: {titles}"))
-            .with_advice("run this again once they have finished")),
-        None => Ok(()),
-    }
+    // Runs that overlap can leave a mix of their files, which the last one to end must not call a success.
+    let failure = match ConfigurationDiff::is_empty(client, configuration, flags).await {
+        Ok(true) => return print(&format!("Applied {all}.")).map(|()| ExitCode::SUCCESS),
+        Ok(false) => CliError::new("somebody else has changed the cluster meanwhile, so it differs from the files")
+            .with_advice("run `onceward diff` once they have finished"),
+        Err(failure) => failure,
+    };
+    Err(failure.with_progress_note(format_args!("This run has made its {all}.")))
 }
