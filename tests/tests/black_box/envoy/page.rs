@@ -54,6 +54,10 @@ async fn documented_envoy_settings_cannot_be_bypassed() {
     {
         assert_eq!(send(path, "").await, 429, "{path}");
     }
+    for path in ["/%2Flogin", "/%2f%2F/login", "/login%2F", "/%2Flogin;a=b?c"] {
+        assert_eq!(send(path, "").await, 429, "{path}");
+    }
+    assert_eq!(send("/logins", "").await, 200);
     for (path, status) in [("/files/a%2Fb", 200), ("/files/50%25%20off.pdf", 200), ("/no/route", 200), ("/%00", 400)] {
         assert_eq!(send(path, "").await, status, "{path}");
     }
