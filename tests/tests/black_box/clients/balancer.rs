@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, path::PathBuf, process::Stdio};
 
 use futures::future::join_all;
 use onceward_tests::{client::ApiClient, cluster::Cluster, ports::free_port};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
@@ -63,13 +63,10 @@ async fn behind_haproxy_a_flood_is_admitted_only_if_all_nodes_are_down() {
     require!(PYTHON, JAVASCRIPT, GO, "haproxy");
     let mut cluster = Cluster::builder().start().await;
     let proxy = HaProxy::start(&cluster).await;
-    // No node admits a local share under this policy, so only the middleware can let a request pass.
-    cluster.api(1).put_policy("scarce", crate::fixed(1)).await.expect_status(201);
-    for key in 0..KEYS {
-        let body = json!({ "checks": [{ "policy": "scarce", "key": key.to_string() }] });
-        let is_empty = async || cluster.api(1).try_check(&body).await.ok().filter(|answer| answer.status == 429);
-        eventually("a bucket is empty", is_empty).await;
-    }
+    // No node admits a blocked key, even from its local share, so only the middleware can let a request pass. Under
+    // `on_unavailable: deny` it never would, so the policy has the default.
+    let blocked = Value::from_iter((0..KEYS).map(|key| (key.to_string(), "deny")));
+    cluster.api(1).put_policy_until_in_force("scarce", json!({ "rate": "1/h", "overrides": blocked })).await;
     let javascript = javascript_project(ROOT.as_ref()).await;
     let start = |name| App::start(name, &cluster, vec![proxy.url.clone()], javascript.path());
     let apps = join_all(["flask", "fastapi", "express", "axum", "go"].map(start)).await;
