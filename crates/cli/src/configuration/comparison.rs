@@ -104,7 +104,11 @@ impl ConfigurationDiff {
     }
 
     /// Returns whether the cluster has this configuration.
-    pub async fn is_empty(client: &Client, configuration: &Configuration, flags: RunFlags) -> Result<bool, CliError> {
+    pub async fn cluster_matches(
+        client: &Client,
+        configuration: &Configuration,
+        flags: RunFlags,
+    ) -> Result<bool, CliError> {
         let comparison = ConfigurationDiff::try_fetch(client, configuration, flags, false).await?;
         Ok(comparison.is_ok_and(|comparison| comparison.changes.is_empty()))
     }

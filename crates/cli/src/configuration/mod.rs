@@ -100,7 +100,7 @@ pub async fn apply(
         })?;
     }
     // Runs that overlap can leave a mix of their files, which the last one to end must not call a success.
-    let failure = match ConfigurationDiff::is_empty(client, configuration, flags).await {
+    let failure = match ConfigurationDiff::cluster_matches(client, configuration, flags).await {
         Ok(true) => return print(&format!("Applied {all}.")).map(|()| ExitCode::SUCCESS),
         Ok(false) => CliError::new("somebody else has changed the cluster meanwhile, so it differs from the files")
             .with_advice("run `onceward diff` once they have finished"),

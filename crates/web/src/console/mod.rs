@@ -1,6 +1,6 @@
 //! The console: the web UI in which operators monitor a cluster and act on it. Every node serves it.
 //!
-//! [`nodes`] collects the data that is spread over all nodes.
+//! The module [`nodes`] asks every node for its own statistics.
 
 mod applications;
 mod attention;
