@@ -1,12 +1,8 @@
 # shellcheck shell=bash
 # The group `go` of scripts/setup: the toolchain, and the libraries that the client for Go is tested with.
 
-# Debian's own Go is too old for the client.
-go_toolchain() {
-  [ -n "${ONCEWARD_GO:-}" ] || from_conda "$CACHE/go-$GO_VERSION" "go-nocgo=$GO_VERSION" staticcheck=2026.1 || failed+=("go (from conda-forge)")
-}
-# unpack_from_sid DIR PACKAGE…: unpacks packages of Debian's unstable suite and their dependencies, from the machine's
-# first mirror. apt verifies them, but works in a directory of its own, so it installs nothing.
+# unpack_from_sid DIR PACKAGE…: unpacks Go packages of Debian's unstable suite and those that they depend on, from the
+# machine's first mirror. apt verifies them, but works in a directory of its own, so it installs nothing.
 unpack_from_sid() {
   local state=$1/apt mirror package
   local apt=(apt-get -qq -o "Dir::State=$state" -o "Dir::State::status=$state/status" -o "Dir::Cache=$state"
@@ -16,8 +12,18 @@ unpack_from_sid() {
   mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -v security | sed -n 1p) || return
   say "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$state/sources.list"
   "${apt[@]}" update --error-on=any && "${apt[@]}" install --download-only --no-install-recommends "${@:2}" || return
-  for package in "$state"/archives/golang-*-dev_*.deb; do dpkg-deb --extract "$package" "$1" || return; done
+  for package in "$state"/archives/go*.deb; do dpkg-deb --extract "$package" "$1" || return; done
   rm -r "$state"
+}
+
+# unpack_go DIR: unpacks the latest patch release of Go, and puts staticcheck beside it.
+unpack_go() {
+  unpack_from_sid "$1" "golang-$GO_VERSION-go" go-staticcheck && ln -s "usr/lib/go-$GO_VERSION/bin" "$1/bin" &&
+    mv "$1/usr/bin/go-staticcheck" "$1/bin/staticcheck"
+}
+go_toolchain() {
+  local dir=$CACHE/go-$GO_VERSION
+  [ -n "${ONCEWARD_GO:-}" ] || install_once "$dir" "Go $GO_VERSION" unpack_go "$dir" || failed+=("Go (with apt, from Debian's mirror)")
 }
 
 # Unpacks the libraries, and makes a module that replaces each by its directory. As in Debian's own builds, a library is

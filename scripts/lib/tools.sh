@@ -2,13 +2,13 @@
 # Finds the tools that scripts/setup has installed, and installs those that scripts/run and scripts/test can't do without.
 
 RUST_MIN=1.100
-GO_VERSION=1.26.3
+GO_VERSION=1.27
 # Downloads, which all checkouts share.
 CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/onceward"
 # The libraries that the client for Go is tested with. They come from Debian's unstable suite, so that no Go proxy is needed.
 GO_PACKAGES=(golang-github-{gin-gonic-gin,labstack-echo,jackc-pgx-v5,jmoiron-sqlx,lib-pq}-dev golang-gorm-{gorm,driver-postgres}-dev)
 # shellcheck disable=SC2034 # The scripts use it.
-GO_LIBRARIES="$CACHE/go-libraries-$(cksum <<<"${GO_PACKAGES[*]}" | cut -d ' ' -f 1)"
+GO_LIBRARIES="$CACHE/go-$GO_VERSION-libraries-$(cksum <<<"${GO_PACKAGES[*]}" | cut -d ' ' -f 1)"
 
 # pinned FILE: prints the directory for the packages that this file pins. Checkouts with other pins get another one.
 pinned() { say "$CACHE/pinned/$(sha256sum <"$ROOT/$1" | cut -c -16)"; }
