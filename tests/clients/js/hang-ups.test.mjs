@@ -10,6 +10,7 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import express from "express";
 import Fastify from "fastify";
+import onFinished from "on-finished";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
@@ -27,6 +28,8 @@ async function* halves(left) {
 /** Each case has a handler that awaits `left()` for the hang-up, and the status and the body of the retry. */
 const EXPRESS = {
   sendFile: [(left) => (_, response) => left().then(() => response.sendFile(FILE, { dotfiles: "allow" })), 200, readFileSync(FILE, "utf8")],
+  // `sendFile` gives up when on-finished calls it.
+  "on-finished, which a logger uses too": [(left) => (_, response) => (onFinished(response, () => response.headersSent || response.destroy()), left().then(() => response.send("all"))), 200, "all"],
   "a later pipeline": [(left) => (_, response) => left().then(() => pipeline(Readable.from(["all"]), response)), 200, "all"],
   "a running pipeline": [(left) => (_, response) => pipeline(Readable.from(halves(left)), response), 200, "first last"],
   "a running pipe": [(left) => (_, response) => Readable.from(halves(left)).pipe(response), 200, "first last"],
@@ -45,7 +48,7 @@ const FASTIFY = {
 };
 
 const FRAMEWORKS = {
-  Express: [forExpress, EXPRESS, (layers, handler) => createServer(express().set("env", "test").post("/", layers, handler))],
+  Express: [forExpress, EXPRESS, (layers, handler) => createServer(express().set("env", "test").use((_, response, next) => (onFinished(response, () => {}), next())).post("/", layers, handler))],
   Fastify: [forFastify, FASTIFY, async (preHandler, handler) => (await Fastify().post("/", { preHandler }, handler).ready()).server],
 };
 
@@ -56,16 +59,17 @@ for (const [framework, [{ idempotency, rateLimit }, cases, serverOf]] of Object.
     test(`${framework} ends the attempt and frees the slot after ${isEarly ? "an early" : "a"} hang-up with ${name}`, async (t) => {
       const onceward = new Onceward("http://fake", { fetch: new FakeCluster().fetch });
       await onceward.putPolicy("slots", { algorithm: "concurrency", limit: 1 });
-      let [first, closed, runs] = [undefined, undefined, 0];
+      let [first, connection, runs] = [undefined, undefined, 0];
       const left = async () => {
         first.destroy();
-        await closed;
-        await new Promise(setImmediate);
+        await waitUntil(() => connection.destroyed);
+        // The socket's `close` comes after the immediates of this turn.
+        for (const _ of [1, 2]) await new Promise(setImmediate);
       };
       const account = async () => (isEarly && (await left()), "ann");
       const layers = [rateLimit(onceward, [], { slots: "slots", key: () => "ann" }), idempotency(onceward, { account, waitMs: 0 })];
       const server = await serverOf(layers, handlerOf(() => (runs++, left())));
-      server.once("connection", (socket) => (closed = new Promise((resolve) => socket.once("close", resolve))));
+      server.once("connection", (socket) => (connection = socket));
       const url = await listen(t, server);
       const headers = { "idempotency-key": "k", ...(body && { "content-type": "text/plain" }) };
       first = send(url, { method: "POST", headers }).end(body);

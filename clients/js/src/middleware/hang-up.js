@@ -27,13 +27,21 @@ export function hideHangUp(response, { onLeave, onBreak }) {
   const withheld = [];
   /** @type {(event: () => void) => void} */
   const later = (event) => void (isHidden ? withheld.push(event) : event());
-  const standIn = standInFor(socket, () => isHidden, later, onBreak);
+  const standIn = standInFor(socket, () => isHidden, onBreak);
 
   for (const name of ["destroyed", "closed"]) mask(response, name, (real) => real && !isHidden);
   mask(request, "aborted", (real) => real && !(isHidden && socket.destroyed));
   for (const message of [request, response]) mask(message, "socket", (real) => (real && isHidden ? standIn : real));
-  // The package on-finished would add new listeners to those that earlier middleware has put on the real socket.
-  Reflect.set(response, "__onFinished", null);
+  // Earlier middleware listens on the real socket, and the package on-finished passes on to the handler what it hears there.
+  const { emit: emitOnSocket } = socket;
+  /** @type {(name: string, ...args: unknown[]) => boolean} */
+  const withhold = (name, ...args) => {
+    if (!isHidden || (name !== "close" && !(name === "error" && socket.destroyed))) return Reflect.apply(emitOnSocket, socket, [name, ...args]);
+    later(() => Reflect.apply(emitOnSocket, socket, [name, ...args]));
+    onLeave();
+    return true;
+  };
+  Reflect.set(socket, "emit", withhold);
 
   Reflect.set(response, "emit", (/** @type {string} */ name, /** @type {unknown[]} */ ...args) => {
     if (name !== "close" || !isHidden) return Reflect.apply(emit, response, [name, ...args]);
@@ -53,6 +61,7 @@ export function hideHangUp(response, { onLeave, onBreak }) {
   };
   return () => {
     isHidden = false;
+    if (socket.emit === withhold) socket.emit = emitOnSocket;
     // The response is sent first.
     queueMicrotask(() => withheld.splice(0).forEach((event) => event()));
   };
@@ -62,20 +71,12 @@ export function hideHangUp(response, { onLeave, onBreak }) {
  * A socket that looks open while the hang-up is hidden.
  * @param {Socket} socket
  * @param {() => boolean} isHidden
- * @param {(event: () => void) => void} later
  * @param {() => void} onBreak
  * @returns {Socket}
  */
-function standInFor(socket, isHidden, later, onBreak) {
+function standInFor(socket, isHidden, onBreak) {
   /** @type {Record<string | symbol, boolean>} */
   const open = { readable: true, writable: true, destroyed: false, closed: false };
-  /** @type {WeakMap<Function, Function>} */
-  const delayed = new WeakMap();
-  /** @type {(listener: Function) => Function} */
-  const delay = (listener) => {
-    if (!delayed.has(listener)) delayed.set(listener, (/** @type {unknown[]} */ ...args) => later(() => listener.apply(socket, args)));
-    return delayed.get(listener) ?? listener;
-  };
   return new Proxy(socket, {
     get(_, name) {
       if (isHidden() && Object.hasOwn(open, name)) return open[name];
@@ -83,7 +84,6 @@ function standInFor(socket, isHidden, later, onBreak) {
       if (typeof value !== "function" || name === "constructor") return value;
       return (/** @type {any[]} */ ...args) => {
         if (name === "destroy") onBreak();
-        if (["close", "error"].includes(args[0]) && typeof args[1] === "function") args[1] = delay(args[1]);
         return value.apply(socket, args);
       };
     },
