@@ -15,9 +15,9 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./express.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, rateLimit);
+  const limiter = new Limiter(onceward, limit, options);
   return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
-    const admitted = limiter.admit(request, request.ip, request).then((verdict) => {
+    const admitted = limiter.admit(request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
       setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));

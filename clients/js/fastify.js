@@ -15,9 +15,9 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./fastify.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, rateLimit);
+  const limiter = new Limiter(onceward, limit, options);
   return async (request, reply) => {
-    const verdict = await limiter.admit(request, request.ip, request);
+    const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) send(reply, verdict);
     else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();

@@ -5,12 +5,8 @@ export type Wrapper = <R extends Request, A extends unknown[]>(
   handler: (request: R, ...rest: A) => Response | Promise<Response>,
 ) => (request: R, ...rest: A) => Promise<Response>;
 
-/** Answers 429 to requests over a limit, and adds the `RateLimit` headers. A `Request` has no address, so `key` is required. */
-export function rateLimit(
-  onceward: Onceward,
-  limit: string | string[],
-  options: LimitOptions<Request> & Required<Pick<LimitOptions<Request>, "key">>,
-): Wrapper;
+/** Answers 429 to requests over a limit, and adds the `RateLimit` headers. A `Request` has no address, so it needs `key`, or the client's `proxies`. */
+export function rateLimit(onceward: Onceward, limit: string | string[], options?: LimitOptions<Request>): Wrapper;
 
 /** Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response. */
 export function idempotency(onceward: Onceward, options: IdempotencyOptions<Request> & ReceiptOptions): Wrapper;

@@ -6,6 +6,7 @@ import { attemptOf as attemptOfOrigin } from "./src/middleware/attempt.js";
 import { watch } from "./src/middleware/fetch-admission.js";
 import { incomingOf, run } from "./src/middleware/fetch-attempt.js";
 import { KeyHandler } from "./src/middleware/idempotency.js";
+import { nodesOf } from "./src/middleware/options.js";
 import { recognize } from "./src/middleware/origins.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
@@ -18,8 +19,10 @@ export const costOf = (request) => costOfOrigin(recognize(request));
 
 /** @type {typeof import("./fetch.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  if (typeof options?.key !== "function") throw new TypeError("key must be a function, because a Request has no client address");
-  const limiter = new Limiter(onceward, limit, options, rateLimit);
+  if (options?.key === undefined && !nodesOf(onceward).proxies) {
+    throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
+  }
+  const limiter = new Limiter(onceward, limit, options);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch(request, verdict, () => handler(request, ...rest));

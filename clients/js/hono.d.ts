@@ -1,12 +1,8 @@
 import type { Context, Env, MiddlewareHandler } from "hono";
 import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward, ReceiptOptions, Transaction } from "./index.js";
 
-/** Answers 429 to requests over a limit, and adds the `RateLimit` headers. Most runtimes tell no address, so `key` is required. */
-export function rateLimit<E extends Env = any>(
-  onceward: Onceward,
-  limit: string | string[],
-  options: LimitOptions<Context<E>> & Required<Pick<LimitOptions<Context<E>>, "key">>,
-): MiddlewareHandler<E>;
+/** Answers 429 to requests over a limit, and adds the `RateLimit` headers. Most runtimes tell no address, so it needs `key`, or the client's `proxies`. */
+export function rateLimit<E extends Env = any>(onceward: Onceward, limit: string | string[], options?: LimitOptions<Context<E>>): MiddlewareHandler<E>;
 
 /** Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response. */
 export function idempotency<E extends Env = any>(onceward: Onceward, options: IdempotencyOptions<Context<E>> & ReceiptOptions): MiddlewareHandler<E>;

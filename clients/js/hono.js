@@ -5,12 +5,16 @@ import { attemptOf as attemptOfOrigin } from "./src/middleware/attempt.js";
 import { watch } from "./src/middleware/fetch-admission.js";
 import { incomingOf, run } from "./src/middleware/fetch-attempt.js";
 import { KeyHandler } from "./src/middleware/idempotency.js";
+import { nodesOf } from "./src/middleware/options.js";
 import { recognizeContext } from "./src/middleware/origins.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
-import { withFixedBoundary } from "./src/multipart.js";
+import { boundaryOf, withFixedBoundary } from "./src/multipart.js";
 
 /** @import { Context, Next } from "hono" */
+
+/** The first line of a multipart body has a boundary of up to 70 characters. */
+const BOUNDARY_LINE = /^--[\w-]{1,72}\r\n/;
 
 /** @type {typeof import("./hono.js").attemptOf} */
 export const attemptOf = (/** @type {Context} */ context) => attemptOfOrigin(recognizeContext(context));
@@ -20,11 +24,12 @@ export const costOf = (context) => costOfOrigin(recognizeContext(context));
 
 /** @type {typeof import("./hono.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
-  const limiter = new Limiter(onceward, limit, options, rateLimit);
+  if (options?.key === undefined && nodesOf(onceward).proxies === undefined) {
+    throw new TypeError("Hono has no client address on most runtimes: give the limit a function key, or set the client's option proxies or ONCEWARD_PROXIES");
+  }
+  const limiter = new Limiter(onceward, limit, options);
   return async (context, next) => {
-    const incoming = nodeRequestOf(context);
-    const verdict = await limiter.admit(recognizeContext(context), incoming?.socket?.remoteAddress, incoming);
+    const verdict = await limiter.admit(recognizeContext(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -88,12 +93,27 @@ function watchValidated({ req: request }, onRead) {
  * @returns {Promise<Uint8Array>}
  */
 async function cachedBody({ req: request }) {
-  const [first] = Object.keys(request.bodyCache);
-  if (first === undefined) throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
-  if (first !== "formData") return new Uint8Array(await request.arrayBuffer());
+  const bytes = await request.arrayBuffer().then((buffer) => new Uint8Array(buffer), () => undefined);
+  if (bytes && !isEncodedAgain(bytes, request.header("content-type") ?? "")) return bytes;
+  const form = await request.formData().catch((cause) => {
+    throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it", { cause });
+  });
   // A form gets a new boundary each time it is encoded.
-  const encoded = new Response(await request.formData());
+  const encoded = new Response(form);
   return (await withFixedBoundary(new Uint8Array(await encoded.arrayBuffer()), encoded.headers.get("content-type") ?? ""))[0];
+}
+
+/**
+ * Before version 5, Hono may keep only the parsed form. Then it gives that as multipart, with a boundary of its own.
+ * @param {Uint8Array} bytes
+ * @param {string} contentType
+ * @returns {boolean}
+ */
+function isEncodedAgain(bytes, contentType) {
+  const [line] = BOUNDARY_LINE.exec(String.fromCharCode(...bytes.subarray(0, 80))) ?? [];
+  const declared = boundaryOf(contentType);
+  if (line === undefined) return false;
+  return declared === undefined ? /^application\/x-www-form-urlencoded/i.test(contentType) : !line.startsWith(`--${declared}`);
 }
 
 /**
@@ -117,6 +137,3 @@ function setResponse(context, response) {
   context.res = undefined;
   context.res = response;
 }
-
-/** @type {(context: Context<any>) => import("node:http").IncomingMessage | undefined} Only Hono's server for Node.js has this binding. */
-const nodeRequestOf = (context) => context.env?.incoming;

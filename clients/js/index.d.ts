@@ -65,7 +65,7 @@ export interface LimitResult {
   limit: number;
   /** After this time the bucket is full again. */
   resetAfterMs: number;
-  /** How `on_unavailable` decided, if the shard was unavailable. */
+  /** How `on_unavailable` decided, if the shard was unavailable. It is also `local` if the middleware has counted by itself. */
   degraded: "local" | "allowed" | "denied" | null;
   /** The plan that the key was counted under. It is missing for the default. */
   plan?: string;
@@ -167,14 +167,24 @@ export interface AssignmentChange {
 }
 
 export interface Options {
-  token?: string;
+  /** The API token, or a function that returns the present one. The function is called for each HTTP request, so let it cache. */
+  token?: string | (() => string | Promise<string>);
+  /** A file with the API token, instead of `token`. It is read again at most once a second. */
+  tokenFile?: string | URL;
+  /** The CAs that this client trusts for its nodes, instead of the system's: certificates in PEM. It can't be combined with `fetch`. */
+  ca?: string | Uint8Array | readonly (string | Uint8Array)[];
+  /**
+   * The number of proxies in front of the app (0 to 16), or their addresses and CIDR ranges. Limits then read the client's address
+   * from `X-Forwarded-For`. Default: the variable `ONCEWARD_PROXIES`, like `2` or `10.0.0.0/8, 192.0.2.1`, or else the framework's address.
+   */
+  proxies?: number | string | readonly string[];
   /** How long a call may take over all nodes. Default: 5000. */
   deadlineMs?: number;
   /** Sends the calls. Default: `node:http` on Node.js, Bun and Deno, and the global `fetch` elsewhere. */
   fetch?: typeof fetch;
   /**
-   * Called for each limiter that lets a request pass policies or rates unchecked, with their names: while no node responds,
-   * or by `on_unavailable: allow`. The request doesn't wait for it, and what it throws is logged.
+   * Called for each limiter that lets a request pass policies or rates that no node has checked, with their names: while no
+   * node responds, or by `on_unavailable: allow`. The request doesn't wait for it, and what it throws is logged.
    */
   onFailOpen?: (limits: string[]) => unknown;
 }
@@ -282,11 +292,21 @@ export class Unverified extends OncewardError {
   status: number;
 }
 
+/** The address of a request's client can't be told. A limit responds with 503. */
+export class UnknownAddress extends OncewardError {
+  status: number;
+}
+
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
   /** Closes the idle connections to the nodes, and stops sweeping and refunding checks with an unknown outcome. A later call opens a new connection. */
   close(): void;
+  /**
+   * Returns the key that a limit uses by default: the client's IP address or IPv6 /64, as `proxies` finds it. It takes a request of
+   * Express or Fastify, a context of Hono, or a `Request`, and throws `UnknownAddress` if the address can't be told.
+   */
+  clientAddress(request: { headers: object } | { req: { raw: Request } }): string;
   /**
    * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. A quota
    * is charged once. Without a `requestId`, a rate may count a check twice if its answer is lost.
@@ -380,7 +400,7 @@ export interface LimitOptions<R> {
   when?: OfRequest<R, unknown>;
   /** Stands before each key, also those of stored policies. Two limiters of a client with the same rate each need one, and share their buckets if it is the same, also "". */
   scope?: string;
-  /** Whether requests pass when all nodes are down. Default: yes, unless the last result of one of the policies had `on_unavailable: deny`. */
+  /** While all nodes are down, `true` lets all requests pass, and `false` gives 503. Default: this process counts by itself, unless a policy's `on_unavailable` says otherwise. */
   failOpen?: boolean;
   /** How long to wait for each node, without the time in which the event loop is blocked. Default: 1000, or 2500 with a stored policy. */
   timeoutMs?: number;

@@ -9,11 +9,13 @@ import { once } from "./src/once/once.js";
 import { handleWebhook } from "./src/once/webhooks.js";
 import { withDefaults } from "./src/options.js";
 import { assign, usage } from "./src/plans.js";
+import { connectionOf } from "./src/proxies/connections.js";
+import { clientAddress } from "./src/proxies/proxies.js";
 import { sweep } from "./src/receipts/sweep.js";
 import { stopSweeping } from "./src/receipts/sweeper.js";
 import { checkOrRefund } from "./src/refunds.js";
 
-export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, Unverified } from "./src/errors.js";
+export { CompletionPending, OncewardError, RateLimited, Refused, ResultNotKept, Unavailable, UnknownAddress, Unverified } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";
 export { RECEIPTS_MIGRATION } from "./src/receipts/table.js";
 
@@ -65,6 +67,10 @@ export class Onceward {
   close() {
     stopSweeping(this.#nodes);
     this.#nodes.close();
+  }
+
+  clientAddress(request) {
+    return clientAddress(connectionOf(request), this.#nodes.proxies);
   }
 
   async check(policy, key, cost = 1, { plan, ...options } = {}) {

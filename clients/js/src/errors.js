@@ -59,7 +59,12 @@ export class Unverified extends OncewardError {
   status = 401;
 }
 
-const CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified };
+export class UnknownAddress extends OncewardError {
+  /** Express and Fastify respond with this status. */
+  status = 503;
+}
+
+const CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified, UnknownAddress };
 // A minifier renames classes, but not these keys. The first line of a stack trace takes the name from the prototype.
 for (const [name, { prototype }] of Object.entries(CLASSES)) Object.defineProperty(prototype, "name", { value: name, writable: true, configurable: true });
 shareClasses(CLASSES);

@@ -111,7 +111,7 @@ export function decide(response) {
 
 /**
  * Returns `undefined` if the node has not decided.
- * @param {NodeResponse} response
+ * @param {Pick<NodeResponse, "json" | "fields">} response
  * @returns {Decision | undefined}
  */
 export function decisionOf(response) {
@@ -128,7 +128,7 @@ export function decisionOf(response) {
 
 /**
  * Returns the `RateLimit` headers and `Retry-After`.
- * @param {NodeResponse} response
+ * @param {Pick<NodeResponse, "fields">} response
  * @returns {Record<string, string>}
  */
 export function limitHeaders({ fields }) {

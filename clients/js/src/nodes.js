@@ -8,9 +8,12 @@ import { CHECKS } from "./batches/routes.js";
 import { KnownPolicies } from "./checks/policies.js";
 import { shared } from "./copies.js";
 import { Refused, Unavailable } from "./errors.js";
+import { proxiesOf } from "./proxies/proxies.js";
 import { retry } from "./retries.js";
+import { caOf } from "./transport/ca.js";
 import { Exchange } from "./transport/exchange.js";
 import { Node } from "./transport/node.js";
+import { authorizationOf } from "./transport/token.js";
 import { currentTrace } from "./transport/tracing.js";
 
 /** @import { Options } from "../index.js" */
@@ -121,15 +124,17 @@ export class Nodes {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, deadlineMs = 5_000, fetch, onFailOpen, ...others } = options;
+    const { token, tokenFile, ca, proxies, deadlineMs = 5_000, fetch, onFailOpen, ...others } = options;
     const [unknown] = Object.keys(others);
-    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch, onFailOpen`);
-    if (token && !(typeof token === "string" && /^[ -~]*$/.test(token.trimEnd()))) throw new TypeError("token must be a string of printable ASCII characters");
+    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen`);
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     if (onFailOpen !== undefined && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
-    this.all = [urls].flat().map((url, index) => new Node(url, index, options));
+    const access = { authorization: authorizationOf({ token, tokenFile }), ca: caOf({ ca, fetch }), fetch };
+    this.all = [urls].flat().map((url, index) => new Node(url, index, access));
     if (this.all.length === 0) throw new RangeError("name at least one node");
+    if (access.ca && !this.all.some(({ url }) => /^https:/i.test(url))) throw new TypeError("ca needs nodes whose URLs begin with https://");
+    this.proxies = proxiesOf(proxies);
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.onFailOpen = onFailOpen;
@@ -285,7 +290,7 @@ export class Nodes {
     if (failure || !call.isFinal(status)) node.health.noteFailure();
     else this.learn(call.routingKey, exchange);
     if (failure) {
-      call.mayHaveApplied ||= failure.kind !== "unreachable";
+      call.mayHaveApplied ||= exchange.mayHaveArrived;
       throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
     call.mayHaveApplied ||= status >= 500 && !call.isRejected(status);

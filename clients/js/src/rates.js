@@ -53,7 +53,7 @@ export function nameOfRate(rate) {
  * @param {string} rate
  * @returns {{ tokens: bigint, windowMs: bigint, unitMs: number } | undefined} It is missing unless the rate is valid.
  */
-function partsOf(rate) {
+export function partsOf(rate) {
   const [, amount = "", every, unit = ""] = RATE.exec(rate) ?? [];
   const unitMs = UNITS_MS.find(([words]) => words.test(unit))?.[1];
   // 1.000 may mean one or a thousand.

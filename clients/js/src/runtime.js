@@ -1,11 +1,25 @@
 // What the client uses in runtimes that only have `fetch`. package.json chooses between this file and runtime-node.js.
 
-export { connect } from "./transport/fetch.js";
+import { connect as connectWithFetch } from "./transport/fetch.js";
+
+/** @type {(url: string, ca?: string) => import("./transport/exchange.js").Transport} */
+export const connect = (url) => connectWithFetch(url);
 
 /** Cloudflare Workers and their relatives cancel the I/O and the timers of a request when it ends, so no other may wait for them. */
 export const sharesIo = false;
 
 export const isShortOfFiles = () => false;
+
+/** @type {(path: string | URL) => string} */
+export const readText = () => {
+  throw new TypeError("tokenFile needs Node.js, Bun or Deno: in this runtime, let token be a function");
+};
+
+/** @type {(pem: string) => boolean} It is never called, because `ca` needs `sharesIo`. */
+export const isCertificate = () => false;
+
+/** @type {(name: string) => string | undefined} */
+export const variable = (name) => globalThis.process?.env?.[name];
 
 /** @type {<F>(run: F) => F} */
 export const inThisContext = (run) => run;

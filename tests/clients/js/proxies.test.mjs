@@ -10,16 +10,16 @@ import { createAdaptorServer } from "@hono/node-server";
 import express from "express";
 import Fastify from "fastify";
 import { Hono } from "hono";
-import { Onceward } from "onceward-client";
+import { Onceward, UnknownAddress } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
 import * as forFetch from "onceward-client/fetch";
 import * as forHono from "onceward-client/hono";
 import { FakeCluster } from "onceward-client/testing";
-import { listen } from "./kit.mjs";
+import { listen, logged } from "./kit.mjs";
 
-const fake = () => new Onceward("http://fake", { fetch: new FakeCluster().fetch });
-const CASES = JSON.parse(readFileSync("proxies.json", "utf8"));
+const fake = (options) => new Onceward("http://fake", { fetch: new FakeCluster().fetch, ...options });
+const CASES = JSON.parse(readFileSync("addresses.json", "utf8"));
 
 /** Returns a function that sends a request with these headers. */
 async function listenOnUnixSocket(t, server) {
@@ -34,56 +34,116 @@ async function listenOnUnixSocket(t, server) {
   };
 }
 
-/** Hono has no setting for proxies, so its `key` reads the header. */
-const APPLICATIONS = {
-  Express: (isTrusted) => createServer(express().set("trust proxy", isTrusted && 1).use(forExpress.rateLimit(fake(), "1/hour"), (_, response) => response.end())),
-  Fastify: async (isTrusted) => (await Fastify({ trustProxy: isTrusted && ((_, hop) => hop === 0) }).get("/", { preHandler: forFastify.rateLimit(fake(), "1/hour") }, async () => "").ready()).server,
-  Hono: (isTrusted) => createAdaptorServer(new Hono().get("/", forHono.rateLimit(fake(), "1/hour", { key: (context) => isTrusted && context.req.header("x-forwarded-for") }), (context) => context.text(""))),
+/** Returns a function that sends a request from this address, which the server then takes for the socket's peer. */
+async function listenFor(t, address, server) {
+  const url = await listen(t, server.on("connection", (socket) => Object.defineProperty(socket, "remoteAddress", { value: address })));
+  return async (headers) => answerOf(await fetch(url, { headers }));
+}
+
+const answerOf = async (response) => ({ status: response.status, body: await response.text() });
+
+/** Each makes a server with one limit. `trust` is the framework's own setting for proxies. */
+const SERVERS = {
+  Express: (onceward, options, trust = false) => createServer(express().set("trust proxy", trust).use(forExpress.rateLimit(onceward, "1/hour", options), (_, response) => response.end())),
+  Fastify: async (onceward, options, trustProxy) => (await Fastify({ trustProxy }).get("/", { preHandler: forFastify.rateLimit(onceward, "1/hour", options) }, async () => "").ready()).server,
+  Hono: (onceward, options) => createAdaptorServer(new Hono().get("/", forHono.rateLimit(onceward, "1/hour", options), (context) => context.text(""))),
 };
 
-for (const [framework, application] of Object.entries(APPLICATIONS)) {
-  test(`${framework} refuses only the request of a proxy that it doesn't trust`, async (t) => {
-    const error = t.mock.method(console, "error", () => {});
-    const url = await listen(t, await application(false));
-    const refused = await fetch(url, { headers: { "x-forwarded-for": "203.0.113.1" } });
-    assert.deepEqual([refused.status, (await fetch(url)).status], [503, 200]);
-    for (const message of [(await refused.json()).detail, error.mock.calls[0].arguments[0]]) assert.match(message, /trusted proxies/);
-  });
+/** Checks a case with the default key, and with a key that calls `clientAddress`. `start` makes an app, and returns its `send`. */
+async function expectKey({ proxies, headers, key: expected, ...more }, start) {
+  for (const prefix of ["", "ann "]) {
+    const [cluster, keys] = [new FakeCluster(), []];
+    const onceward = fake({ proxies, fetch: (url, init) => (keys.push(JSON.parse(init.body).checks[0].key), cluster.fetch(url, init)) });
+    const byDefault = proxies ? undefined : () => undefined;
+    const { status, body } = await (await start(onceward, { key: prefix ? (request) => prefix + onceward.clientAddress(request) : byDefault }))(headers);
+    assert.deepEqual([status, keys], expected === null ? [503, []] : [200, [prefix + expected]], JSON.stringify({ proxies, headers, ...more }));
+    if (expected === null) assert.match(body, /option proxies, or ONCEWARD_PROXIES/);
+  }
+}
 
-  test(`each client of a trusted proxy has a bucket in ${framework}`, async (t) => {
-    const url = await listen(t, await application(true));
-    for (const [address, status] of [["203.0.113.1", 200], ["203.0.113.1", 429], ["192.168.0.2", 200]]) {
-      assert.equal((await fetch(url, { headers: { "x-forwarded-for": address } })).status, status);
+for (const [framework, serverOf] of Object.entries(SERVERS)) {
+  test(`${framework} follows the cases that all clients share`, async (t) => {
+    const lines = logged(t);
+    const cases = CASES.filter(({ trustsAll }) => !trustsAll || framework !== "Hono");
+    for (const each of cases) {
+      // A framework that believes every sender reports the first entry, so there the peer is a proxy.
+      const peer = each.trustsAll && each.proxies === undefined ? "10.0.0.1" : each.address;
+      await expectKey(each, async (onceward, options) => await listenFor(t, peer, await serverOf(onceward, options, each.trustsAll)));
     }
+    assert.equal(lines.filter((line) => line.includes("ONCEWARD_PROXIES")).length, 2 * cases.filter(({ key }) => key === null).length);
   });
 
-  test(`${framework} refuses a proxy on a Unix socket until it trusts it`, async (t) => {
-    t.mock.method(console, "error", () => {});
-    const [untrusting, trusting] = [await listenOnUnixSocket(t, await application(false)), await listenOnUnixSocket(t, await application(true))];
-    const refused = await untrusting({ "x-forwarded-for": "203.0.113.1" });
-    assert.deepEqual([refused.status, (await untrusting({})).status], [503, 200]);
-    assert.match(refused.body, /trusted proxies/);
-    for (const [address, status] of [["203.0.113.1", 200], ["203.0.113.1", 429], ["192.168.0.2", 200]]) {
-      assert.equal((await trusting({ "x-forwarded-for": address })).status, status);
+  test(`a Unix socket counts as loopback in ${framework}`, async (t) => {
+    logged(t);
+    for (const each of CASES.filter(({ address }) => address === "127.0.0.1")) {
+      const key = each.key === "127.0.0.1" && each.proxies === undefined ? "unknown" : each.key;
+      await expectKey({ ...each, key }, async (onceward, options) => await listenOnUnixSocket(t, await serverOf(onceward, options)));
     }
   });
 }
 
-test("the cases that all clients share", async (t) => {
-  t.mock.method(console, "error", () => {});
-  const app = express().use((request, _, next) => (Object.defineProperty(request, "ip", { value: request.get("x-peer") }), next()));
-  const url = await listen(t, createServer(app.use(forExpress.rateLimit(fake(), "1000/s"), (_, response) => response.end())));
-  for (const [peer, name, value, status] of CASES) {
-    assert.equal((await fetch(url, { headers: { "x-peer": peer, [name]: value } })).status, status, `${peer} with ${name}: ${value}`);
+test("with proxies, a fetch handler and Hono outside Node.js need no key", async (t) => {
+  logged(t);
+  const isProxy = (address) => ["10.0.0.1", "127.0.0.1"].includes(address);
+  for (const each of CASES.filter(({ proxies, address, headers }) => proxies && Object.keys(headers).length > 0 && (typeof proxies === "number" || isProxy(address)))) {
+    await expectKey(each, (onceward, options) => async (headers) => answerOf(await forFetch.rateLimit(onceward, "1/hour", options)(() => new Response())(new Request("http://app", { headers }))));
   }
+  // These are the bindings of Deno and Bun.
+  for (const envOf of [(hostname) => ({ remoteAddr: { hostname } }), (address) => ({ requestIP: () => ({ address }) })]) {
+    for (const each of CASES.filter(({ proxies }) => proxies !== undefined)) {
+      const appOf = (onceward, options) => new Hono().get("/", forHono.rateLimit(onceward, "1/hour", options), (context) => context.text(""));
+      await expectKey(each, (...given) => async (headers) => answerOf(await appOf(...given).request("/", { headers }, envOf(each.address))));
+    }
+  }
+  for (const proxies of [undefined, 0]) assert.throws(() => forFetch.rateLimit(fake({ proxies }), "1/hour"), /key.*proxies/);
+  assert.throws(() => forHono.rateLimit(fake(), "1/hour"), /key.*proxies/);
+  assert.throws(() => fake().clientAddress(new Request("http://app")), UnknownAddress);
 });
 
-test("a Unix socket counts as loopback", async (t) => {
-  t.mock.method(console, "error", () => {});
-  const send = await listenOnUnixSocket(t, createServer(express().use(forExpress.rateLimit(fake(), "1000/s"), (_, response) => response.end())));
-  for (const [, name, value, status] of CASES.filter(([peer]) => peer === "127.0.0.1")) {
-    assert.equal((await send({ [name]: value })).status, status, `${name}: ${value}`);
+for (const framework of ["Express", "Fastify"]) {
+  test(`${framework}'s own setting serves without proxies, unless it believes a sender on the internet`, async (t) => {
+    logged(t);
+    for (const [trust, peer, forwarded, key] of [
+      ["10.0.0.1", "10.0.0.1", "198.51.100.66, 203.0.113.9", "203.0.113.9"],
+      ["10.0.0.1", "10.0.0.1", "192.168.0.2", "192.168.0.2"],
+      ["10.0.0.1", "10.0.0.1", "203.0.113.9, 10.0.0.2", null],
+      [["10.0.0.1", "192.0.2.0/24"], "10.0.0.1", "203.0.113.9, 192.0.2.1", "203.0.113.9"],
+      [(_, hop) => hop < 2, "192.0.2.2", "203.0.113.9, 192.0.2.1", "203.0.113.9"],
+      [() => true, "10.0.0.1", "198.51.100.66, 203.0.113.9", null],
+      [true, "203.0.113.9", "198.51.100.66", null],
+      [(_, hop) => hop === 0, undefined, "203.0.113.9", "203.0.113.9"],
+    ]) {
+      await expectKey({ headers: { "x-forwarded-for": forwarded }, key, trust }, async (onceward, options) => {
+        const server = await SERVERS[framework](onceward, options, trust);
+        return await (peer ? listenFor(t, peer, server) : listenOnUnixSocket(t, server));
+      });
+    }
+  });
+}
+
+test("proxies is a number or a list of ranges, from the option or else from the environment", (t) => {
+  t.after(() => delete process.env.ONCEWARD_PROXIES);
+  const request = new Request("http://app", { headers: { "x-forwarded-for": "198.51.100.66, 203.0.113.9, 192.0.2.1" } });
+  for (const [variable, proxies, key] of [[" 2 ", undefined, "203.0.113.9"], ["10.0.0.0/8, 192.0.2.1", undefined, "203.0.113.9"], ["*", 1, "192.0.2.1"], ["", "3", "198.51.100.66"]]) {
+    process.env.ONCEWARD_PROXIES = variable;
+    assert.equal(fake({ proxies }).clientAddress(request), key);
   }
+  assert.throws(() => fake().clientAddress(request), UnknownAddress);
+  for (const proxies of [true, false, null, "", "*", -1, 17, 1.5, "nginx", "0.0.0.0/0", "::/0", "10.0.0.0/33", "10.0.0.256", "10.0.0.1:80", "10.0.0.1,", [], [1], ["1"]]) {
+    assert.throws(() => fake({ proxies }), /^RangeError: proxies must be the number .* ranges/, String(proxies));
+  }
+  process.env.ONCEWARD_PROXIES = "true";
+  assert.throws(() => fake(), /ONCEWARD_PROXIES must be/);
+});
+
+test("a client that hangs up, and so has no address, is not taken for a proxy on a Unix socket", async (t) => {
+  const [onceward, outcome] = [fake({ proxies: "10.0.0.0/8" }), Promise.withResolvers()];
+  const url = await listen(t, createServer((request) => {
+    sent.destroy();
+    outcome.resolve(once(request.socket, "close").then(() => onceward.clientAddress(request)));
+  }));
+  const sent = get(url, { headers: { "x-forwarded-for": "203.0.113.1" } }).on("error", () => {});
+  await assert.rejects(outcome.promise, UnknownAddress);
 });
 
 test("a Request without a socket is not refused, although Next.js always adds X-Forwarded-For", async () => {

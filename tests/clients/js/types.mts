@@ -13,6 +13,7 @@ type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 
 declare function is<Expected>(): <Found>(value: Found, ...mismatch: Same<Found, Expected> extends true ? [] : [never]) => void;
 
 const onceward = new Onceward("localhost:4001", { onFailOpen: (limits) => is<string[]>()(limits) });
+new Onceward("https://a", { ca: Buffer.from(""), token: async () => "", proxies: ["10.0.0.0/8"] });
 export const error: OncewardError = new Unverified();
 
 // The result of `once` is what is read back.
@@ -58,7 +59,7 @@ export const unchanged: [Json, Tree] = [await onceward.once("ann", "k", () => js
 
 // The middleware leaves the types of a route alone.
 
-const limit = forExpress.rateLimit(onceward, "1/s", { key: (request) => request.ip });
+const limit = forExpress.rateLimit(onceward, "1/s", { key: (request) => onceward.clientAddress(request) });
 const keys = forExpress.idempotency(onceward, { account: (request) => request.get("x-user") });
 export const handlers: RequestHandler[] = [limit, keys];
 express().use(limit, keys);
@@ -76,12 +77,13 @@ express().post<Params, string, { amount: number }, { page: number }>("/orders/:i
   forExpress.costOf(request).set(request.query.page);
 });
 
-const preHandler = [forFastify.rateLimit(onceward, "1/s"), forFastify.idempotency(onceward, { account: (request) => request.ip })];
+const preHandler = [forFastify.rateLimit(onceward, "1/s", { key: (request) => onceward.clientAddress(request) }), forFastify.idempotency(onceward, { account: (request) => request.ip })];
 Fastify().post<{ Params: Params }>("/orders/:id", { preHandler }, (request) => {
   is<number>()(request.params.id);
   forFastify.attemptOf(request);
 });
 
+new Hono().use(forHono.rateLimit(onceward, "2/s"), (context, next) => (is<string>()(onceward.clientAddress(context)), next()));
 new Hono().post("/orders/:id", forHono.rateLimit(onceward, "1/s", { key: () => 1 }), forHono.idempotency(onceward, { account: () => 1 }), (context) => {
   is<string>()(context.req.param("id"));
   return context.text(String(forHono.attemptOf(context)?.token));

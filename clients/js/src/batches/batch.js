@@ -81,7 +81,7 @@ export class Batch {
     }
     const routingKey = this.#routingKey();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== undefined);
-    if (failure?.kind !== "unreachable") for (const { call, rejectedTry } of this.#entries) call.mayHaveApplied ||= rejectedTry !== call.tries;
+    if (exchange.mayHaveArrived) for (const { call, rejectedTry } of this.#entries) call.mayHaveApplied ||= rejectedTry !== call.tries;
     if (this.#entries.length === 0) {
       this.#nodes.learn(routingKey, exchange);
       this.#queue.onEnd(this);

@@ -1,8 +1,11 @@
-// Remembers whether each stored policy fails closed, and whether it is a quota. The client needs both when a check gets
+// Remembers what each stored policy does in an outage, and whether it is a quota. The client needs both when a check gets
 // no result.
 
 import { shared } from "../copies.js";
 import { isRate } from "../rates.js";
+import { Fallback } from "./fallback.js";
+
+/** @typedef {"allow" | "deny" | "local"} OnUnavailable */
 
 /** How many clusters, and how many policies of each, are remembered. With more, the oldest is forgotten. */
 const KNOWN_MAX = 10_000;
@@ -11,8 +14,9 @@ const KNOWN_MAX = 10_000;
 const byCluster = shared("policies", new Map());
 
 export class KnownPolicies {
-  /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
+  /** @type {Map<string, { onUnavailable: OnUnavailable, mayBeQuota: boolean }>} */
   #byName = new Map();
+  fallback = new Fallback();
 
   /**
    * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
@@ -29,17 +33,17 @@ export class KnownPolicies {
     for (const result of results) {
       // The name of an inline rate begins with "=".
       if (result.policy === undefined || result.policy[0] === "=") continue;
-      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { failsClosed: false, mayBeQuota: true });
-      known.failsClosed = result.on_unavailable === "deny";
+      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { onUnavailable: "local", mayBeQuota: true });
+      known.onUnavailable = result.shadow ? "allow" : (result.on_unavailable ?? "local");
       // A quota has no period either if its result is degraded, or its key is exempt or blocked.
       const wasCounted = !result.degraded && result.allowed && result.remaining < result.limit;
       if (result.period || wasCounted) known.mayBeQuota = Boolean(result.period);
     }
   }
 
-  /** @type {(policy: string) => boolean} Whether the last result had `on_unavailable: deny`. */
-  failsClosed(policy) {
-    return this.#byName.get(policy)?.failsClosed ?? false;
+  /** @type {(policy: string) => OnUnavailable | undefined} What the last result said, if there was one. A shadow allows. */
+  onUnavailable(policy) {
+    return isRate(policy) ? "local" : this.#byName.get(policy)?.onUnavailable;
   }
 
   /** @type {(policy: string) => boolean} It is false for an inline rate, and once a result has shown that the policy is no quota. */

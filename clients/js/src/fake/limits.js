@@ -35,7 +35,7 @@ export class Limits {
     const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : undefined;
     const [status, outcome] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
     /** @type {(result: Json, index: number) => Json} */
-    const withChoice = (result, index) => (buckets[index].failsClosed ? { ...result, on_unavailable: "deny" } : result);
+    const withChoice = (result, index) => ({ ...result, on_unavailable: buckets[index].onUnavailable });
     return [status, { ...outcome, results: outcome.results?.map(withChoice) }];
   }
 

@@ -72,6 +72,8 @@ export class Admission {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
+  /** @type {(() => void) | undefined} It gives back what the fallback has taken. Only a request in an outage has it. */
+  giveBack;
   /** Whether `waive` would refund a quota. */
   isRefundable = false;
   #request;
@@ -150,6 +152,7 @@ export class Admission {
     this.#hasEnded = true;
     clearTimeout(this.#hangUp?.timer);
     const status = this.#hangUp ? this.#hangUp.status : sent;
+    if (status !== undefined && this.#options.counts?.includes(status) === false) this.giveBack?.();
     // This always yields, so a handler may set the cost right after it has ended the response.
     await (status !== undefined && this.#options.resets?.includes(status) && this.reset?.());
     await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);

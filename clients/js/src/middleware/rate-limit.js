@@ -3,13 +3,15 @@
 import { NodeResponse } from "../response.js";
 import { digest, utf8 } from "../bytes.js";
 import { Refusals } from "../checks/refusals.js";
+import { UnknownAddress } from "../errors.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
 import { checkCall, decisionOf, limitHeaders, withRetryId } from "../limits.js";
 import { rareLog } from "../log.js";
 import { Call, refusal } from "../nodes.js";
+import { connectionOf } from "../proxies/connections.js";
+import { clientKey } from "../proxies/proxies.js";
 import { isRate } from "../rates.js";
 import { refundOf } from "../refunds.js";
-import { addressKey, isUntrustedProxy } from "./addresses.js";
 import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitOptions } from "./limit-options.js";
@@ -17,12 +19,10 @@ import { nameOf, nodesOf } from "./options.js";
 import { claimRates } from "./rate-claims.js";
 import { tooMany, unavailable } from "./replies.js";
 
-/** @import { IncomingMessage } from "node:http" */
-/** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
+/** @import { Decision, Limit, LimitOptions, Onceward } from "../../index.js" */
 /** @import { Undecided } from "../batches/queue.js" */
+/** @import { Connection } from "../proxies/connections.js" */
 /** @import { Reply } from "./replies.js" */
-
-/** @typedef {Pick<IncomingMessage, "headers" | "socket">} Incoming */
 
 /** The longest key of a bucket. A longer one is replaced by its hash. */
 const KEY_BYTES_MAX = 512;
@@ -33,7 +33,6 @@ const QUEUE_TIMEOUTS = 30;
 /** How long a lease is renewed. After that, the slot of a response that never ends is free again. */
 const RENEW_MAX_MS = 3_600_000;
 const NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
-const UNTRUSTED_PROXY = "a proxy has forwarded this request, and all of its clients would share one limit: configure the framework's trusted proxies, or let the option key return the client's address";
 
 /** @template {object} R The framework's request. */
 export class Limiter {
@@ -42,18 +41,17 @@ export class Limiter {
   #sendOptions;
   #onUse;
   #refusals = new Refusals();
-  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
+  #logs = { open: rareLog("warn"), counted: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
 
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
-   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options, maker) {
+  constructor(onceward, limit, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options, maker);
+    this.#onUse = claimRates(this.#nodes, this.#options);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
@@ -61,20 +59,24 @@ export class Limiter {
   /**
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
-   * @param {string} [address] The client's address, as the framework reports it.
-   * @param {Incoming} [incoming] Only a server of Node.js has it.
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address, incoming) {
+  async admit(request) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address, incoming);
-    if (!Array.isArray(limits)) {
+    const connection = connectionOf(request);
+    let limits;
+    try {
+      limits = await this.#limits(request, admission, connection);
+    } catch (error) {
+      if (!(error instanceof UnknownAddress)) throw error;
+      // A closed socket has no address either, even that of a trusted proxy.
+      if (!connection.hasLeft) this.#logs.mistake(error.message);
       attemptOf(request)?.release();
       await waive(request);
-      return limits;
+      return unavailable(error.message);
     }
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve }) => reserve) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : undefined;
@@ -84,34 +86,57 @@ export class Limiter {
     admission.lease = lease;
     const refund = refundOf(nodes, limits, { call, outcome, closeCount });
     if (refund) admission.onWaiver(refund);
+    if (call.namesPolicy && outcome instanceof NodeResponse) nodes.policies.fallback.learn(limits, outcome);
     if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       const unchecked = nodes.onFailOpen ? limits.filter((_, at) => outcome.json.results[at]?.degraded === "allowed") : [];
       if (unchecked.length > 0) void this.#callHook(unchecked);
       return admission;
     }
-    admission.reset = undefined;
-    if (!(outcome instanceof NodeResponse) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    const verdict = !(outcome instanceof NodeResponse) && outcome.isOutage && this.#decideInOutage(limits, admission, outcome.reason);
+    if (verdict === true) return admission;
     void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
     await waive(request);
+    if (verdict) return await tooMany(verdict, await this.#options.refusal?.(request, verdict));
     return outcome instanceof NodeResponse ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
 
   /**
    * Decides about a request while all nodes are down, and reports the decision.
    * @param {Limit[]} limits
+   * @param {Admission} admission
    * @param {string} reason
-   * @returns {boolean}
+   * @returns {boolean | Decision} Whether it passes, or the fallback's refusal.
    */
-  #failsOpen(limits, reason) {
-    const { failOpen } = this.#options;
-    const closed = failOpen === undefined ? limits.find(({ policy }) => this.#nodes.policies.failsClosed(policy)) : undefined;
-    const passes = failOpen ?? closed === undefined;
-    const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
-    this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
-    if (passes) void this.#callHook(limits);
-    return passes;
+  #decideInOutage(limits, admission, reason) {
+    const [{ failOpen }, { policies }] = [this.#options, this.#nodes];
+    const closed = failOpen === undefined ? limits.map((limit) => this.#whyClosed(limit)).find(Boolean) : undefined;
+    if (closed || failOpen === false) {
+      this.#logs.closed(`no node answers, so requests get 503${closed ? `, because ${closed}` : ""}: ${reason}`);
+      return false;
+    }
+    const local = failOpen ? [] : limits.filter(({ policy }) => policies.onUnavailable(policy) === "local");
+    const { results, giveBack } = policies.fallback.take(local);
+    const counted = local.filter((_, at) => results[at]).map(({ policy }) => policy);
+    const effect = counted.length > 0 ? `only as far as this process's own count of ${counted.join(", ")} allows` : "their limit unchecked";
+    this.#logs[counted.length > 0 ? "counted" : "open"](`no node answers, so requests pass ${effect}: ${reason}`);
+    const decision = decisionOf({ json: { results: results.filter(Boolean) }, fields: {} });
+    if (decision?.allowed === false) return { ...decision, headers: decision.retryAfterMs ? { "retry-after": String(Math.ceil(decision.retryAfterMs / 1_000)) } : {} };
+    admission.giveBack = giveBack;
+    void this.#callHook(limits);
+    return true;
+  }
+
+  /**
+   * @param {Limit} limit
+   * @returns {string | undefined} Why this limit can't pass in an outage.
+   */
+  #whyClosed({ policy, cost = 1 }) {
+    const [{ slots, reserves }, choice] = [this.#options, this.#nodes.policies.onUnavailable(policy)];
+    if (choice === "deny") return `the policy ${policy} has on_unavailable: deny`;
+    if (choice === undefined && (slots.includes(policy) || reserves.includes(policy))) return `the policy ${policy} is in slots or reserve, and has had no result yet`;
+    return Number.isInteger(cost) && cost > 0 ? undefined : `the cost ${cost} is no whole number of at least 1`;
   }
 
   /** @param {Limit[]} limits */
@@ -127,11 +152,10 @@ export class Limiter {
   /**
    * @param {R} request
    * @param {Admission} admission
-   * @param {string} [address]
-   * @param {Incoming} [incoming]
-   * @returns {Promise<Limit[] | Reply>}
+   * @param {Connection} connection
+   * @returns {Promise<Limit[]>}
    */
-  async #limits(request, admission, address, incoming) {
+  async #limits(request, admission, connection) {
     const { when, cost: costOf, plan: planOf, key: keyOf, scope, policies, slots, reserve, reserves, counts } = this.#options;
     if (when && !(await when(request))) return [];
     const cost = typeof costOf === "function" ? await costOf(request) : costOf;
@@ -150,17 +174,14 @@ export class Limiter {
     }
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf?.(request), "key");
-    const own = chosen ?? addressKey(address);
-    if (chosen === undefined && isUntrustedProxy(own, incoming?.headers)) {
-      // A closed socket has no address either, even that of a trusted proxy.
-      if (!incoming?.socket?.destroyed) this.#logs.mistake(UNTRUSTED_PROXY);
-      return unavailable(UNTRUSTED_PROXY);
-    }
+    const { proxies } = this.#nodes;
+    // If nothing can tell the address, the limit has the option `key`, and the requests without one share a bucket.
+    const own = chosen ?? (connection.reportsAddress || proxies !== undefined ? clientKey(connection, proxies) : "unknown");
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
     // Anybody could clear the count of an address by logging in to an account of their own.
     if (this.#options.resets) {
-      admission.reset = async () => (chosen === undefined ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key))));
+      admission.reset = async () => (chosen === undefined ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key, admission))));
     }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
@@ -188,8 +209,11 @@ export class Limiter {
    * If this fails, the key only keeps its count.
    * @param {string} policy
    * @param {string} key
+   * @param {Admission} admission
    */
-  async #reset(policy, key) {
+  async #reset(policy, key, admission) {
+    this.#nodes.policies.fallback.reset(policy, key);
+    if (admission.giveBack) return;
     try {
       const response = await this.#nodes.request(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
       if (!response.ok) throw refusal(response);

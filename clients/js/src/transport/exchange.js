@@ -42,10 +42,11 @@ export class Exchange {
   /** While the lookup of the name waits for a thread of this process, a timeout says nothing about the node. */
   waitsForThread = false;
   isOverdue = false;
+  #hasToken = false;
   /** @type {Uint8Array[]} */
   #chunks = [];
   #ticks = 0;
-  #lookupTicks = 0;
+  #ownTicks = 0;
   #hasEnded = false;
   #abort = () => {};
   #signsBefore;
@@ -67,12 +68,14 @@ export class Exchange {
     const { waitMs = 0 } = request;
     this.#timer = setInterval(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
-    try {
-      const send = () => node.transport.send(request, node.headersFor(request, timeoutMs), this);
-      this.#abort = request.trace ? request.trace.run(send) : send();
-    } catch (error) {
-      void Promise.resolve().then(() => this.onError(error));
-    }
+    const authorization = node.authorization();
+    if (typeof authorization !== "object") this.#send(request, timeoutMs, authorization);
+    else authorization.then((header) => this.#send(request, timeoutMs, header), (error) => this.onEnd({ kind: "own", reason: error.message, cause: error }));
+  }
+
+  /** Whether the request may have reached a node. */
+  get mayHaveArrived() {
+    return this.#hasToken && this.failure?.kind !== "unreachable";
   }
 
   /** Whether a node has made the response, and not a proxy in front of it. */
@@ -127,6 +130,22 @@ export class Exchange {
     this.#listener.onEnd(this);
   }
 
+  /**
+   * @param {Outgoing} request
+   * @param {number} timeoutMs
+   * @param {string | undefined} authorization
+   */
+  #send(request, timeoutMs, authorization) {
+    if (this.#hasEnded) return;
+    this.#hasToken = true;
+    try {
+      const send = () => this.node.transport.send(request, this.node.headersFor(request, timeoutMs, authorization), this);
+      this.#abort = request.trace ? request.trace.run(send) : send();
+    } catch (error) {
+      void Promise.resolve().then(() => this.onError(error));
+    }
+  }
+
   #noteActivity() {
     if (this.isSignOfLife) this.node.health.markAlive();
   }
@@ -136,8 +155,9 @@ export class Exchange {
    * @param {boolean} isUrgent False for a probe or a long poll, which is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
-    if (this.waitsForThread) {
-      if (++this.#lookupTicks === TICKS) this.#timeOut("own", `its name was not looked up in ${Math.round(timeoutMs)} ms`);
+    if (this.waitsForThread || !this.#hasToken) {
+      const missing = this.#hasToken ? "its name was not looked up" : "the function token has not returned";
+      if (++this.#ownTicks === TICKS) this.#timeOut("own", `${missing} in ${Math.round(timeoutMs)} ms`);
       return;
     }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {

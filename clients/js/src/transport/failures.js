@@ -15,7 +15,9 @@ import { isShortOfFiles } from "#runtime";
 
 /** The last code of each list is Bun's. */
 const UNREACHABLE = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ENETDOWN", "ConnectionRefused"];
-const BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "ConnectionClosed"];
+const BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "UND_ERR_PRX_CONN", "ConnectionClosed"];
+/** undici's `ProxyAgent` gives this code to every status with which a proxy refuses a tunnel, such as the 502 for a dead node. */
+const NO_TUNNEL = "UND_ERR_ABORTED";
 /** The network errors of browsers, Deno and Cloudflare Workers have no code. */
 const NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|error sending request/i;
 
@@ -24,7 +26,8 @@ const NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|error 
  * @returns {Failure}
  */
 export function failureOf(error) {
-  const cause = error?.cause ?? error;
+  // undici's `fetch` may put a DOMException, whose code is a number, around the error with the documented code.
+  const cause = [error?.cause, error?.cause?.cause].find((each) => typeof each?.code === "string") ?? error?.cause ?? error;
   // A name with several addresses has an error for each. A host without IPv6 can't use some of them.
   /** @type {any[]} */
   const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
@@ -43,5 +46,7 @@ export function failureOf(error) {
  */
 function kindOf(code, message) {
   if (code === undefined) return NETWORK_MESSAGE.test(message) ? "broken" : "own";
+  // A proxy that forbids the tunnel or wants credentials says nothing about the nodes.
+  if (code === NO_TUNNEL) return /\(4\d\d\)/.test(message) ? "own" : "broken";
   return UNREACHABLE.includes(code) ? "unreachable" : BROKEN.includes(code) ? "broken" : "own";
 }

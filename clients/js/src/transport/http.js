@@ -25,12 +25,13 @@ const REDIRECTS_FOR_MS = 60_000;
 /** @type {WeakMap<Socket, string>} The address of each connection. A socket forgets its `remoteAddress` when it is reset. */
 const peers = new WeakMap();
 
-/** @type {(url: string) => Transport} */
-export const connect = (url) => new HttpTransport(url);
+/** @type {(url: string, ca?: string) => Transport} */
+export const connect = (url, ca) => new HttpTransport(url, ca);
 
 /** @implements {Transport} */
 class HttpTransport {
   #url;
+  #ca;
   #base;
   #name;
   #module;
@@ -42,9 +43,13 @@ class HttpTransport {
   /** The time and the preferred address of the last request. The wall clock also runs while a serverless function is suspended. */
   #last = { at: 0, address: "" };
 
-  /** @param {string} url */
-  constructor(url) {
+  /**
+   * @param {string} url
+   * @param {string} [ca]
+   */
+  constructor(url, ca) {
     this.#url = url;
+    this.#ca = ca;
     this.#base = new URL(url);
     this.#name = this.#base.hostname.replace(/^\[|\]$/g, "");
     this.#module = this.#base.protocol === "https:" ? https : http;
@@ -72,7 +77,7 @@ class HttpTransport {
     // Deno would take a proxy from the environment.
     const agent = new this.#module.Agent({ ...options, proxyEnv: { NO_PROXY: "*" } });
     // Deno's own function would need --allow-sys.
-    if (this.#module === https) agent.createConnection = (target) => tls.connect(/** @type {tls.ConnectionOptions} */ (target));
+    if (this.#module === https) agent.createConnection = (target) => tls.connect({ .../** @type {tls.ConnectionOptions} */ (target), ca: this.#ca });
     return agent;
   }
 
@@ -116,6 +121,8 @@ class HttpTransport {
       // Some proxies send 408 when they close an idle connection.
       if (status === 408 && request.reusedSocket) return fail(Object.assign(new Error("the connection was closed"), { code: "ECONNRESET" }));
       if (REDIRECTS.includes(status) && fields.location !== undefined) {
+        // `fetch` would trust the system's CAs.
+        if (this.#ca) return fail(new Error("a client with ca follows no redirect: name the URL that it leads to"));
         if (!("onceward-node" in fields)) this.#redirectsUntil = performance.now() + REDIRECTS_FOR_MS;
         return replace(() => this.#fetch.send(outgoing, headers, exchange));
       }
