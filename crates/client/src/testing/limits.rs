@@ -75,8 +75,8 @@ impl FakeLimits {
             results.insert(index, result);
         }
         if let (Some(Value::Array(results)), None) = (answer.get_mut("results"), settles) {
-            for (result, _) in results.iter_mut().zip(&buckets).filter(|(_, bucket)| bucket.fails_closed) {
-                result["on_unavailable"] = "deny".into();
+            for (result, bucket) in results.iter_mut().zip(&buckets).filter(|(_, it)| it.on_unavailable.is_some()) {
+                result["on_unavailable"] = bucket.on_unavailable.into();
             }
         }
         (status, answer)

@@ -27,8 +27,8 @@ pub(super) struct ResolvedBucket {
     /// has no plans or billing.
     pub is_refused: bool,
     pub is_shadow: bool,
-    /// Whether the policy's `on_unavailable` is `deny`.
-    pub fails_closed: bool,
+    /// The `on_unavailable` that the result of a check states: `deny` or `allow`.
+    pub on_unavailable: Option<&'static str>,
     pub ban_ms: u64,
 }
 
@@ -56,7 +56,11 @@ impl FakePolicies {
         let (is_shadow, ban_ms) = (spec["shadow"] == true, u64_or_zero(&spec["ban_ms"]));
         let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
         let denies_by_default = matches!(algorithm.as_str(), "calendar" | "concurrency");
-        let fails_closed = !is_shadow && spec["on_unavailable"].as_str().map_or(denies_by_default, |it| it == "deny");
+        let on_unavailable = match spec["on_unavailable"].as_str() {
+            _ if is_shadow => None,
+            Some("allow") => Some("allow"),
+            given => given.map_or(denies_by_default, |it| it == "deny").then_some("deny"),
+        };
         ResolvedBucket {
             name,
             algorithm,
@@ -66,7 +70,7 @@ impl FakePolicies {
             assignment,
             is_refused,
             is_shadow,
-            fails_closed,
+            on_unavailable,
             ban_ms,
         }
     }
