@@ -110,13 +110,19 @@ impl<'a> ApiCall<'a> {
     }
 }
 
-/// The error for a check that is rejected because the queue of checks is full.
-pub(crate) struct Overloaded;
+/// Why a try was not sent to any node.
+pub(crate) enum NotSent {
+    /// The queue of checks is full.
+    Overloaded,
+    /// The token's function has failed for this reason.
+    NoToken(String),
+}
 
 impl Onceward {
     pub(crate) async fn call(&self, call: &ApiCall<'_>) -> Result<Answer, Error> {
         // Fail at once if the request can't be built, for example because its token has a line break.
-        self.transport.request(0, call.method.clone(), call.path, &self.call_options(TRY_TIMEOUT)).build()?;
+        let call_options = CallOptions { token: self.token.fixed(), timeout: TRY_TIMEOUT };
+        self.transport.request(0, call.method.clone(), call.path, &call_options).build()?;
         let mut tries =
             RetryState::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
         let mut last_node = None;
@@ -140,7 +146,16 @@ impl Onceward {
                     call.set_outcome_unknown(was_unclear || failure.may_have_arrived);
                     failure.failed
                 }
-                Some(Err(Overloaded)) => return Err(Error::Unavailable("too many checks are waiting".to_owned())),
+                Some(Err(NotSent::NoToken(reason))) => {
+                    call.set_outcome_unknown(was_unclear);
+                    if !outlasts_shedding(call.path) {
+                        return Err(Error::local("invalid_token", reason));
+                    }
+                    RetryableError { retry_after: Duration::ZERO, reason }
+                }
+                Some(Err(NotSent::Overloaded)) => {
+                    return Err(Error::Unavailable("too many checks are waiting".to_owned()));
+                }
                 None => return Err(Error::Unavailable("no answer before the deadline".to_owned())),
             };
             if outlasts_shedding(call.path) {
@@ -158,8 +173,9 @@ impl Onceward {
         last_node: &mut Option<usize>,
         call: &ApiCall<'_>,
         timeout: Duration,
-    ) -> Result<Result<Answer, TransportFailure>, Overloaded> {
-        let (nodes, call_options) = (self.transport.node_count(), self.call_options(timeout));
+    ) -> Result<Result<Answer, TransportFailure>, NotSent> {
+        let token = self.current_token().await.map_err(NotSent::NoToken)?;
+        let (nodes, call_options) = (self.transport.node_count(), CallOptions { token, timeout });
         let route = match *last_node {
             None => NodeChoice::Preferably(self.leaders().preferred_node(call.routing_key, nodes)),
             Some(last) => NodeChoice::Exactly((last + 1) % nodes),
@@ -167,22 +183,27 @@ impl Onceward {
         call.tries.fetch_add(1, Relaxed);
         let tried = match (call.batch_kind(), &call.body) {
             (Some(kind), Some(body)) => {
-                let request =
-                    BatchableRequest { kind, body: body.clone(), route, call_options, skips_silent: call.skips_silent };
+                let request = BatchableRequest {
+                    kind,
+                    body: body.clone(),
+                    route,
+                    call_options: call_options.clone(),
+                    skips_silent: call.skips_silent,
+                };
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == BatchKind::Begin => {
-                        Some(self.send_unbatched(node, call, timeout).await)
+                        Some(self.send_unbatched(node, call, &call_options).await)
                     }
                     tried => tried,
                 }
             }
-            _ => Some(self.send_unbatched(self.transport.choose_node(route), call, timeout).await),
+            _ => Some(self.send_unbatched(self.transport.choose_node(route), call, &call_options).await),
         };
         if matches!(tried, None | Some((_, Err(TransportFailure { may_have_arrived: false, .. })))) {
             call.tries.fetch_sub(1, Relaxed);
         }
-        let (node, outcome) = tried.ok_or(Overloaded)?;
+        let (node, outcome) = tried.ok_or(NotSent::Overloaded)?;
         *last_node = Some(node);
         if let Ok(answer) = &outcome
             && !answer.is_retryable(call.path)
@@ -192,16 +213,12 @@ impl Onceward {
         Ok(outcome)
     }
 
-    async fn send_unbatched(&self, node: usize, call: &ApiCall<'_>, timeout: Duration) -> TryOutcome {
-        let mut request = self.transport.request(node, call.method.clone(), call.path, &self.call_options(timeout));
+    async fn send_unbatched(&self, node: usize, call: &ApiCall<'_>, call_options: &CallOptions) -> TryOutcome {
+        let mut request = self.transport.request(node, call.method.clone(), call.path, call_options);
         if let Some(body) = call.body.clone() {
             request = request.header(CONTENT_TYPE, call.content_type).body(body);
         }
-        (node, self.transport.call(node, request, timeout + call.wait, call.traffic_class()).await)
-    }
-
-    fn call_options(&self, timeout: Duration) -> CallOptions {
-        CallOptions { token: self.token.clone(), timeout }
+        (node, self.transport.call(node, request, call_options.timeout + call.wait, call.traffic_class()).await)
     }
 
     fn leaders(&self) -> MutexGuard<'_, LeaderCache> {

@@ -102,7 +102,9 @@ impl Charges {
     ) -> Option<Decision> {
         let decision = answer.and_then(Answer::parse_decision);
         let results = decision.as_ref().map_or(&[][..], |decision| &decision.results);
-        self.onceward.known_policies.record(limits, results);
+        if let Some(decision) = &decision {
+            self.onceward.known_policies.record(limits, decision);
+        }
         let is_clear = answer.is_some() && results.iter().all(|result| result.degraded.is_none());
         if answer.is_some_and(|answer| answer.status == 200) {
             for item in &mut self.items {
@@ -184,7 +186,7 @@ impl Charges {
     ) -> Vec<Settlement> {
         let (mut leased, mut calls) = (Vec::new(), Vec::new());
         for item in items {
-            let may_be_quota = || !self.onceward.known_policies.get(&item.policy).is_rate;
+            let may_be_quota = || !self.onceward.known_policies.is_rate(&item.policy);
             let is_refunded = refunds_quotas && item.is_quota.unwrap_or_else(may_be_quota);
             if item.is_leased {
                 leased.push(item.limit().cost(if is_refunded { 0 } else { cost_of(&item.policy, item.cost) }));

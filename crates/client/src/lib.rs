@@ -20,6 +20,7 @@ mod send_once;
 mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod token;
 mod transport;
 mod webhooks;
 
@@ -43,6 +44,7 @@ pub use reservation::{Cost, InvalidCost, Reservation, ReserveError};
 pub use send_once::{BinaryAnswer, send_once, send_once_binary};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use token::TokenSource;
 use transport::Transport;
 pub use webhooks::{Webhook, WebhookError};
 
@@ -58,13 +60,15 @@ const FAKE_HEADER: &str = "onceward-fake";
 #[derive(Clone)]
 pub struct Onceward {
     transport: Arc<Transport>,
-    token: Option<Arc<str>>,
+    token: TokenSource,
     deadline: Duration,
     leaders: Arc<Mutex<LeaderCache>>,
     /// When a proxy or a mock last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
     unconfirmed: Arc<charges::UnconfirmedQueue>,
     known_policies: KnownPolicies,
+    #[cfg(feature = "axum")]
+    proxies: middleware::Proxies,
     #[cfg(feature = "axum")]
     rate_claims: Arc<middleware::RateClaims>,
     #[cfg(feature = "axum")]
@@ -94,6 +98,13 @@ pub enum Error {
     Client(#[from] reqwest::Error),
 }
 
+impl Error {
+    /// Creates an error that the client has found by itself, so that it has no HTTP status.
+    fn local(code: &str, detail: impl Into<String>) -> Error {
+        Error::Refused { status: 0, code: code.to_owned(), detail: detail.into() }
+    }
+}
+
 /// An HTTP response whose body has been read completely.
 #[derive(Debug, Clone)]
 pub struct Answer {
@@ -104,7 +115,8 @@ pub struct Answer {
 
 impl Onceward {
     /// Creates a client for at least one node, each like `http://localhost:4001`. The scheme defaults to `http://`. An
-    /// invalid URL gives [`Error::Refused`] with the code `invalid_node`.
+    /// invalid URL gives [`Error::Refused`] with the code `invalid_node`, and an invalid `ONCEWARD_PROXIES` the code
+    /// `invalid_proxies`.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<Onceward, Error> {
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
@@ -112,12 +124,14 @@ impl Onceward {
         let known_policies = KnownPolicies::of_cluster(transport.node_names());
         Ok(Onceward {
             transport,
-            token: None,
+            token: TokenSource::Fixed(None),
             deadline: Duration::from_secs(5),
             leaders: Arc::default(),
             raw_refused_at: Arc::default(),
             unconfirmed: Arc::default(),
             known_policies,
+            #[cfg(feature = "axum")]
+            proxies: middleware::Proxies::from_environment()?,
             #[cfg(feature = "axum")]
             rate_claims: Arc::default(),
             #[cfg(feature = "axum")]
@@ -126,23 +140,31 @@ impl Onceward {
         })
     }
 
-    /// Sets the API token. Trailing white space, such as the line break of a file, is removed.
-    pub fn with_token(self, token: Option<String>) -> Onceward {
-        Onceward { token: token.map(|token| token.trim_end().into()), ..self }
-    }
-
     /// Sets how long a call may take, including its retries on all nodes.
     pub fn with_deadline(self, deadline: Duration) -> Onceward {
         Onceward { deadline, ..self }
     }
 
-    /// Calls the nodes with this client, for example to use a proxy or a private CA. By default, no proxy is used.
+    /// Calls the nodes with this client, for example to use a proxy. By default, no proxy is used.
+    ///
+    /// # Panics
+    ///
+    /// Panics after `with_ca`, which can't change whom `http` trusts.
+    #[track_caller]
     pub fn with_http(self, http: reqwest::Client) -> Onceward {
         Onceward { transport: self.transport.with_http(&http), ..self }
     }
 
-    /// Sets a function for your metrics. A limit's layer calls it with the policies that a request passes unchecked,
-    /// while no node responds or by `on_unavailable: allow`. If the function panics, the request still passes.
+    /// Trusts the CAs in this PEM file for the nodes, instead of the system's. Nothing else in the process is affected.
+    ///
+    /// A file without a certificate gives the code `invalid_ca`, and so does a client from [`Onceward::with_http`].
+    #[cfg(feature = "https")]
+    pub fn with_ca(self, path: impl AsRef<std::path::Path>) -> Result<Onceward, Error> {
+        Ok(Onceward { transport: self.transport.with_ca(path.as_ref())?, ..self })
+    }
+
+    /// Sets a function for your metrics. A limit's layer calls it with the policies that a request passes without a
+    /// node's check, while no node responds or by `on_unavailable: allow`. If it panics, the request still passes.
     #[cfg(feature = "axum")]
     pub fn with_on_fail_open(self, hook: impl Fn(&[&str]) + Send + Sync + 'static) -> Onceward {
         Onceward { on_fail_open: Some(Arc::new(hook)), ..self }

@@ -18,7 +18,7 @@ pub struct Limit<'a> {
     pub(crate) policy: &'a str,
     pub(crate) key: &'a str,
     pub(crate) cost: Option<u64>,
-    plan: Option<&'a str>,
+    pub(crate) plan: Option<&'a str>,
     pub(crate) reserve: bool,
 }
 
@@ -42,6 +42,18 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// Sums up the results of a check. Returns `None` if there are none.
+    pub(crate) fn new(results: Vec<LimitResult>, headers: HeaderMap) -> Option<Decision> {
+        let share = |result: &&LimitResult| result.remaining as f64 / result.limit.max(1) as f64;
+        let denied = results.iter().filter(|result| !result.allowed);
+        let reported = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));
+        let nearer = |one: &_, other: &_| share(one).total_cmp(&share(other));
+        let reported = reported.or_else(|| results.iter().filter(|result| !result.shadow).min_by(nearer));
+        let reported = reported.or_else(|| results.iter().min_by(nearer))?;
+        let &LimitResult { allowed, limit, remaining, retry_after, reset_after, .. } = reported;
+        Some(Decision { allowed, remaining, retry_after, headers, limit, reset_after, results })
+    }
+
     /// Returns whether a shadow policy would have denied the request. It is `None` if the check has no shadow policy,
     /// or if its result came too late.
     pub fn would_refuse(&self) -> Option<bool> {
@@ -59,7 +71,8 @@ pub struct LimitResult {
     pub remaining: u64,
     pub retry_after: Option<Duration>,
     pub reset_after: Duration,
-    /// How `on_unavailable` decided, if the shard was unavailable: `local`, `allowed` or `denied`.
+    /// How `on_unavailable` decided, if the shard was unavailable: `local`, `allowed` or `denied`. It is also
+    /// `local` if no node has responded, and a layer has counted by itself.
     pub degraded: Option<String>,
     /// The plan that the key was counted under. It is `None` for the default.
     pub plan: Option<String>,
@@ -81,8 +94,23 @@ pub struct LimitResult {
     /// Whether a shadow policy would have denied the request. It is `None` for other policies, or if the result came
     /// too late.
     pub would_refuse: Option<bool>,
-    /// In a check, `deny` if the policy fails closed.
+    /// In a check, `deny` if the policy fails closed, and `allow` if it fails open without counting.
     pub on_unavailable: Option<String>,
+}
+
+#[cfg(feature = "axum")]
+impl LimitResult {
+    /// Creates the result of a limit that this process has checked by itself, and that allows the request.
+    pub(crate) fn local(limit: u64, remaining: u64) -> LimitResult {
+        let (retry_after_ms, degraded) = (Some(0), Some("local".to_owned()));
+        ResultBody { allowed: true, limit, remaining, retry_after_ms, degraded, ..ResultBody::default() }.into()
+    }
+
+    /// Turns the result into a denial. Like a node, it rounds the wait up to whole milliseconds.
+    pub(crate) fn denied(self, reason: &str, wait: Option<Duration>) -> LimitResult {
+        let retry_after = wait.map(|wait| Duration::from_millis(wait.as_nanos().div_ceil(1_000_000) as u64));
+        LimitResult { allowed: false, reason: Some(reason.to_owned()), retry_after, ..self }
+    }
 }
 
 /// The current period of a quota, as RFC 3339 instants.
@@ -284,9 +312,7 @@ impl Onceward {
 
     /// Sends a check whose id the caller knows. Nothing is given back after a failure, because the caller may retry it.
     async fn check_with_own_id(&self, limits: &[Limit<'_>], check: (String, Value)) -> Result<Decision, Error> {
-        self.request_decision(CHECK, check)
-            .await
-            .inspect(|decision| self.known_policies.record(limits, &decision.results))
+        self.request_decision(CHECK, check).await.inspect(|decision| self.known_policies.record(limits, decision))
     }
 
     pub(crate) async fn check_with_charges(
@@ -315,16 +341,8 @@ impl Answer {
             results: Vec<LimitResult>,
         }
         let CheckResponse { results } = self.parse().ok()?;
-        let share = |result: &&LimitResult| result.remaining as f64 / result.limit.max(1) as f64;
-        let denied = results.iter().filter(|result| !result.allowed);
-        let reported = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));
-        let nearer = |one: &_, other: &_| share(one).total_cmp(&share(other));
-        let reported = reported.or_else(|| results.iter().filter(|result| !result.shadow).min_by(nearer));
-        let reported = reported.or_else(|| results.iter().min_by(nearer))?;
-        let &LimitResult { allowed, limit, remaining, retry_after, reset_after, .. } = reported;
         let about_limits = |name: &str| name == "retry-after" || name.starts_with("ratelimit");
         let headers = self.headers.iter().filter(|(name, _)| about_limits(name.as_str()));
-        let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
-        Some(Decision { allowed, remaining, retry_after, headers, limit, reset_after, results })
+        Decision::new(results, headers.map(|(name, value)| (name.clone(), value.clone())).collect())
     }
 }

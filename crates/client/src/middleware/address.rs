@@ -2,17 +2,13 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use axum::http::HeaderMap;
-
-const FORWARDING_HEADERS: [&str; 3] = ["x-forwarded-for", "forwarded", "x-real-ip"];
-
 /// Returns the key that [`super::RateLimit`] would use by default for this address, such as one that your proxy
 /// reports. A port, brackets and an IPv6 zone are ignored. Returns `None` if the text is not an address.
 pub fn address_key(text: &str) -> Option<String> {
     parse_address(text).map(key_of_address)
 }
 
-fn parse_address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     let text = text.trim();
     let without_port = match text.strip_prefix('[') {
         Some(bracketed) => bracketed.split_once(']')?.0,
@@ -20,29 +16,6 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     };
     let without_zone = without_port.split('%').next()?;
     without_zone.parse::<IpAddr>().ok().map(|address| address.to_canonical())
-}
-
-/// Returns whether a request's address is that of its proxy, which all of the proxy's clients would share.
-///
-/// A layer that trusts a proxy takes the address from one of these headers. All loopback addresses count as one.
-pub(super) fn is_untrusted_proxy(address: IpAddr, headers: &HeaderMap) -> bool {
-    let address = address.to_canonical();
-    let is_private = match address {
-        // Clouds also use the shared range 100.64.0.0/10 for pods and load balancers.
-        IpAddr::V4(v4) => v4.is_private() || v4.is_link_local() || matches!(v4.octets(), [100, 64..128, ..]),
-        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_unicast_link_local(),
-    };
-    let names_address = |part: &str| {
-        let part = part.trim();
-        parse_address(part.strip_prefix("for=").unwrap_or(part).trim_matches('"'))
-            .is_some_and(|other| other == address || (other.is_loopback() && address.is_loopback()))
-    };
-    let mut values = FORWARDING_HEADERS.into_iter().flat_map(|name| headers.get_all(name)).peekable();
-    (is_private || address.is_loopback())
-        && values.peek().is_some()
-        && !values.any(|value| {
-            String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase().split([',', ';']).any(names_address)
-        })
 }
 
 /// Returns the key for an address. An IPv6 address is reduced to its /64, because one customer has all addresses in

@@ -1,5 +1,5 @@
-//! Sends the checks of a rate-limit layer to the nodes. It distinguishes an outage, in which requests may fail open,
-//! from overload, in which they must not.
+//! Sends the checks of a rate-limit layer to the nodes. It distinguishes an outage, in which this process may decide
+//! by itself, from overload, in which it must not.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -9,11 +9,17 @@ use std::{
 
 use tracing::{error, warn};
 
-use super::{denial_cache::DenialCache, problem::Problem};
+use super::{
+    RateLimit,
+    denial_cache::DenialCache,
+    fallback::{self, TakenTokens},
+    problem::Problem,
+};
 use crate::{
     Answer, Decision, Limit, Onceward,
-    calls::{ApiCall, Overloaded},
+    calls::{ApiCall, NotSent},
     charges::Charges,
+    known_policies::OnOutage,
     limits::check_body,
     lock,
     transport::CHECK,
@@ -37,6 +43,22 @@ pub(super) struct LimitChecker {
     mistakes: LogThrottle,
 }
 
+/// What a check means for its request, unless that gets 503.
+pub(super) enum Verdict {
+    Refused(Decision),
+    Admitted(Admitted),
+}
+
+#[derive(Default)]
+pub(super) struct Admitted {
+    /// The nodes' decision. It is `None` in an outage, and if no limit applies.
+    pub decision: Option<Decision>,
+    /// What the request has to settle or refund, if anything.
+    pub charges: Option<Charges>,
+    /// What the fallback has counted. It is `None` unless the fallback has decided.
+    pub taken: Option<TakenTokens>,
+}
+
 enum CheckOutcome {
     Answered(Answer),
     /// No node responds at all. It has the nodes with their reasons.
@@ -54,63 +76,80 @@ impl LimitChecker {
         LimitChecker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
     }
 
-    /// Checks a request's limits. The decision is `None` if the request fails open. The charges are `None` if the
-    /// request is denied, or has nothing to settle or refund.
+    /// Checks a request's limits with the options of its `layer`.
     pub(super) async fn check(
         &self,
+        layer: &RateLimit,
         limits: &[Limit<'_>],
         lease: Option<Duration>,
-        timeout: Duration,
-        fail_open: Option<bool>,
-    ) -> Result<(Option<Decision>, Option<Charges>), Problem> {
+    ) -> Result<Verdict, Problem> {
         let (routing_key, mut body) = check_body(limits, None, lease);
         let (cache_key, sent) = (lease.is_none().then(|| body.to_string()), Instant::now());
         let cached = cache_key.as_ref().and_then(|key| lock(&self.refusals).cached_denial(key, sent));
         if let Some(denial) = cached.and_then(|answer| answer.parse_decision()) {
-            return Ok((Some(denial), None));
+            return Ok(Verdict::Refused(denial));
         }
         let mut charges = Charges::new(&self.onceward, limits, lease, &mut body);
         let mut call = ApiCall::post(&routing_key, CHECK, &body);
-        let checked = self.send_check(&mut call, timeout).await;
+        let checked = self.send_check(&mut call, layer.timeout).await;
         let answer = if let CheckOutcome::Answered(answer) = &checked { Some(answer) } else { None };
         let decision = charges.record(limits, &call, answer);
         if let Some((key, answer)) = cache_key.zip(answer) {
             lock(&self.refusals).record(key, answer, sent, Instant::now());
         }
-        match (checked, &decision) {
+        let (decision, taken) = match (checked, decision) {
             (CheckOutcome::Answered(answer), None) => {
                 return Err(self.report_misconfigured(&answer.to_error().to_string()));
             }
             (CheckOutcome::Answered(Answer { status: 503, .. }), _) => {
                 return Err(Problem::unavailable("a policy denies while its shard is unavailable"));
             }
-            (CheckOutcome::Answered(_), Some(Decision { allowed: false, .. })) => return Ok((decision, None)),
-            (CheckOutcome::Answered(_), Some(Decision { results, .. })) => {
+            (CheckOutcome::Answered(_), Some(decision)) if !decision.allowed => return Ok(Verdict::Refused(decision)),
+            (CheckOutcome::Answered(_), Some(decision)) => {
                 charges.keep_renewing(RENEW_MAX);
-                let unchecked = limits.iter().zip(results).filter(|(_, it)| it.degraded.as_deref() == Some("allowed"));
-                self.call_hook(unchecked.map(|(limit, _)| limit));
+                let results = limits.iter().zip(&decision.results);
+                self.call_hook(
+                    results.filter(|(_, it)| it.degraded.as_deref() == Some("allowed")).map(|(limit, _)| limit),
+                );
+                (Some(decision), None)
             }
-            (CheckOutcome::Outage(nodes), _) if self.fails_open(limits, fail_open, &nodes) => {
-                self.call_hook(limits.iter())
+            (CheckOutcome::Outage(nodes), _) if self.may_pass_in_outage(layer, limits, &nodes) => {
+                let take = || fallback::take(self.onceward.known_policies, limits, Instant::now());
+                let taken = match layer.fail_open.is_none().then(take).transpose() {
+                    Ok(taken) => taken,
+                    Err(refusal) => return Ok(Verdict::Refused(*refusal)),
+                };
+                self.call_hook(limits.iter());
+                (None, taken)
             }
             _ => return Err(Problem::unavailable("the limit can't be checked now")),
-        }
-        Ok((decision, (!charges.is_empty()).then_some(charges)))
+        };
+        Ok(Verdict::Admitted(Admitted { decision, charges: (!charges.is_empty()).then_some(charges), taken }))
     }
 
-    /// Decides and logs whether a request passes in an outage.
-    fn fails_open(&self, limits: &[Limit<'_>], fail_open: Option<bool>, nodes: &str) -> bool {
-        let closed = limits.iter().find(|limit| self.onceward.known_policies.get(limit.policy).fails_closed);
-        let fails_open = fail_open.unwrap_or(closed.is_none());
+    /// Returns false if a request gets 503 in an outage, and logs what happens to the layer's requests.
+    fn may_pass_in_outage(&self, layer: &RateLimit, limits: &[Limit<'_>], nodes: &str) -> bool {
+        let known = self.onceward.known_policies;
+        let closed = limits.iter().find_map(|limit| match known.on_outage(limit.policy) {
+            Some(OnOutage::Deny) => Some((limit.policy, "has on_unavailable: deny")),
+            None if layer.holds(limit.policy) => Some((limit.policy, "is in slots or reserve, and has had no result")),
+            _ => None,
+        });
         if self.outages.is_due() {
-            let effect = match closed.filter(|_| fail_open.is_none()) {
-                Some(limit) => format!("get 503, because the policy {} has on_unavailable: deny", limit.policy),
-                None if fails_open => "pass unchecked".to_owned(),
-                None => "get 503, because fail_open is off".to_owned(),
+            let unchecked = limits.iter().filter(|limit| !fallback::has_numbers(known, limit));
+            let unchecked: Vec<_> = unchecked.map(|limit| limit.policy).collect();
+            let effect = match (layer.fail_open, closed) {
+                (Some(false), _) => "get 503, because fail_open is off".to_owned(),
+                (None, Some((policy, why))) => format!("get 503, because the policy {policy} {why}"),
+                (None, None) if unchecked.is_empty() => "are counted by this process alone".to_owned(),
+                (None, None) if unchecked.len() < limits.len() => {
+                    format!("are counted by this process alone, and pass {} unchecked", unchecked.join(", "))
+                }
+                _ => "pass unchecked".to_owned(),
             };
             warn!(nodes, "no node of Onceward answers, so this limit's requests {effect}");
         }
-        fails_open
+        layer.fail_open.unwrap_or(closed.is_none())
     }
 
     fn call_hook<'l>(&self, unchecked: impl Iterator<Item = &'l Limit<'l>>) {
@@ -158,7 +197,8 @@ impl LimitChecker {
                         reason = failure.failed.reason;
                     }
                     Ok(Err(_)) => {}
-                    Err(Overloaded) => return self.report_undecided("too many checks are waiting"),
+                    Err(NotSent::Overloaded) => return self.report_undecided("too many checks are waiting"),
+                    Err(NotSent::NoToken(reason)) => return self.report_undecided(&reason),
                 }
             }
             if may_be_electing && round < ROUNDS_MAX && began.elapsed() < ELECTION_WAIT {

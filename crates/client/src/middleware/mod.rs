@@ -6,10 +6,12 @@ mod body_state;
 mod checker;
 mod denial_cache;
 mod events;
+mod fallback;
 mod idempotency;
 mod limit_headers;
 mod policies;
 mod problem;
+mod proxies;
 mod rate_claims;
 mod rate_limit;
 mod stored_response;
@@ -28,8 +30,10 @@ use axum::{
     http::request::Parts,
     response::{IntoResponse, Response},
 };
+pub(crate) use fallback::remember_keys;
 use futures::future::BoxFuture;
 pub use idempotency::{Attempt, AttemptEnded, Idempotency};
+pub(crate) use proxies::Proxies;
 pub(crate) use rate_claims::RateClaims;
 pub use rate_limit::RateLimit;
 use tower::{Layer, Service, ServiceExt, util::BoxCloneService};

@@ -2,14 +2,13 @@
 
 use std::{
     fmt,
-    net::SocketAddr,
     panic::Location,
     sync::{Arc, Once},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use axum::{
-    extract::{ConnectInfo, Request, connect_info::MockConnectInfo},
+    extract::Request,
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -17,22 +16,19 @@ use tracing::warn;
 
 use super::{
     Attempt, InnerService, RequestFn,
-    address::{is_untrusted_proxy, key_of_address},
     admission::{Admission, request_admissions, waive_charges},
     call_inner,
-    checker::LimitChecker,
-    is_valid_status_code, limit_headers, policies,
+    checker::{Admitted, LimitChecker, Verdict},
+    fallback, is_valid_status_code, limit_headers, policies,
     problem::Problem,
     rate_claims::{LayerIdentity, how_to_scope},
 };
-use crate::{Cost, Decision, Limit, Onceward, charges::Charges, limits::is_inline_rate, multipart::digest};
+use crate::{Cost, Decision, Limit, Onceward, limits::is_inline_rate, multipart::digest};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
-const UNTRUSTED_PROXY: &str = "a proxy has forwarded this request, and all of its clients would share one limit: let \
-                               the option key return the client's address";
 
 /// A function that builds the response to a denied request.
 type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
@@ -50,7 +46,7 @@ pub struct RateLimit {
     cost: Option<RequestFn<u64>>,
     when: RequestFn<bool>,
     scope: Option<String>,
-    fail_open: Option<bool>,
+    pub(super) fail_open: Option<bool>,
     pub(super) timeout: Duration,
     plan: Option<RequestFn<Option<String>>>,
     pub(super) slots: Vec<String>,
@@ -117,7 +113,7 @@ impl RateLimit {
     }
 
     /// Sets the function that returns a request's rate-limit key. If it returns `None`, the key is the client's
-    /// address, and a request from a proxy gets 503.
+    /// address, as from [`Onceward::client_address`], and a request whose address is unknown gets 503.
     pub fn key(self, key: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
         RateLimit { key: Some(Arc::new(key)), ..self.changed() }
     }
@@ -138,8 +134,10 @@ impl RateLimit {
         RateLimit { scope: Some(scope.into()), ..self.changed() }
     }
 
-    /// Sets whether requests pass when no node responds, or get 503. By default, they get 503 if the last result that
-    /// this process has heard for one of the policies had `on_unavailable: deny`.
+    /// Sets whether all requests pass when no node responds, or all get 503.
+    ///
+    /// By default, this process then enforces the rates by itself. Requests get 503 if the last result for one of the
+    /// policies had `on_unavailable: deny`, or if a policy in `slots` or `reserve` has had no result yet.
     pub fn fail_open(self, fail_open: bool) -> RateLimit {
         RateLimit { fail_open: Some(fail_open), ..self.changed() }
     }
@@ -265,21 +263,21 @@ impl RateLimit {
             head.extensions.get_or_insert_default::<Cost>().register_policy(policy);
         }
         self.checker.onceward.rate_claims.record_request();
-        let (decision, charges) = match self.check_limits(&head).await {
-            Ok((Some(decision), _)) if !decision.allowed => {
+        let Admitted { decision, charges, taken } = match self.check_limits(&head).await {
+            Ok(Verdict::Refused(decision)) => {
                 notify_outer_layers_of_rejection(&head);
                 let mut response = (self.refusal)(&head, &decision);
                 *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
                 response.headers_mut().extend(decision.headers);
                 return response;
             }
-            Ok(admitted) => admitted,
+            Ok(Verdict::Admitted(admitted)) => admitted,
             Err(problem) => {
                 notify_outer_layers_of_rejection(&head);
                 return problem.into_response();
             }
         };
-        let resets = self.resets.as_ref().filter(|_| decision.is_some());
+        let resets = self.resets.as_ref().filter(|_| decision.is_some() || taken.is_some());
         let resettable = resets.and_then(|_| self.custom_key(&head)).and_then(|_| self.request_key(&head).ok());
         let mut response = match charges {
             None => call_inner(next, Request::from_parts(head, body)).await,
@@ -288,9 +286,19 @@ impl RateLimit {
                 Admission::new(self.clone(), charges, cost).run_handler(next, Request::from_parts(head, body)).await
             }
         };
-        if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
+        let status = response.status().as_u16();
+        if let Some(taken) = taken.filter(|_| self.counts.as_ref().is_some_and(|counts| !counts.contains(&status))) {
+            taken.give_back(Instant::now());
+        }
+        if resets.is_some_and(|statuses| statuses.contains(&status)) {
             if let Some(key) = resettable {
-                self.checker.reset(&self.policies, &key, self.timeout).await;
+                // A count may be left from an outage even if the nodes are back.
+                for policy in &self.policies {
+                    fallback::reset(self.checker.onceward.known_policies, &Limit::new(policy, &key));
+                }
+                if decision.is_some() {
+                    self.checker.reset(&self.policies, &key, self.timeout).await;
+                }
             } else {
                 self.reset_warning.call_once(|| {
                     warn!(
@@ -320,11 +328,15 @@ impl RateLimit {
         policies.chain(slots).chain(reserves).collect()
     }
 
-    /// Checks the request's limits. The decision is `None` if it passes unchecked.
-    async fn check_limits(&self, head: &Parts) -> Result<(Option<Decision>, Option<Charges>), Problem> {
+    /// Returns whether a policy is in `slots` or `reserve`.
+    pub(super) fn holds(&self, policy: &str) -> bool {
+        self.slots.iter().chain(self.reserves.iter().map(|(name, _)| name)).any(|name| name == policy)
+    }
+
+    async fn check_limits(&self, head: &Parts) -> Result<Verdict, Problem> {
         let costs = self.policy_costs(head);
         if costs.is_empty() {
-            return Ok((None, None));
+            return Ok(Verdict::Admitted(Admitted::default()));
         }
         let key = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
@@ -334,7 +346,7 @@ impl RateLimit {
             limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
         }
         let lease = limits.iter().any(|limit| limit.reserve).then(|| self.lease.unwrap_or(LEASE_DEFAULT));
-        self.checker.check(&limits, lease, self.timeout, self.fail_open).await
+        self.checker.check(self, &limits, lease).await
     }
 
     fn custom_key(&self, head: &Parts) -> Option<String> {
@@ -342,17 +354,10 @@ impl RateLimit {
     }
 
     fn default_key(&self, head: &Parts) -> Result<String, Problem> {
-        let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
-        let Some(client) = real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0)) else {
-            return Err(self.checker.report_misconfigured(
-                "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>(), or set key",
-            ));
-        };
-        if is_untrusted_proxy(client.ip(), &head.headers) {
-            self.checker.report_misconfigured(UNTRUSTED_PROXY);
-            return Err(Problem::unavailable(UNTRUSTED_PROXY));
-        }
-        Ok(key_of_address(client.ip()))
+        self.checker.onceward.proxies.client_key(head).map_err(|advice| {
+            self.checker.report_misconfigured(advice);
+            Problem::unavailable(advice)
+        })
     }
 
     fn request_key(&self, head: &Parts) -> Result<String, Problem> {

@@ -1,6 +1,7 @@
 //! The connection pool for one URL. reqwest can't close a single connection, so the whole pool is replaced instead.
 
 use std::{
+    any::Any,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -11,7 +12,10 @@ use reqwest::{
     header::{ACCEPT_ENCODING, HeaderValue},
 };
 
-use super::dns::{CachingResolver, DnsCache};
+use super::{
+    CaPem,
+    dns::{CachingResolver, DnsCache},
+};
 use crate::lock;
 
 /// How long an idle connection is kept. Nodes, load balancers and firewalls keep theirs longer.
@@ -29,6 +33,8 @@ pub(super) struct ConnectionPool {
     /// The DNS cache. It is `None` for a user-supplied client, which resolves names itself.
     addresses: Option<Arc<DnsCache>>,
     is_tls: bool,
+    /// The CAs to trust instead of the system's.
+    ca: Option<CaPem>,
     pool: Mutex<Pool>,
 }
 
@@ -39,18 +45,28 @@ struct Pool {
 }
 
 impl ConnectionPool {
-    pub(super) fn for_url(url: &Url) -> reqwest::Result<ConnectionPool> {
+    pub(super) fn for_url(url: &Url, ca: Option<CaPem>) -> reqwest::Result<ConnectionPool> {
         let (addresses, is_tls) = (DnsCache::for_host(url.host_str().unwrap_or_default()), url.scheme() == "https");
         Ok(ConnectionPool {
-            fresh: build_client(&addresses, is_tls, true)?,
+            fresh: build_client(&addresses, is_tls, ca.as_deref(), true)?,
             addresses: Some(addresses),
             is_tls,
+            ca,
             pool: Mutex::default(),
         })
     }
 
     pub(super) fn from_client(http: Client) -> ConnectionPool {
-        ConnectionPool { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
+        ConnectionPool { fresh: http, addresses: None, is_tls: false, ca: None, pool: Mutex::default() }
+    }
+
+    #[cfg(feature = "https")]
+    pub(super) fn is_user_supplied(&self) -> bool {
+        self.addresses.is_none()
+    }
+
+    pub(super) fn has_own_ca(&self) -> bool {
+        self.ca.is_some()
     }
 
     /// Returns the client that pools its connections.
@@ -60,7 +76,7 @@ impl ConnectionPool {
         if let Some(http) = http {
             return Ok(http.clone());
         }
-        Ok(http.insert(build_client(addresses, self.is_tls, false)?).clone())
+        Ok(http.insert(build_client(addresses, self.is_tls, self.ca.as_deref(), false)?).clone())
     }
 
     pub(super) fn close(&self) {
@@ -98,7 +114,7 @@ impl ConnectionPool {
     }
 }
 
-fn build_client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
+fn build_client(addresses: &Arc<DnsCache>, is_tls: bool, ca: Option<&[u8]>, is_fresh: bool) -> reqwest::Result<Client> {
     let builder = || {
         Client::builder()
             .no_proxy()
@@ -109,16 +125,33 @@ fn build_client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqw
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(if is_fresh { 0 } else { usize::MAX })
     };
-    // Building a client with TLS support fails on a system without CA certificates. Plain HTTP doesn't need any.
-    builder().build().or_else(|error| if is_tls { Err(error) } else { builder().tls_certs_only([]).build() })
+    match ca {
+        #[cfg(feature = "https")]
+        Some(pem) => builder().tls_certs_only(reqwest::Certificate::from_pem_bundle(pem)?).build(),
+        // Building a client with TLS support fails on a system without CA certificates. Plain HTTP doesn't need any.
+        // With TLS, only the pooled client reports that, at the first call, because `with_ca` may follow `new`.
+        _ => builder()
+            .build()
+            .or_else(|error| if is_tls && !is_fresh { Err(error) } else { builder().tls_certs_only([]).build() }),
+    }
 }
 
-/// A no-op fallback for when reqwest is built without TLS. If any crate of the program enables reqwest's TLS, its
-/// inherent method of this name takes precedence.
+/// Returns whether reqwest was built with TLS. Our own feature doesn't tell, because another crate can turn that on.
+pub(super) fn has_tls() -> bool {
+    (&Client::builder().tls_sni(true) as &dyn Any).is::<ClientBuilder>()
+}
+
+/// Stand-ins for the methods that reqwest has only with TLS. If any crate of the program enables reqwest's TLS, its
+/// inherent methods of these names take precedence.
 #[allow(dead_code)]
 trait NoTlsFallback: Sized {
     fn tls_certs_only(self, _: [(); 0]) -> Self {
         self
+    }
+
+    /// Returns no builder, by which [`has_tls`] knows it.
+    fn tls_sni(self, is_on: bool) -> bool {
+        is_on
     }
 }
 

@@ -8,8 +8,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use hyper_util::client::legacy::connect::{HttpConnector, proxy::Tunnel};
 use reqwest::header::RETRY_AFTER;
+use tower::Service;
 
+use super::connections::has_tls;
 use crate::Answer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,9 +63,11 @@ impl TransportFailure {
 
 const LACKS_TLS: &str = "a URL with https needs the feature `https` of onceward-client";
 
-/// Returns whether reqwest was built without TLS. Only its error tells, because another crate can turn that on.
+/// The error of a proxy that opens no tunnel, as when it can't reach the node.
+type TunnelError = <Tunnel<HttpConnector> as Service<hyper::Uri>>::Error;
+
 fn lacks_tls(error: &reqwest::Error) -> bool {
-    successors(error.source(), |&error| error.source()).any(|error| error.to_string().ends_with("scheme is not http"))
+    error.is_connect() && error.url().is_some_and(|url| url.scheme() == "https") && !has_tls()
 }
 
 impl From<reqwest::Error> for TransportFailure {
@@ -96,8 +101,7 @@ impl From<reqwest::Error> for TransportFailure {
             }
             Some(ErrorKind::UnexpectedEof | ErrorKind::TimedOut | ErrorKind::NotConnected) => FailureCause::Broken,
             Some(_) => FailureCause::Own,
-            // The error of a proxy that refuses a tunnel has no public type.
-            None if error.is_timeout() || reason.starts_with("tunnel error") => FailureCause::Broken,
+            None if error.is_timeout() || chain().any(|error| error.is::<TunnelError>()) => FailureCause::Broken,
             None if error.is_connect() || error.is_builder() || error.is_redirect() => FailureCause::Own,
             None => FailureCause::Broken,
         };
@@ -164,11 +168,7 @@ impl TryFrom<reqwest::Error> for RetryableError {
 
     fn try_from(error: reqwest::Error) -> Result<RetryableError, crate::Error> {
         if lacks_tls(&error) {
-            return Err(crate::Error::Refused {
-                status: 0,
-                code: "invalid_url".to_owned(),
-                detail: LACKS_TLS.to_owned(),
-            });
+            return Err(crate::Error::local("invalid_url", LACKS_TLS));
         }
         if error.is_builder() {
             return Err(error.into());

@@ -36,6 +36,11 @@ use tracing::Instrument;
 
 use crate::{Answer, Error, lock};
 
+const CA_AND_HTTP: &str = "use either with_ca or with_http: give your own HTTP client the CA with tls_certs_only";
+
+/// The content of a PEM file with the CAs that a client trusts.
+type CaPem = Arc<[u8]>;
+
 /// The nodes of a cluster, and the queues of requests that wait for them.
 pub(crate) struct Transport {
     runtime: Handle,
@@ -54,14 +59,34 @@ impl Transport {
     pub(crate) fn new(nodes: &[String]) -> Result<Arc<Transport>, Error> {
         let runtime =
             runtime().map_err(|error| Error::Unavailable(format!("the client's thread can't start: {error}")))?;
-        let nodes = nodes.iter().map(|node| Node::shared_for_url(node)).collect::<Result<_, _>>()?;
+        let nodes = nodes.iter().map(|node| Node::shared_for_url(node, None)).collect::<Result<_, _>>()?;
         Ok(Arc::new(Transport { runtime, nodes, queues: Default::default() }))
     }
 
     /// Returns a transport to the same nodes that uses the given HTTP client.
+    #[track_caller]
     pub(crate) fn with_http(&self, http: &reqwest::Client) -> Arc<Transport> {
+        assert!(!self.nodes[0].connections.has_own_ca(), "{CA_AND_HTTP}");
         let nodes = self.nodes.iter().map(|node| node.with_http(http.clone())).collect();
         Arc::new(Transport { runtime: self.runtime.clone(), nodes, queues: Default::default() })
+    }
+
+    /// Returns a transport to the same nodes that trusts only the CAs in a PEM file.
+    #[cfg(feature = "https")]
+    pub(crate) fn with_ca(&self, path: &std::path::Path) -> Result<Arc<Transport>, Error> {
+        if self.nodes[0].connections.is_user_supplied() {
+            return Err(Error::local("invalid_ca", CA_AND_HTTP));
+        }
+        let invalid = |reason: &dyn std::fmt::Display| {
+            Error::local("invalid_ca", format!("{} must be a PEM file with certificates: {reason}", path.display()))
+        };
+        let pem: CaPem = std::fs::read(path).map_err(|error| invalid(&error))?.into();
+        if !reqwest::Certificate::from_pem_bundle(&pem).is_ok_and(|certificates| !certificates.is_empty()) {
+            return Err(invalid(&"it has none, or one that can't be read"));
+        }
+        let nodes = self.nodes.iter().map(|node| Node::shared_for_url(&node.url, Some(pem.clone())));
+        let nodes = nodes.collect::<Result<_, _>>().map_err(|_| invalid(&"one of them is invalid"))?;
+        Ok(Arc::new(Transport { runtime: self.runtime.clone(), nodes, queues: Default::default() }))
     }
 
     pub(crate) fn close(&self) {

@@ -14,7 +14,7 @@ use reqwest::{
 use tokio::sync::Semaphore;
 
 use super::{
-    CallOptions, FailureCause, TransportFailure,
+    CaPem, CallOptions, FailureCause, TransportFailure,
     connections::ConnectionPool,
     health::{UrlHealth, stall_tolerant_sleep},
 };
@@ -29,7 +29,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(250);
 const SHARED_MAX: usize = 1_000;
 
 pub(super) struct Node {
-    url: String,
+    pub url: String,
     /// The URL without a password, for messages.
     pub name: String,
     pub health: Mutex<UrlHealth>,
@@ -52,19 +52,21 @@ pub(crate) enum TrafficClass {
 }
 
 impl Node {
-    /// Returns the node that all clients of this process use for a URL.
-    pub(super) fn shared_for_url(text: &str) -> Result<Arc<Node>, Error> {
-        static SHARED: Mutex<BTreeMap<Url, Arc<Node>>> = Mutex::new(BTreeMap::new());
-        let (url, mut shared) = (parse_node_url(text)?, lock(&SHARED));
-        if let Some(node) = shared.get(&url) {
+    /// Returns the node that all clients of this process use for a URL, if they trust the same CAs.
+    pub(super) fn shared_for_url(text: &str, ca: Option<CaPem>) -> Result<Arc<Node>, Error> {
+        type UrlAndCa = (Url, Option<CaPem>);
+        static SHARED: Mutex<BTreeMap<UrlAndCa, Arc<Node>>> = Mutex::new(BTreeMap::new());
+        let (key, mut shared) = ((parse_node_url(text)?, ca), lock(&SHARED));
+        if let Some(node) = shared.get(&key) {
             return Ok(node.clone());
         }
         if shared.len() >= SHARED_MAX {
             shared.retain(|_, node| Arc::strong_count(node) > 1);
         }
-        let connections = ConnectionPool::for_url(&url)?;
+        let (url, ca) = &key;
+        let connections = ConnectionPool::for_url(url, ca.clone())?;
         let node = Node::new(url.as_str().trim_end_matches('/'), url.origin().ascii_serialization(), connections);
-        Ok(shared.entry(url).or_insert(node).clone())
+        Ok(shared.entry(key).or_insert(node).clone())
     }
 
     pub(super) fn with_http(&self, http: reqwest::Client) -> Arc<Node> {
@@ -189,7 +191,6 @@ fn parse_node_url(text: &str) -> Result<Url, Error> {
         has_scheme && url.query().is_none() && url.fragment().is_none()
     });
     url.ok_or_else(|| {
-        let detail = format!("a node must be a URL like http://localhost:4001, not {text:?}");
-        Error::Refused { status: 0, code: "invalid_node".to_owned(), detail }
+        Error::local("invalid_node", format!("a node must be a URL like http://localhost:4001, not {text:?}"))
     })
 }

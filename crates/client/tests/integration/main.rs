@@ -5,6 +5,7 @@
 mod batches;
 mod bills;
 mod buckets;
+mod fallback;
 mod keys;
 mod layers;
 mod log;
@@ -12,6 +13,7 @@ mod mock;
 mod options;
 mod outages;
 mod proxies;
+mod tokens;
 mod warnings;
 mod work;
 

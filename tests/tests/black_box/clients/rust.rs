@@ -115,6 +115,21 @@ async fn one_route_has_a_limit_and_keys_for_the_authenticated_user(onceward: Onc
     }
 }
 
+async fn a_key_has_the_address_behind_a_proxy(onceward: Onceward) -> Result<(), Box<dyn Error>> {
+    let onceward = onceward.with_proxies(1)?;
+    let login = RateLimit::new(&onceward, "5/15min").scope("login").counts([401]);
+    let login = login.key(move |head| Some(format!("{} {}", onceward.client_address(head)?, head.uri.path())));
+
+    let app = ApiClient::new(serve(Router::new().fallback(async || StatusCode::UNAUTHORIZED).layer(login)).await);
+    let guesses = [("203.0.113.9", 401); 5].into_iter();
+    for (address, status) in guesses.chain([("198.51.100.66, 203.0.113.9", 429), ("192.0.2.1", 401), ("unknown", 503)])
+    {
+        let response = app.send("POST", "/login/ann", &[("x-forwarded-for", address)], Vec::new()).await;
+        response.unwrap().expect_status(status);
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn Error>> {
     let blocks = readme_blocks();
@@ -141,6 +156,7 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
     let (first, retry) = (pay().await, pay().await);
     assert_eq!((first.header("ratelimit-limit"), &first.body), (Some("100"), &retry.body));
     one_route_has_a_limit_and_keys_for_the_authenticated_user(Onceward::new(urls(&cluster))?).await;
+    a_key_has_the_address_behind_a_proxy(Onceward::new(urls(&cluster))?).await?;
 
     a_webhook_is_verified_and_handled_once(Onceward::new(urls(&cluster))?).await
 }
