@@ -14,7 +14,14 @@ import uvicorn
 from mock_node import MockNode, Tasks, Threads
 
 from onceward_client import AsyncOnceward, Onceward
+from onceward_client._key_memory import memory
 from onceward_client.testing import FakeCluster
+
+
+@pytest.fixture(autouse=True)
+def without_earlier_counts():
+    """The fallback's counts belong to the process, and a mock may get the port of an earlier one."""
+    memory.counts.clear()
 
 
 @pytest.fixture

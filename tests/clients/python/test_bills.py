@@ -500,7 +500,8 @@ def test_without_nodes_a_limit_follows_its_policy_unless_fail_open_is_given(
     assert post("/").status_code == 200
     shop.wire.is_down = True
     assert post("/").status_code == status
-    assert ("so requests pass unchecked" if status == 200 else "so requests get 503") in caplog.text
+    effect = "requests get 503" if status == 503 else "requests pass unchecked" if options else "this process counts requests"
+    assert f"so {effect}" in caplog.text
 
 
 @pytest.mark.parametrize("kind", ["asgi", "wsgi"])

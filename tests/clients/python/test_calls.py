@@ -7,6 +7,7 @@ import time
 import uuid
 
 import httpx
+import httpx2
 import pytest
 
 from onceward_client import AsyncOnceward, Decision, Limit, Onceward, Refused, Unavailable, call_once, call_once_async
@@ -94,15 +95,42 @@ def test_the_callers_key_and_headers_are_kept(api, call, name):
     assert sent == [("/?a=b", ["job-7"], "1", b'{"amount":1}')] * 2
 
 
-def test_the_timeouts_and_the_key_of_the_callers_client_are_kept():
+@pytest.mark.parametrize("library", [httpx, httpx2])
+def test_a_client_of_either_library_is_retried_after_a_lost_connection(library):
     seen = []
-    transport = httpx.MockTransport(lambda request: seen.append(request) or httpx.Response(201))
-    with httpx.Client(transport=transport, timeout=7, headers={"Idempotency-Key": "job-7"}) as client:
+
+    def respond(request):
+        seen.append((request.content, request.headers["idempotency-key"], request.extensions["timeout"]["read"]))
+        if len(seen) % 2:
+            raise library.ReadError("lost")
+        return library.Response(201)
+
+    for call, kind in [(call_once, library.Client), (call_async, library.AsyncClient)]:
+        client = kind(transport=library.MockTransport(respond))
+        assert isinstance(call("POST", "http://api", key="k", client=client, content=b"pay", deadline=3600), library.Response)
+    assert seen == [(b"pay", "k", 30)] * 4
+
+
+@pytest.mark.parametrize("library", [httpx, httpx2])
+def test_the_timeouts_and_the_key_of_the_callers_client_are_kept(library):
+    seen = []
+    transport = library.MockTransport(lambda request: seen.append(request) or library.Response(201))
+    with library.Client(transport=transport, timeout=7, headers={"Idempotency-Key": "job-7"}) as client:
         call_once("POST", "http://api", client=client)
-        call_once("POST", "http://api", client=client, deadline=3600, timeout=httpx.Timeout(90, connect=2))
+        call_once("POST", "http://api", client=client, deadline=3600, timeout=library.Timeout(90, connect=2))
     timeouts = [request.extensions["timeout"] for request in seen]
     assert [(timeout["connect"], timeout["read"]) for timeout in timeouts] == [(7, 7), (2, 90)]
     assert [request.headers["idempotency-key"] for request in seen] == ["job-7"] * 2
+
+
+@pytest.mark.parametrize("limited", ["threads", "tasks"], indirect=True)
+def test_a_transport_may_be_of_httpx2(request, limited, mock_node):
+    node, is_async = mock_node(), request.node.callspec.params["limited"] == "tasks"
+    transport = httpx2.AsyncHTTPTransport() if is_async else httpx2.HTTPTransport()
+    app = limited([node.url], client={"transport": transport}, timeout=30, fail_open=True)
+    assert app.flood(["ann", "bob"] * 5) == {429: 10}
+    node.die()
+    assert app.get("eve") == 200
 
 
 @both

@@ -24,9 +24,15 @@ def dead(mock_node: Start) -> str:
 
 def test_it_gets_the_limits_of_each_request_that_passes_unchecked(limited: Start, dead: str) -> None:
     calls: list[list[str]] = []
-    app = limited([dead], ["api", "10 per Day; 5/s"], slots="slots", client={"on_fail_open": calls.append})
+    app = limited([dead], ["api", "10 per Day; 5/s"], slots="slots", client={"on_fail_open": calls.append}, fail_open=True)
     assert app.flood(["ann"] * 20) == {200: 20}
     assert calls == [["api", "10 per Day", "5/s", "slots"]] * 20
+
+
+def test_the_fallback_calls_it_only_for_the_requests_that_pass(limited: Start, dead: str) -> None:
+    calls: list[list[str]] = []
+    assert limited([dead], "5/hour", client={"on_fail_open": calls.append}).flood(["ann"] * 50) == {200: 5, 429: 45}
+    assert calls == [["5/hour"]] * 5
 
 
 def test_each_limiter_of_a_request_calls_it(dead: str) -> None:

@@ -8,16 +8,24 @@ from pathlib import Path
 
 # Each line with a comment must have that error, and no other line any.
 USER = """
+import httpx, httpx2
 from django.http import HttpRequest, HttpResponse
 from fastapi import Depends
 from flask import Flask
 from flask.views import MethodView
 
-from onceward_client import AsyncOnceward, Onceward, django, flask
+from onceward_client import AsyncOnceward, Onceward, call_once, call_once_async, django, flask
 from onceward_client.fastapi import Routes
 
 app, onceward = Flask("app"), Onceward(["http://node"], on_fail_open=lambda limits: limits[0].upper())
 Onceward(["http://node"], on_fail_open="log")  # arg-type
+
+Onceward(["http://node"], lambda: "token", transport=httpx2.HTTPTransport(), proxies=["10.0.0.1"])
+AsyncOnceward(["http://node"], transport=httpx.HTTPTransport())  # arg-type
+
+old: list[httpx.Response] = [call_once("POST", "url"), call_once("POST", "url", client=httpx.Client())]
+new: httpx2.Response = call_once("POST", "url", client=httpx2.Client())
+async def pay() -> httpx2.Response: return await call_once_async("POST", "url", client=httpx2.AsyncClient())
 
 @app.post("/orders/<int:order>")
 @flask.limit(onceward, "5/minute")

@@ -9,6 +9,7 @@ from ._leases import Cost, RateLimited, Reservation
 from ._limits import Decision, Limit, Period
 from ._middleware.addresses import address_key
 from ._middleware.attempt import Attempt
+from ._middleware.client_address import UnknownAddress
 from ._middleware.messages import Request, hashed
 from ._once import Outcome
 from ._plans import Assignment, Usage
@@ -36,6 +37,7 @@ __all__ = [
     "Reservation",
     "ResultNotKept",
     "Unavailable",
+    "UnknownAddress",
     "Unverified",
     "Usage",
     "address_key",

@@ -3,21 +3,40 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Awaitable, Iterable
+from typing import Any, Protocol, TypeVar, overload
 
 import httpx
 
-from ._calls import Steps, Work, problem_of, repeat, take, take_async
+from ._calls import Steps, Unavailable, Work, problem_of, repeat, take, take_async
+from ._httpx import library_of
 from ._multipart import with_fixed_boundary
 from ._nodes import as_name
 
 # How long an API may take for one response, unless the caller has set a timeout.
 TIMEOUT_DEFAULT = 30.0
 # The timeout of a client whose owner has set none.
-HTTPX_DEFAULT = httpx.Timeout(5.0)
+HTTPX_DEFAULT = 5.0
+
+R = TypeVar("R", covariant=True)
 
 
+class _Client(Protocol[R]):
+    """A client of httpx or httpx2. Naming both would need both to be installed."""
+
+    def request(self, method: str, url: str) -> R: ...
+
+
+@overload
+def call_once(
+    method: str, url: str, *, key: str | None = ..., deadline: float = ..., also_final: Iterable[int] = ...,
+    client: None = ..., **request: Any,
+) -> httpx.Response: ...
+@overload
+def call_once(
+    method: str, url: str, *, key: str | None = ..., deadline: float = ..., also_final: Iterable[int] = ...,
+    client: _Client[R], **request: Any,
+) -> R: ...
 def call_once(
     method: str,
     url: str,
@@ -25,14 +44,15 @@ def call_once(
     key: str | None = None,
     deadline: float = 60.0,
     also_final: Iterable[int] = (),
-    client: httpx.Client | None = None,
+    client: Any = None,
     **request: Any,
-) -> httpx.Response:
+) -> Any:
     """Calls any API that takes an `Idempotency-Key`, and retries with the same key and bytes until a response is final.
 
     The key is `key`, or else the caller's header, or else a new one. 409, 425, 429 and 5xx are retried unless they are
     replays or in `also_final`, and so is a lost connection. `request` has further keyword arguments for httpx. Its
-    `timeout` counts for each try. The body is read into memory first. Only a `client` can have a proxy.
+    `timeout` counts for each try. The body is read into memory first. Only a `client` can have a proxy. With a `client` of
+    httpx2, the arguments and the response are those of httpx2.
     """
     if client is not None:
         return take(_once(client, method, url, key, deadline, set(also_final), request))
@@ -40,6 +60,16 @@ def call_once(
         return take(_once(own, method, url, key, deadline, set(also_final), request))
 
 
+@overload
+async def call_once_async(
+    method: str, url: str, *, key: str | None = ..., deadline: float = ..., also_final: Iterable[int] = ...,
+    client: None = ..., **request: Any,
+) -> httpx.Response: ...
+@overload
+async def call_once_async(
+    method: str, url: str, *, key: str | None = ..., deadline: float = ..., also_final: Iterable[int] = ...,
+    client: _Client[Awaitable[R]], **request: Any,
+) -> R: ...
 async def call_once_async(
     method: str,
     url: str,
@@ -47,9 +77,9 @@ async def call_once_async(
     key: str | None = None,
     deadline: float = 60.0,
     also_final: Iterable[int] = (),
-    client: httpx.AsyncClient | None = None,
+    client: Any = None,
     **request: Any,
-) -> httpx.Response:
+) -> Any:
     """`call_once` for asyncio."""
     if client is not None:
         return await take_async(_once(client, method, url, key, deadline, set(also_final), request))
@@ -66,22 +96,26 @@ def _once(
     also_final: set[int],
     options: dict[str, Any],
 ) -> Steps[httpx.Response]:
-    headers = httpx.Headers(options.pop("headers", None))
+    library = library_of(http)
+    headers = library.Headers(options.pop("headers", None))
     body = {name: options.pop(name) for name in ("content", "data", "files", "json") if name in options}
     built = http.build_request(method, url, headers=headers, **body)
     headers["idempotency-key"] = as_name(key) or built.headers.get("idempotency-key") or str(uuid.uuid4())
-    content: bytes = yield Work(built.read if isinstance(built.stream, httpx.SyncByteStream) else built.aread)
+    content: bytes = yield Work(built.read if isinstance(built.stream, library.SyncByteStream) else built.aread)
     if "content-type" not in headers and "content-type" in built.headers:
         content, headers["content-type"] = with_fixed_boundary(content, built.headers["content-type"])
-    timeout = options.pop("timeout", httpx.USE_CLIENT_DEFAULT)
-    if timeout is httpx.USE_CLIENT_DEFAULT:
-        timeout = TIMEOUT_DEFAULT if http.timeout == HTTPX_DEFAULT else http.timeout
-    phases = httpx.Timeout(timeout).as_dict()
+    timeout = options.pop("timeout", library.USE_CLIENT_DEFAULT)
+    if timeout is library.USE_CLIENT_DEFAULT:
+        timeout = TIMEOUT_DEFAULT if http.timeout == library.Timeout(HTTPX_DEFAULT) else http.timeout
+    phases = library.Timeout(timeout).as_dict()
 
     def send(_: int, left: float) -> Steps[httpx.Response]:
         bounded = {phase: left if seconds is None else min(seconds, left) for phase, seconds in phases.items()}
-        own: dict[str, Any] = {"headers": headers, "content": content, "timeout": httpx.Timeout(**bounded)}
-        response: httpx.Response = yield Work(lambda: http.request(method, url, **options, **own))
+        own: dict[str, Any] = {"headers": headers, "content": content, "timeout": library.Timeout(**bounded)}
+        try:
+            response: httpx.Response = yield Work(lambda: http.request(method, url, **options, **own))
+        except library.TransportError as error:
+            raise Unavailable(f"{error.request.url}: {error!r}") from None
         return response
 
     return (yield from repeat(send, lambda response: response.status_code in also_final or _is_final(response), deadline))

@@ -117,8 +117,6 @@ def repeat(
                 longest_wait = longest_pause
             wait = min(retry_after(answer), longest_wait / 2)
             told = f"{answer.url}: status {answer.status_code}"
-        except httpx.TransportError as error:
-            told = f"{error.request.url}: {error!r}"
         except Unavailable as error:
             told = str(error)
         pauses = tries + 1 - servers

@@ -22,7 +22,7 @@ from ._log import log
 from ._nodes import TRY_MAX, Call, Nodes
 from ._transport.exchange import Response
 
-A = TypeVar("A", bound=Response | None)
+A = TypeVar("A")
 #: The tokens of each policy and key.
 Amounts = dict[tuple[str, str], int]
 
@@ -43,7 +43,7 @@ class Charge:
         self.call = Check(nodes, limits, None if lease is None else new_id(), lease)
 
     def take(self, request: Steps[A], renew_for: float = math.inf) -> Steps[A]:
-        """Returns what `request` gets for `call`, which is `None` if the work goes on unchecked.
+        """Returns what `request` gets for `call`, which is no `Response` if the work goes on unchecked.
 
         The lease of an admission is renewed until `settle`. If the work is refused, whatever may have been taken is refunded.
         """
@@ -54,7 +54,7 @@ class Charge:
         except BaseException:
             self._refund()
             raise
-        if response is None:
+        if not isinstance(response, Response):
             self._maybe_taken, self.is_open = self._unconfirmed(self._limits), self.call.may_have_applied
         elif response.status_code != 200:
             self._refund()

@@ -15,15 +15,19 @@ from ._attempts import RENEW_MAX
 from ._billing import ChargedPeriod, add_credits, history
 from ._calls import Steps
 from ._charges import check
-from ._connections import AsyncConnections, Connections
+from ._connections import AsyncConnections, Connections, Route
 from ._errors import Refused
 from ._fail_open import OnFailOpen
+from ._httpx import AsyncTransport, Transport
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, decide, lease_call
-from ._nodes import Call, Nodes, as_name, clean_token, requested_wait
+from ._middleware.client_address import client_address
+from ._nodes import Call, Nodes, as_name, requested_wait
 from ._once import Errors, Outcome
 from ._plain_json import plain_json
 from ._plans import Usage, assign, usage
+from ._proxies import ProxiesOption
+from ._tokens import AsyncTokenOption, PathOption, Token, TokenOption
 from ._webhooks import Headers, handle_webhook
 from .receipts._once import once
 from .receipts._sweep import Swept, sweep
@@ -34,6 +38,13 @@ class _Calls:
     """The steps of each call. Whoever takes them may block a thread or not."""
 
     _nodes: Nodes
+
+    def client_address(self, request: Any) -> str:
+        """Returns the key that a limit uses by default: the client's address, as the option `proxies` resolves it.
+
+        `request` is what a `key` function gets. Raises `UnknownAddress`, for which the limit responds with 503.
+        """
+        return client_address(request, self._nodes.proxies)
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None) -> Steps[str]:
         message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
@@ -59,18 +70,19 @@ class Onceward(_Calls):
     def __init__(
         self,
         nodes: Sequence[str],
-        token: str | None = None,
+        token: TokenOption = None,
         *,
+        token_file: PathOption = None,
+        ca: PathOption = None,
         deadline: float = 5.0,
-        transport: httpx.BaseTransport | None = None,
+        transport: Transport | None = None,
         proxy: str | None = None,
+        proxies: ProxiesOption = None,
         on_fail_open: OnFailOpen | None = None,
     ) -> None:
-        token = clean_token(token)
-        self._connections = Connections(token, transport, proxy)
-        is_direct = transport is None and proxy is None
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=False, on_fail_open=on_fail_open)
-        self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
+        route = Route(Token(token, token_file, is_async=False), transport, proxy, ca)
+        self._connections = Connections(route)
+        self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=False, on_fail_open=on_fail_open, proxies=proxies)
 
     def close(self) -> None:
         stop_sweeping(self._nodes)
@@ -214,18 +226,19 @@ class AsyncOnceward(_Calls):
     def __init__(
         self,
         nodes: Sequence[str],
-        token: str | None = None,
+        token: AsyncTokenOption = None,
         *,
+        token_file: PathOption = None,
+        ca: PathOption = None,
         deadline: float = 5.0,
-        transport: httpx.AsyncBaseTransport | None = None,
+        transport: AsyncTransport | None = None,
         proxy: str | None = None,
+        proxies: ProxiesOption = None,
         on_fail_open: OnFailOpen | None = None,
     ) -> None:
-        token = clean_token(token)
-        self._connections = AsyncConnections(token, transport, proxy)
-        is_direct = transport is None and proxy is None
-        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=is_direct, is_async=True, on_fail_open=on_fail_open)
-        self._nodes.is_fake = hasattr(transport, "_is_fake_cluster")
+        route = Route(Token(token, token_file, is_async=True), transport, proxy, ca)
+        self._connections = AsyncConnections(route)
+        self._nodes = Nodes(nodes, route, deadline, self._connections, is_async=True, on_fail_open=on_fail_open, proxies=proxies)
 
     async def close(self) -> None:
         await self._connections.close(self._nodes.all, self._nodes.deadline)

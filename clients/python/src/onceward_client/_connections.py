@@ -7,18 +7,22 @@ other's responses. So a child of a fork opens its own connections. Within a proc
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 import httpx
 
 from ._calls import Steps, take, take_async
 from ._clock import monotonic
+from ._httpx import library_of
 from ._log import log
+from ._tokens import InvalidToken, PathOption, Token, clean_token
 from ._transport.exchange import Exchange, Outcome
+from ._transport.failures import Cause, NoResponse
 from ._transport.node import HEADERS, Node
 from ._transport.queues import TaskQueues, ThreadQueues
 from ._transport.routes import BATCH_ROUTES
@@ -26,7 +30,8 @@ from ._transport.senders import TaskSender, ThreadSender
 from ._transport.sockets import SocketTransport
 from ._transport.streams import StreamTransport
 from ._transport.through_httpx import exchange_async_with, exchange_with
-from ._transport.tls import tls_context
+from ._transport.timeouts import within
+from ._transport.tls import read_ca, tls_context
 
 T = TypeVar("T")
 Stop = Callable[[], object]
@@ -44,26 +49,25 @@ class _Stopped(BaseException):
     """Ends the steps of a thread, as cancelling ends those of a task."""
 
 
-@dataclass
-class _Route(Generic[T]):
-    """How the caller wants to reach the nodes. `T` is the type of its transport."""
+class Route:
+    """How the caller wants to reach the nodes."""
 
-    token: str | None
-    transport: T | None
-    proxy: str | None
-
-    def __post_init__(self) -> None:
-        if self.transport is not None and self.proxy is not None:
+    def __init__(self, token: Token, transport: Any, proxy: str | None, ca: PathOption) -> None:
+        if transport is not None and proxy is not None:
             raise ValueError("give either a transport or a proxy; a transport takes a proxy of its own")
-        self.is_direct = self.transport is None and self.proxy is None
-        self.headers = HEADERS | ({"authorization": f"Bearer {self.token}"} if self.token else {})
+        if transport is not None and ca is not None:
+            raise ValueError("give either a transport or ca; a transport takes its CAs as verify")
+        self.token, self.transport, self.proxy = token, transport, proxy
+        self.ca = None if ca is None else read_ca(ca)
+        self.is_direct = transport is None and proxy is None
+        self.library = library_of(transport)
 
     def needs_httpx(self, exchange: Exchange) -> bool:
         return not self.is_direct or exchange.needs_httpx or monotonic() < exchange.node.redirects_until
 
 
 class _Process:
-    def __init__(self, route: _Route[httpx.BaseTransport], is_child: bool) -> None:
+    def __init__(self, route: Route, is_child: bool) -> None:
         self._route, self._is_child = route, is_child
         self._lock = threading.Lock()
         self._http: httpx.Client | None = None
@@ -83,6 +87,11 @@ class _Process:
     def _transmit(self, exchange: Exchange) -> Outcome:
         if self._is_closed:
             raise RuntimeError(CLOSED)
+        token = self._route.token
+        try:
+            exchange.token = token.current() if token.function is None else clean_token(token.function())
+        except Exception as error:
+            return _without_token(exchange, error)
         if not self._route.needs_httpx(exchange):
             return self._transport.exchange(exchange)
         return exchange_with(self._client(), exchange)
@@ -95,8 +104,8 @@ class _Process:
                     # This closes the child's copies of the parent's sockets. httpx's transports then open new ones.
                     route.transport.close()
                 # With a transport, httpx ignores the proxies of the environment.
-                own = route.transport or httpx.HTTPTransport(verify=tls_context(), limits=POOL, proxy=route.proxy)
-                self._http = httpx.Client(headers=route.headers, transport=own)
+                own = route.transport or httpx.HTTPTransport(verify=tls_context(route.ca), limits=POOL, proxy=route.proxy)
+                self._http = route.library.Client(headers=HEADERS, transport=own)
             return self._http
 
     def close(self, nodes: Iterable[Node]) -> None:
@@ -110,8 +119,8 @@ class _Process:
 class Connections:
     """For callers that block their thread."""
 
-    def __init__(self, token: str | None, transport: httpx.BaseTransport | None, proxy: str | None) -> None:
-        self._route = _Route(token, transport, proxy)
+    def __init__(self, route: Route) -> None:
+        self._route = route
         self._processes: dict[int, _Process] = {}
 
     def _process(self) -> _Process:
@@ -163,7 +172,7 @@ class Connections:
 
 
 class _Loop:
-    def __init__(self, route: _Route[httpx.AsyncBaseTransport], loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, route: Route, loop: asyncio.AbstractEventLoop) -> None:
         self._route = route
         self._http: httpx.AsyncClient | None = None
         _forget_closed(_of_loops)
@@ -181,6 +190,22 @@ class _Loop:
     def _transmit(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:
         if self._is_closed:
             raise RuntimeError(CLOSED)
+        token = self._route.token
+        if token.function is not None:
+            return self._exchange_with_token_of(token.function, exchange)
+        exchange.token = token.current()
+        return self._exchange(exchange)
+
+    async def _exchange_with_token_of(self, function: Callable[[], object], exchange: Exchange) -> Outcome:
+        try:
+            if inspect.isawaitable(token := function()):
+                token = await within(exchange.timeout, partial(_result_of, token), is_direct=False)
+            exchange.token = clean_token(token)
+        except Exception as error:
+            return _without_token(exchange, error)
+        return await self._exchange(exchange)
+
+    def _exchange(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:
         if not self._route.needs_httpx(exchange):
             return self._transport.exchange(exchange)
         return exchange_async_with(self._client(), exchange)
@@ -188,8 +213,8 @@ class _Loop:
     def _client(self) -> httpx.AsyncClient:
         route = self._route
         if self._http is None:
-            own = route.transport or httpx.AsyncHTTPTransport(verify=tls_context(), limits=POOL, proxy=route.proxy)
-            self._http = httpx.AsyncClient(headers=route.headers, transport=own)
+            own = route.transport or httpx.AsyncHTTPTransport(verify=tls_context(route.ca), limits=POOL, proxy=route.proxy)
+            self._http = route.library.AsyncClient(headers=HEADERS, transport=own)
         return self._http
 
     async def close(self, nodes: Iterable[Node]) -> None:
@@ -205,15 +230,16 @@ class _Loop:
 class AsyncConnections:
     """For asyncio."""
 
-    def __init__(self, token: str | None, transport: httpx.AsyncBaseTransport | None, proxy: str | None) -> None:
-        self._route = _Route(token, transport, proxy)
+    def __init__(self, route: Route) -> None:
+        self._route = route
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Loop] = {}
 
     def _loop(self) -> _Loop:
         pid, loop = os.getpid(), asyncio.get_running_loop()
         if known := self._loops.get((pid, loop)):
             return known
-        if isinstance(self._route.transport, httpx.AsyncHTTPTransport) and any(other != pid for other, _ in self._loops.copy()):
+        has_connections = isinstance(self._route.transport, self._route.library.AsyncHTTPTransport)
+        if has_connections and any(other != pid for other, _ in self._loops.copy()):
             raise RuntimeError("this transport has connections of the parent process: make a client after the fork")
         _forget_closed(self._loops)
         return self._loops.setdefault((pid, loop), _Loop(self._route, loop))
@@ -247,6 +273,16 @@ class AsyncConnections:
         if loop.tasks:
             await asyncio.wait(list(loop.tasks), timeout=timeout)
         await loop.close(nodes)
+
+
+async def _result_of(awaitable: Awaitable[T], _progress: object) -> T:
+    return await awaitable
+
+
+def _without_token(exchange: Exchange, error: Exception) -> NoResponse:
+    # The text of the function's own error may have the token in it.
+    why = f"has returned no token: {error}" if isinstance(error, InvalidToken) else f"has failed with {type(error).__name__}"
+    return NoResponse(Cause.OWN, f"{exchange.node.name}: the function of the option token {why}", was_sent=False)
 
 
 def _forget_closed(loops: dict[tuple[int, asyncio.AbstractEventLoop], Any]) -> None:

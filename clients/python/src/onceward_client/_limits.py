@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
-from ._known_policies import remember_policy
+from ._known_policies import remember_result
 from ._nodes import Call, Nodes, as_name, to_bytes, to_json
 from ._transport.exchange import CHECK_PATH, Response
 
@@ -99,8 +99,8 @@ class Check(Call):
     def __init__(self, nodes: Nodes, limits: Sequence[Fields], request_id: str | None = None, lease: float | None = None) -> None:
         Call.__init__(self, "POST", CHECK_PATH, None, limits[0][:2] if limits else ())
         self._cluster, self.limits = nodes.cluster, limits
-        # The stored policies, by their index.
-        self._stored: dict[int, str] = {}
+        # The indexes of the stored policies.
+        self._stored: set[int] = set()
         checks: list[str] = []
         for policy, key, cost, plan, reserve in limits:
             more = "" if plan is None else f',"plan":{to_json(plan)}'
@@ -108,7 +108,7 @@ class Check(Call):
                 more += ',"reserve":false'
             naming, is_stored = _naming(policy)
             if is_stored:
-                self._stored[len(checks)] = policy
+                self._stored.add(len(checks))
             checks.append(f'{{{naming},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
         #: The body without its `retry_id`, which is equal for equal checks.
         self.cache_key = self.content = _body(checks, request_id, lease)
@@ -127,7 +127,8 @@ class Check(Call):
                 if result.get("degraded"):
                     self.may_have_applied = True
                 if index in self._stored:
-                    remember_policy(self._cluster, self._stored[index], result)
+                    policy, key, _, plan, _ = self.limits[index]
+                    remember_result((self._cluster, policy, str(as_name(key))), plan, result, response)
 
 
 def new_id() -> str:

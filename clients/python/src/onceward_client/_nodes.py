@@ -15,10 +15,11 @@ from uuid import UUID
 
 from ._calls import Steps, Unavailable, repeat
 from ._clock import monotonic
-from ._connections import AsyncConnections, Connections
+from ._connections import AsyncConnections, Connections, Route
 from ._fail_open import OnFailOpen, checked_hook
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
+from ._proxies import ProxiesOption, proxies_of
 from ._transport.exchange import CHECK_PATH, JSON, RAW, SHED, Exchange, Outcome, Response
 from ._transport.failures import Cause, NoResponse
 from ._transport.node import Node, shared_node
@@ -88,19 +89,22 @@ class Nodes:
     def __init__(
         self,
         urls: Sequence[str],
-        token: str | None,
+        route: Route,
         deadline: float,
         connections: Connections | AsyncConnections,
         *,
-        is_direct: bool,
         is_async: bool,
         on_fail_open: OnFailOpen | None,
+        proxies: ProxiesOption,
     ) -> None:
         if not (isinstance(deadline, int | float) and deadline >= 0):
             raise ValueError("deadline must be a number of seconds, like 5")
         urls = [urls] if isinstance(urls, str) else urls or ()
         # What one transport or proxy has seen of a URL says nothing about another.
-        self.all = [shared_node(url, token) if is_direct and isinstance(url, str) else Node(url, token) for url in urls]
+        self.all = [
+            shared_node(url, route.ca, route.token.source) if route.is_direct and isinstance(url, str) else Node(url, route.ca)
+            for url in urls
+        ]
         if not self.all:
             raise ValueError("name at least one node")
         #: It is the same for all clients with these URLs.
@@ -113,10 +117,11 @@ class Nodes:
         self.warnings = Warnings()
         self.is_async = is_async
         self.on_fail_open = checked_hook(on_fail_open, is_async)
+        self.proxies = proxies_of(proxies)
         #: Whether a `FakeCluster` responds.
-        self.is_fake = False
+        self.is_fake = hasattr(route.transport, "_is_fake_cluster")
         #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
-        self.is_direct = is_direct
+        self.is_direct = route.is_direct
         #: Until then, the bodies of responses are sent in JSON, because a proxy or a mock has refused a raw one.
         self.raw_refused_until = -math.inf
         self.refund_permits = threading.Semaphore(REFUNDS_IN_FLIGHT_MAX)
@@ -221,10 +226,3 @@ def as_name(value: Any) -> Any:
     if isinstance(value, UUID):
         return str(value)
     return str(int(value)) if isinstance(value, int) and not isinstance(value, bool) else value
-
-
-def clean_token(token: str | None) -> str | None:
-    """A token from a file often ends in a line break."""
-    if token and not (isinstance(token, str) and re.fullmatch(r"[ -~]*[!-~]", token.rstrip())):
-        raise ValueError("a token is a string of printable ASCII characters, without a line break in it")
-    return token and token.rstrip()

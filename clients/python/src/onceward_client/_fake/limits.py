@@ -35,8 +35,8 @@ class Limits:
     def check(self, body: Json) -> Reply:
         status, answer = self._beside_shadows(body, self._check)
         for item, result in zip(body["checks"], answer.get("results", ()), strict=False):
-            if self._bucket(item).fails_closed:
-                result["on_unavailable"] = "deny"
+            if (on_unavailable := self._bucket(item).on_unavailable) != "local":
+                result["on_unavailable"] = on_unavailable
         return status, answer
 
     def lease(self, body: Json, settles: bool) -> Reply:

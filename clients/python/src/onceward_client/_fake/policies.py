@@ -25,7 +25,7 @@ class Bucket(NamedTuple):
     is_plain: bool
     is_shadow: bool
     ban_ms: int
-    fails_closed: bool
+    on_unavailable: str
 
     def refuses(self, cost: int) -> bool:
         return self.is_plain and not (self.is_exempt or self.is_shadow) and 0 < (self.limit or 0) < cost
@@ -49,8 +49,8 @@ class Policies:
         is_plain = not (plans or spec.get("keep_periods") or spec.get("overage"))
         algorithm, is_shadow, ban_ms = spec.get("algorithm") or "token_bucket", bool(spec.get("shadow")), spec.get("ban_ms") or 0
         on_unavailable = spec.get("on_unavailable") or ("deny" if algorithm in ("calendar", "concurrency") else "local")
-        fails_closed = on_unavailable == "deny" and not is_shadow
-        return Bucket(name, algorithm, limit, plan, is_exempt, assignment, is_plain, is_shadow, ban_ms, fails_closed)
+        on_unavailable = "local" if is_shadow else on_unavailable
+        return Bucket(name, algorithm, limit, plan, is_exempt, assignment, is_plain, is_shadow, ban_ms, on_unavailable)
 
     def assign(self, policy: str, changes: list[Json]) -> Reply:
         for change in changes:

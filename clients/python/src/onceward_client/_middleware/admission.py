@@ -14,6 +14,7 @@ from typing import Any
 from .._calls import Steps
 from .._charges import Charge
 from .._leases import Cost
+from .fallback import Passed
 from .messages import Headers, Request
 
 #: Under this name, a handler finds the cost of its request.
@@ -39,8 +40,8 @@ class Handling:
 def state_of(request: Request) -> MutableMapping[str, Any]:
     """Returns where the middleware of a request keeps its attempt and its cost: the scope, the environ, or Django's request."""
     raw = request.raw
-    # The request of Django REST framework wraps Django's.
-    return raw if isinstance(raw, MutableMapping) else vars(getattr(raw, "_request", raw))
+    # The request of Django REST framework wraps Django's, and has that one's methods.
+    return raw if isinstance(raw, MutableMapping) else vars(getattr(raw.get_host, "__self__", raw))
 
 
 def note_exception(state: MutableMapping[str, Any]) -> None:
@@ -80,10 +81,12 @@ class Admission:
     headers: Headers = field(default_factory=list)
     #: It is `None` if there is nothing to settle or refund, or no longer.
     charge: Charge | None = None
-    #: An admission with a charge has one.
+    #: What the fallback has taken, if the status decides about it.
+    passed: Passed | None = None
+    #: An admission with a charge or with `passed` has one.
     handling: Handling | None = None
-    #: By status, the steps that clear the key.
-    resets: Mapping[int, Callable[[], Steps[None]]] | None = None
+    #: By status, the steps that clear the key. They get whether the fallback has let the request pass.
+    resets: Mapping[int, Callable[[bool], Steps[None]]] | None = None
     #: Whether the client is known to have hung up.
     has_left: bool = False
     _status: int | None = None
@@ -93,12 +96,13 @@ class Admission:
     @property
     def is_open(self) -> bool:
         """Whether anything waits for the end of the response."""
-        return self.charge is not None or self.resets is not None
+        return self.charge is not None or self.resets is not None or self.passed is not None
 
     @property
     def needs_body(self) -> bool:
         """Whether anything waits for the end of a handler's response. A quota without a lease needs only its head."""
-        return self.resets is not None or (self.charge is not None and self.charge.lease is not None)
+        has_lease = self.charge is not None and self.charge.lease is not None
+        return has_lease or self.resets is not None or self.passed is not None
 
     @property
     def lacks_cost(self) -> bool:
@@ -129,17 +133,24 @@ class Admission:
         """Settles or refunds the charge, and clears the key. Only the first call has an effect."""
         if self.handling is not None and self.handling.has_failed:
             self._note_failure()
+        passed, self.passed = self.passed, None
+        if passed is not None and self._is_free:
+            passed.give_back()
         charge, self.charge = self.charge, None
         if charge is not None:
             yield from charge.settle(self._cost_of, self.timeout, self._is_waived)
         resets, self.resets = self.resets, None
         if resets and self._status and self._status in resets:
-            yield from resets[self._status]()
+            yield from resets[self._status](passed is not None)
+
+    @property
+    def _is_free(self) -> bool:
+        # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
+        return self.counts is not None and self._status not in (None, *self.counts)
 
     def _cost_of(self, policy: str, estimate: int) -> int:
-        # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
         status = self._status
-        if policy in self.slots or (self.counts is not None and status not in (None, *self.counts)):
+        if policy in self.slots or self._is_free:
             return 0
         if self.cost is None or policy not in self.reserves:
             return estimate

@@ -8,20 +8,20 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from .._calls import Steps, problem_of, retry_after
 from .._clock import monotonic
 from .._errors import Refused
 from .._fail_open import report_fail_open
-from .._known_policies import known_policy
 from .._limits import Check, results_of
 from .._log import log
 from .._nodes import Nodes
 from .._probes import is_known_silent, is_outage, watch
 from .._transport.exchange import Response
 from .._transport.failures import LOSSES, Cause, NoResponse
+from . import fallback
 
 # How often a check is sent to each URL.
 ROUNDS_MAX = 3
@@ -75,13 +75,14 @@ def _unchecked(call: Check, response: Response) -> list[str]:
 
 
 class Checker:
-    def __init__(self, nodes: Nodes, timeout: float, fail_open: bool | None, policies: Sequence[str]) -> None:
-        self._nodes, self._timeout, self._fail_open, self._policies = nodes, timeout, fail_open, policies
+    def __init__(self, nodes: Nodes, timeout: float, fail_open: bool | None, reserved: Collection[str]) -> None:
+        """`reserved` has the policies of `slots` and `reserve`."""
+        self._nodes, self._timeout, self._fail_open, self._reserved = nodes, timeout, fail_open, reserved
         self._refused: dict[bytes, _Refusals] = {}
         self._logged_at: dict[str, float] = {}
 
-    def request(self, call: Check, has_lease: bool) -> Steps[Response | None]:
-        """Returns a node's response, or `None` if the request passes unchecked. Otherwise it raises `Undecided`."""
+    def request(self, call: Check, has_lease: bool) -> Steps[Response | fallback.Passed]:
+        """Returns a node's response, or in an outage what this process decides. Otherwise it raises `Undecided`."""
         nodes, now = self._nodes, monotonic()
         refusals = self._refused.get(call.cache_key)
         if refusals is not None and now < refusals.holds_until:
@@ -98,23 +99,24 @@ class Checker:
                 return outcome.denial
             reasons = "; ".join(outcome.reasons)
             if outcome.are_losses and (yield from is_outage(nodes.all, nodes.start, now)):
-                passes = self._fails_open()
-                effect = "pass unchecked" if passes else "get 503"
-                self._log_throttled(logging.WARNING, f"no node answers about a limit, so requests {effect}", reasons)
-                if not passes:
-                    raise Undecided
-                if nodes.on_fail_open is not None:
-                    yield from report_fail_open(nodes.on_fail_open, [limit[0] for limit in call.limits])
-                return None
+                return (yield from self._decide_in_outage(call, reasons))
             if outcome.has_retry_after or not outcome.are_losses:
                 break
         self._log_throttled(logging.WARNING, "no node decides about a limit, so requests get 503", reasons)
         raise Undecided
 
-    def _fails_open(self) -> bool:
-        if self._fail_open is not None:
-            return self._fail_open
-        return not any(known_policy(self._nodes.cluster, policy).fails_closed for policy in self._policies)
+    def _decide_in_outage(self, call: Check, reasons: str) -> Steps[Response | fallback.Passed]:
+        nodes, has_default = self._nodes, self._fail_open is None
+        if fallback.fails_closed(nodes.cluster, call.limits, self._reserved) if has_default else not self._fail_open:
+            self._log_throttled(logging.WARNING, "no node answers about a limit, so requests get 503", reasons)
+            raise Undecided
+        outcome = fallback.take(nodes.cluster, call.limits) if has_default else fallback.Passed()
+        is_counted = isinstance(outcome, Response) or outcome.taken
+        effect = "this process counts requests by itself" if is_counted else "requests pass unchecked"
+        self._log_throttled(logging.WARNING, f"no node answers about a limit, so {effect}", reasons)
+        if isinstance(outcome, fallback.Passed) and nodes.on_fail_open is not None:
+            yield from report_fail_open(nodes.on_fail_open, [limit[0] for limit in call.limits])
+        return outcome
 
     def _request_each(self, call: Check) -> Steps[Response | _Failures]:
         """Tries each URL at most once."""

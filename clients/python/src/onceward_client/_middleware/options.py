@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from fractions import Fraction
+from functools import lru_cache
 from typing import Any
 
 from .._limits import is_rate
@@ -47,7 +48,13 @@ def limits_of(option: object) -> list[str]:
 
 
 def rate_name(text: str) -> str:
-    """Reads a rate as a node does. The spellings that share a bucket there get the same name."""
+    """The spellings that share a bucket on a node get the same name."""
+    return "{}/{}x{}ms".format(*parse_rate(text))
+
+
+@lru_cache(maxsize=1_024)
+def parse_rate(text: str) -> tuple[int, int, int]:
+    """Reads a rate as a node does. Returns its tokens, the units of its window, and the milliseconds of one unit."""
     found = _RATE.fullmatch(text.lower())
     amount, every, word = found.groups() if found else ("", "", "")
     period = next((period for words, period in _PERIODS.items() if re.fullmatch(words, word)), None)
@@ -62,7 +69,7 @@ def rate_name(text: str) -> str:
     window_ms = units * period[1]
     if units >= 1 << 32 or window_ms > 365 * _DAY_MS or not 0 < tokens.numerator <= window_ms * 1_000_000:
         raise ValueError("is out of bounds: a rate is 1/365d to 1000000000/s, and its window at most 365d")
-    return f"{tokens.numerator}/{units}x{period[1]}ms"
+    return tokens.numerator, units, period[1]
 
 
 #: The parameters of the functions that take more than the request.

@@ -20,11 +20,11 @@ from .._multipart import digest
 from .._nodes import Call, Nodes
 from .._plain_json import plain_json
 from .._warnings import Warnings
-from . import cors
-from .addresses import address_key, is_untrusted_proxy
+from . import cors, fallback
 from .admission import COST, Admission, handling_of, state_of, waive
 from .attempt import Attempt
 from .checker import Checker, Undecided
+from .client_address import UnknownAddress, client_address
 from .messages import Reply, Request, name_of, too_many, unavailable
 from .options import LIMIT_ADVICE, check_flag, check_function, check_names, check_statuses, is_number, limits_of, rate_name
 
@@ -45,11 +45,7 @@ NOT_RESET = (
 )
 NO_ADDRESS = (
     "a request has no key and no client address, as on a Unix socket, so all such requests share one bucket; "
-    "set the option key, or let your server take the address from your proxy"
-)
-UNTRUSTED_PROXY = (
-    "a proxy has forwarded this request, and all of its clients would share one limit: "
-    "configure the framework's trusted proxies, or let the option key return the client's address"
+    "set the option key, or let your proxy send X-Forwarded-For and set the client's option proxies"
 )
 
 NOT_CHECKED = unavailable("the limit can't be checked now")
@@ -107,7 +103,8 @@ class Limiter:
         self._check_policies()
         self._check_functions()
         self._check_options()
-        self._checker, self._warnings = Checker(self.nodes, self.timeout, self.fail_open, self._stored), Warnings()
+        self._checker = Checker(self.nodes, self.timeout, self.fail_open, {*self._slots, *self.reserve})
+        self._warnings = Warnings()
         if self.scope and self.key is None and self._stored:
             log.warning(SCOPED_ADDRESSES, self.scope, self._names)
 
@@ -171,15 +168,19 @@ class Limiter:
             cost = state_of(request).setdefault(COST, Cost())
             cost._policies.update(self.reserve)
             admission = Admission(cost, self.reserve, self._slots, self.counts)
-        if self.when is not None and not (yield from _value(self.when, request)):
-            return admission
-        if request.method == "OPTIONS" and (preflight := (yield from cors.preflight(request, self.layer))):
-            waive(request)
-            return preflight
-        limits = yield from self._limits(request, route, admission)
+        limits: list[Fields] | Reply
+        try:
+            if self.when is not None and not (yield from _value(self.when, request)):
+                return admission
+            if request.method == "OPTIONS" and (preflight := (yield from cors.preflight(request, self.layer))):
+                waive(request)
+                return preflight
+            limits = yield from self._limits(request, route, admission)
+        except UnknownAddress as error:
+            limits = unknown_address(self.nodes, error)
         verdict = limits if isinstance(limits, Reply) else (yield from self._decide(limits, admission)) if limits else None
         if verdict is None:
-            if admission.charge is not None:
+            if admission.charge is not None or admission.passed is not None:
                 admission.handling, admission.timeout = handling_of(request), self.timeout
             return admission
         waive(request)
@@ -188,7 +189,7 @@ class Limiter:
         reply = verdict if isinstance(verdict, Reply) else (yield from self._refuse(request, verdict))
         return (yield from cors.readable(reply, request, self.layer))
 
-    def _limits(self, request: Request, route: str, admission: Admission) -> Steps[list[Fields] | Reply]:
+    def _limits(self, request: Request, route: str, admission: Admission) -> Steps[list[Fields]]:
         cost = (yield from _value(self.cost, request)) if callable(self.cost) else self.cost
         costs = [(policy, cost, self.counts is not None) for policy in self._policies] if cost != 0 else []
         if self.has_leases:
@@ -201,11 +202,8 @@ class Limiter:
             return []
         chosen = None if self.key is None else (yield from _value(self.key, request))
         if (name := name_of(chosen, "key")) is None:
-            name = address_key(request.client)
-            if is_untrusted_proxy(name, request.headers):
-                self._warnings.once(UNTRUSTED_PROXY)
-                return unavailable(UNTRUSTED_PROXY)
-            if not request.client:
+            name = client_address(request, self.nodes.proxies)
+            if name == "unknown":
                 self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         key = _bucket(self.scope, name)
@@ -237,8 +235,8 @@ class Limiter:
                     admission.charge = charge
         except Undecided:
             return NOT_CHECKED
-        if response is None:
-            admission.resets = None
+        if isinstance(response, fallback.Passed):
+            admission.passed = response if self.counts or self.resets else None
             return None
         if not (results := results_of(response)):
             return NEVER_CHECKED
@@ -250,10 +248,13 @@ class Limiter:
         admission.headers = limit_headers(response)
         return None
 
-    def _reset(self, limits: list[Fields] | None) -> Steps[None]:
+    def _reset(self, limits: list[Fields] | None, is_outage: bool) -> Steps[None]:
         """If this fails, the key only keeps its count."""
         if limits is None:
             self._warnings.once(NOT_RESET)
+            return
+        fallback.reset(self.nodes.cluster, limits)
+        if is_outage:
             return
         for policy, key, *_ in limits:
             call = Call("POST", "/v1/limits/reset", {"rate" if is_rate(policy) else "policy": policy, "key": key})
@@ -272,6 +273,11 @@ class Limiter:
             body, headers["content-type"] = _own_body(own)
             reply = replace(reply, body=body)
         return replace(reply, headers=list(headers.items()))
+
+
+def unknown_address(nodes: Nodes, error: UnknownAddress) -> Reply:
+    nodes.warnings.once(str(error))
+    return unavailable(str(error))
 
 
 def _bucket(scope: str | None, name: str) -> str:

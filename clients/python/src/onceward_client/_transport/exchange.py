@@ -30,7 +30,7 @@ class Response:
         self.status_code, self.headers, self.url, self._body = status_code, headers, url, body
         #: False for a proxy's own response, which lacks the header `onceward-node`.
         self.is_from_node = is_from_node
-        #: Only an exchange through httpx has one.
+        #: Only an exchange through httpx has one. With a transport of httpx2, it is of that library.
         self.httpx_response: httpx.Response | None = None
 
     def json(self) -> Any:
@@ -46,6 +46,8 @@ class Exchange:
     """As a step, it returns its `Outcome`. A transport passes it the response's head and chunks."""
 
     content_type = JSON
+    #: The API token, which is set just before the request is sent.
+    token: str | None = None
     #: The seconds that the node should wait for another attempt. They are added to the timeout.
     wait = 0.0
     #: It waits behind other calls until this time at most.

@@ -31,8 +31,10 @@ class _Lookup(NamedTuple):
 class Host:
     """Threads share it without a lock, because its list is replaced and never changed."""
 
-    def __init__(self, name: str, port: int, is_tls: bool) -> None:
+    def __init__(self, name: str, port: int, is_tls: bool, ca: str | None) -> None:
         self.name, self.port, self.is_tls = name, port, is_tls
+        #: The trusted certificates. Idle connections are kept by host, so clients with another `ca` don't get them.
+        self.ca = ca
         #: No certificate has the dot at the end of an absolute name.
         self.tls_name = name.removesuffix(".")
         try:

@@ -71,8 +71,9 @@ class RoundTrip:
         exchange = self._exchange
         node, content = exchange.node, exchange.content or b""
         kind = f"content-type: {exchange.content_type}\r\n" if content else ""
+        token = f"authorization: Bearer {exchange.token}\r\n" if exchange.token and not node.has_user else ""
         return (
-            f"{exchange.method} {node.prefix}{exchange.path} HTTP/1.1\r\n{node.head}{kind}"
+            f"{exchange.method} {node.prefix}{exchange.path} HTTP/1.1\r\n{node.head}{token}{kind}"
             f"onceward-timeout-ms: {timeout_ms}\r\ncontent-length: {len(content)}\r\n\r\n"
         ).encode() + content
 

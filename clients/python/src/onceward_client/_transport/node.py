@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+from collections.abc import Hashable
 from functools import lru_cache
 
 import httpx
@@ -19,21 +20,21 @@ _HOST = re.compile(r"[\w.:%-]+", re.ASCII)
 class Node:
     """All times are those of `monotonic`. Threads share them without a lock, because each is only a hint or expires."""
 
-    def __init__(self, text: str, token: str | None) -> None:
+    def __init__(self, text: str, ca: str | None) -> None:
         url = _parse(text)
         #: The URL for httpx, with the user and the password.
         self.url = str(url).rstrip("/")
         is_tls = url.scheme == "https"
-        self.host = shared_host(url.raw_host.decode(), url.port or (443 if is_tls else 80), is_tls)
+        self.host = shared_host(url.raw_host.decode(), url.port or (443 if is_tls else 80), is_tls, ca)
         self.prefix = url.raw_path.decode().rstrip("/")
         #: The URL for logs and errors.
         self.name = f"{url.scheme}://{url.netloc.decode()}{self.prefix}"
         #: The lines that the head of each request has.
         self.head = f"host: {url.netloc.decode()}\r\n" + "".join(f"{name}: {value}\r\n" for name, value in HEADERS.items())
-        if url.userinfo:
+        #: A user and a password in the URL replace the token.
+        self.has_user = bool(url.userinfo)
+        if self.has_user:
             self.head += f"authorization: Basic {base64.b64encode(f'{url.username}:{url.password}'.encode()).decode()}\r\n"
-        elif token:
-            self.head += f"authorization: Bearer {token}\r\n"
         #: Until then, calls go through httpx, which follows redirects.
         self.redirects_until = 0.0
 
@@ -64,9 +65,9 @@ class Node:
 
 
 @lru_cache(1_000)
-def shared_node(text: str, token: str | None) -> Node:
-    """The node that all clients of this process use for a URL."""
-    return Node(text, token)
+def shared_node(text: str, ca: str | None, _token_source: Hashable) -> Node:
+    """The node that all clients of this process use for a URL. One client's failing token must not fail another's probes."""
+    return Node(text, ca)
 
 
 def _parse(text: str) -> httpx.URL:

@@ -77,7 +77,7 @@ def _connect(exchange: Exchange) -> _Connection:
             stream.settimeout(exchange.timeout)
             stream.connect(address[1])
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            wrapped = tls_context().wrap_socket(stream, server_hostname=host.tls_name) if host.is_tls else stream
+            wrapped = tls_context(host.ca).wrap_socket(stream, server_hostname=host.tls_name) if host.is_tls else stream
             return _Connection(wrapped, address)
         except OSError as error:
             errors.append(error)

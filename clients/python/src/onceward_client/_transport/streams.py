@@ -137,6 +137,6 @@ async def _open(host: Host, address: Address, progress: Callable[[], None]) -> _
         raw.close()
         raise
     progress()
-    tls: dict[str, Any] = {"ssl": tls_context(), "server_hostname": host.tls_name} if host.is_tls else {}
+    tls: dict[str, Any] = {"ssl": tls_context(host.ca), "server_hostname": host.tls_name} if host.is_tls else {}
     _, connection = await loop.create_connection(partial(_Connection, address), sock=raw, **tls)
     return connection

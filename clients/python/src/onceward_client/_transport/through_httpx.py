@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import httpx
 
 from .._clock import monotonic
+from .._httpx import library_of
 from .exchange import Exchange, Outcome, Response
 from .failures import Cause
 from .timeouts import within
@@ -15,33 +17,34 @@ from .timeouts import within
 class _Trace:
     """Follows the events of httpcore, which tell a new connection from a kept one. Other transports report none."""
 
-    def __init__(self, exchange: Exchange) -> None:
-        self._exchange = exchange
+    def __init__(self, exchange: Exchange, library: Any) -> None:
+        self._exchange, self._library = exchange, library
         self._is_traced = self._is_new = False
 
     def note(self, event: str, _: object) -> None:
         self._is_traced = True
         self._is_new |= ".connect_" in event
 
-    def failure(self, error: httpx.TransportError | TimeoutError) -> Outcome:
-        exchange = self._exchange
-        if isinstance(error, httpx.PoolTimeout | httpx.LocalProtocolError | httpx.UnsupportedProtocol):
+    def failure(self, error: Exception) -> Outcome:
+        exchange, library = self._exchange, self._library
+        if isinstance(error, library.PoolTimeout | library.LocalProtocolError | library.UnsupportedProtocol):
             cause = Cause.OWN
-        elif isinstance(error, httpx.TimeoutException | TimeoutError):
+        elif isinstance(error, library.TimeoutException | TimeoutError):
             cause = Cause.SILENT
-        elif isinstance(error, httpx.ConnectError | httpx.ProxyError):
+        elif isinstance(error, library.ConnectError | library.ProxyError):
             cause = Cause.UNREACHABLE
         else:
             may_be_kept = not self._is_new if self._is_traced else not exchange.is_resent
             cause = Cause.STALE if may_be_kept and not exchange.status else Cause.BROKEN
-        was_sent = not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
+        was_sent = not isinstance(error, library.ConnectError | library.ConnectTimeout | library.PoolTimeout)
         return exchange.failure(cause, error, was_sent=was_sent)
 
 
 def exchange_with(http: httpx.Client, exchange: Exchange) -> Outcome:
-    trace = _Trace(exchange)
+    library = library_of(http)
+    trace = _Trace(exchange, library)
     try:
-        request = _request(http, exchange, httpx.Timeout(exchange.timeout + exchange.wait), trace.note)
+        request = _request(http, exchange, library.Timeout(exchange.timeout + exchange.wait), trace.note)
         response = http.send(request, stream=True, follow_redirects=monotonic() < exchange.node.redirects_until)
         try:
             exchange.receive_head(response.status_code, dict(response.headers))
@@ -49,13 +52,14 @@ def exchange_with(http: httpx.Client, exchange: Exchange) -> Outcome:
                 _receive(exchange, chunk)
         finally:
             response.close()
-    except httpx.TransportError as error:
+    except library.TransportError as error:
         return trace.failure(error)
     return _result(exchange, response)
 
 
 async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Outcome:
-    trace, timeout = _Trace(exchange), exchange.timeout + exchange.wait
+    library = library_of(http)
+    trace, timeout = _Trace(exchange, library), exchange.timeout + exchange.wait
 
     async def send(progress: Callable[[], None]) -> httpx.Response:
         async def note(event: str, details: object) -> None:
@@ -65,7 +69,7 @@ async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Ou
                 progress()
 
         # httpx's own timeouts would count a stalled loop. Its wait for the pool ends first, and is no silence.
-        request = _request(http, exchange, httpx.Timeout(None, pool=timeout / 2), note)
+        request = _request(http, exchange, library.Timeout(None, pool=timeout / 2), note)
         response = await http.send(request, stream=True, follow_redirects=monotonic() < exchange.node.redirects_until)
         try:
             exchange.receive_head(response.status_code, dict(response.headers))
@@ -81,12 +85,14 @@ async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Ou
 
     try:
         return _result(exchange, await within(timeout, send, is_direct=False))
-    except (httpx.TransportError, TimeoutError) as error:
+    except (library.TransportError, TimeoutError) as error:
         return trace.failure(error)
 
 
 def _request(http: httpx.Client | httpx.AsyncClient, exchange: Exchange, timeout: httpx.Timeout, trace: object) -> httpx.Request:
     headers = {"onceward-timeout-ms": str(exchange.begin())}
+    if exchange.token:
+        headers["authorization"] = f"Bearer {exchange.token}"
     if exchange.content is not None:
         headers["content-type"] = exchange.content_type
     method, url, extensions = exchange.method, exchange.node.url + exchange.path, {"trace": trace}
