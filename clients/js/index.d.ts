@@ -231,8 +231,8 @@ export interface Transaction {
 /** A template tag that runs a statement in a transaction, and returns its rows. */
 export type Sql = (parts: TemplateStringsArray, ...values: any[]) => PromiseLike<unknown>;
 
-/** Runs `work` in a transaction of an ORM on PostgreSQL: `(work) => orm.transaction((tx) => work(tx, sql))`. */
-export type Transact<Tx = any> = (work: (transaction: Tx, sql: Sql) => Promise<void>) => PromiseLike<unknown>;
+/** Runs `work` in a transaction of an ORM on PostgreSQL: `(work) => orm.transaction((tx) => work(tx, sql))`. Only Prisma 8 needs no `sql`. */
+export type Transact<Tx = any> = (work: (transaction: Tx, sql?: Sql) => Promise<void>) => PromiseLike<unknown>;
 
 export type ReceiptOptions = {
   /** The attempt's `transaction` is committed together with a receipt. A request without a key gets 400. */

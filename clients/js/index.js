@@ -47,12 +47,13 @@ class Leaders {
     const own = headers["onceward-node"];
     if (own === undefined) return;
     this.#places.set(own, place);
-    if (about === undefined) return;
+    const leader = headers["onceward-leader"] ?? own;
+    if (about === undefined || this.#known.get(about) === leader) return;
     if (this.#known.size >= LEADERS_MAX) this.#known.clear();
-    this.#known.set(about, headers["onceward-leader"] ?? own);
+    this.#known.set(about, leader);
     const group = groupOf(about);
     if (this.#ofGroups.size >= LEADERS_MAX) this.#ofGroups.clear();
-    if (group !== undefined) this.#ofGroups.set(group, this.#known.get(about));
+    if (group !== undefined) this.#ofGroups.set(group, leader);
   }
 }
 

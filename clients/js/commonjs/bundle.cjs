@@ -60,16 +60,29 @@ __export(clock_node_exports, {
 });
 var import_node_timers = __toESM(require("node:timers"), 1);
 var import_node_perf_hooks = require("node:perf_hooks");
-function real(name) {
-  const unfaked = /* @__PURE__ */ __name((present) => present.clock?.[`_${name}`] ?? (present.name === name ? present : void 0), "unfaked");
-  let known = unfaked(import_node_timers.default[name]);
+var countTimers = /* @__PURE__ */ __name(() => process.getActiveResourcesInfo?.().filter((kind) => kind === "Timeout").length, "countTimers");
+function real(set, clear) {
+  let pair = {};
+  function current() {
+    if (pair.isReal || pair.set === import_node_timers.default[set]) return pair;
+    pair = { set: import_node_timers.default[set], clear: import_node_timers.default[clear] };
+    const before = countTimers();
+    const timer = pair.set(() => {
+    }, 1e3);
+    pair.isReal = countTimers() > before;
+    pair.clear(timer);
+    return pair;
+  }
+  __name(current, "current");
+  current();
   return (
     /** @type {any} */
-    ((...given) => ((known ??= unfaked(import_node_timers.default[name])) ?? import_node_timers.default[name])(...given))
+    [(...given) => current().set(...given), (timer) => current().clear(timer)]
   );
 }
 __name(real, "real");
-var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInterval"), real("clearTimeout"), real("setInterval"), real("setTimeout")];
+var [setInterval2, clearInterval2] = real("setInterval", "clearInterval");
+var [setTimeout2, clearTimeout2] = real("setTimeout", "clearTimeout");
 
 // src/batches/routes.js
 var CHECKS = { path: "/v1/limits/batch", bodyOf: /* @__PURE__ */ __name((bodies) => `{"headers":true,"requests":[${bodies}]}`, "bodyOf"), inFlightMax: 32 };
@@ -175,7 +188,14 @@ var Unverified = class extends OncewardError {
   /** Express and Fastify respond with this status. */
   status = 401;
 };
-var CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified };
+var UnknownAddress = class extends OncewardError {
+  static {
+    __name(this, "UnknownAddress");
+  }
+  /** Express and Fastify respond with this status. */
+  status = 503;
+};
+var CLASSES = { OncewardError, Unavailable, Refused, RateLimited, ResultNotKept, CompletionPending, Unverified, UnknownAddress };
 for (const [name, { prototype }] of Object.entries(CLASSES)) Object.defineProperty(prototype, "name", { value: name, writable: true, configurable: true });
 shareClasses(CLASSES);
 
@@ -265,6 +285,7 @@ var withApplication = /* @__PURE__ */ __name((message, account) => ({ ...message
 
 // src/runtime-node.js
 var import_node_async_hooks = require("node:async_hooks");
+var import_node_crypto3 = require("node:crypto");
 var import_node_fs = require("node:fs");
 var import_node_os = require("node:os");
 
@@ -366,14 +387,17 @@ var CONNECT_MAX_MS = 250;
 var REDIRECTS = [301, 302, 303, 307, 308];
 var REDIRECTS_FOR_MS = 6e4;
 var peers = /* @__PURE__ */ new WeakMap();
-var connect2 = /* @__PURE__ */ __name((url) => new HttpTransport(url), "connect");
+var connect2 = /* @__PURE__ */ __name((url, ca) => new HttpTransport(url, ca), "connect");
 var HttpTransport = class {
   static {
     __name(this, "HttpTransport");
   }
   #url;
+  #ca;
   #base;
   #name;
+  /** The parts of the URL, which are slow to read from it. */
+  #target;
   #module;
   #agent;
   #probeAgent;
@@ -382,12 +406,19 @@ var HttpTransport = class {
   #redirectsUntil = 0;
   /** The time and the preferred address of the last request. The wall clock also runs while a serverless function is suspended. */
   #last = { at: 0, address: "" };
-  /** @param {string} url */
-  constructor(url) {
+  /**
+   * @param {string} url
+   * @param {string} [ca]
+   */
+  constructor(url, ca) {
     this.#url = url;
+    this.#ca = ca;
     this.#base = new URL(url);
     this.#name = this.#base.hostname.replace(/^\[|\]$/g, "");
-    this.#module = this.#base.protocol === "https:" ? import_node_https.default : import_node_http.default;
+    const { host, pathname, port, protocol } = this.#base;
+    this.#module = protocol === "https:" ? import_node_https.default : import_node_http.default;
+    const servername = (0, import_node_net2.isIP)(this.#name) ? void 0 : this.#name.replace(/\.$/, "");
+    this.#target = { host, protocol, servername, port: Number(port || (protocol === "https:" ? 443 : 80)), hasPath: pathname !== "/" };
     this.#agent = this.#newAgent({ keepAlive: true, timeout: IDLE_MAX_MS });
     this.#probeAgent = this.#newAgent({ keepAlive: false });
     this.#addresses = new Addresses(this.#name);
@@ -407,10 +438,8 @@ var HttpTransport = class {
   /** @param {http.AgentOptions} options */
   #newAgent(options) {
     const agent = new this.#module.Agent({ ...options, proxyEnv: { NO_PROXY: "*" } });
-    if (this.#module === import_node_https.default) agent.createConnection = (target) => import_node_tls.default.connect(
-      /** @type {tls.ConnectionOptions} */
-      target
-    );
+    if (this.#module === import_node_https.default) agent.createConnection = (target) => import_node_tls.default.connect({ .../** @type {tls.ConnectionOptions} */
+    target, ca: this.#ca });
     return agent;
   }
   /**
@@ -451,6 +480,7 @@ var HttpTransport = class {
       response.on("error", fail);
       if (status === 408 && request.reusedSocket) return fail(Object.assign(new Error("the connection was closed"), { code: "ECONNRESET" }));
       if (REDIRECTS.includes(status) && fields.location !== void 0) {
+        if (this.#ca) return fail(new Error("a client with ca follows no redirect: name the URL that it leads to"));
         if (!("onceward-node" in fields)) this.#redirectsUntil = import_node_perf_hooks.performance.now() + REDIRECTS_FOR_MS;
         return replace(() => this.#fetch.send(outgoing, headers, exchange));
       }
@@ -475,7 +505,11 @@ var HttpTransport = class {
    * @returns {http.ClientRequest}
    */
   #request({ method, path, body, trace }, headers, exchange, onlyAddress) {
-    const { origin, pathname, port, protocol } = this.#base;
+    const { host, protocol, servername, port, hasPath } = this.#target;
+    const fields = ["host", host];
+    for (const name in trace?.headers) if (!(name in headers)) fields.push(name, trace.headers[name]);
+    for (const name in headers) fields.push(name, headers[name]);
+    if (body !== void 0 || !["GET", "HEAD", "DELETE", "OPTIONS"].includes(method.toUpperCase())) fields.push("content-length", String(import_node_buffer.Buffer.byteLength(body ?? "")));
     const lookup = /* @__PURE__ */ __name((_name, _options, done) => {
       const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
       found.then((all) => done(null, all.map((address) => ({ address, family: (0, import_node_net2.isIP)(address) }))), (error) => done(error, []));
@@ -483,12 +517,12 @@ var HttpTransport = class {
     const options = {
       protocol,
       host: this.#name,
-      port: port || (protocol === "https:" ? 443 : 80),
-      servername: (0, import_node_net2.isIP)(this.#name) ? void 0 : this.#name.replace(/\.$/, ""),
+      port,
+      servername,
       method,
       // Unusual paths are encoded as `fetch` does it.
-      path: pathname === "/" && /^[\w/]+$/.test(path) ? path : new URL(this.#url + path).href.slice(origin.length).split("#")[0],
-      headers: { ...trace?.headers, ...headers, ...body !== void 0 && { "content-length": import_node_buffer.Buffer.byteLength(body) } },
+      path: !hasPath && /^[\w/]+$/.test(path) ? path : new URL(this.#url + path).href.slice(this.#base.origin.length).split("#")[0],
+      headers: fields,
       agent: exchange.isProbe ? this.#probeAgent : this.#agent,
       lookup,
       autoSelectFamily: true,
@@ -519,9 +553,26 @@ var HttpTransport = class {
 // src/runtime-node.js
 var SPARE_FILES = 16;
 var sharesIo = globalThis.navigator?.userAgent !== "Cloudflare-Workers";
-var connect3 = sharesIo ? connect2 : connect;
+var connect3 = /* @__PURE__ */ __name((url, ca) => sharesIo ? connect2(url, ca) : connect(url), "connect");
 var currentRequest = shared("currentRequest", new import_node_async_hooks.AsyncLocalStorage());
 var inThisContext = /* @__PURE__ */ __name((run3) => import_node_async_hooks.AsyncLocalStorage.bind(run3), "inThisContext");
+var readText = /* @__PURE__ */ __name((path) => (0, import_node_fs.readFileSync)(path, "utf8"), "readText");
+function isCertificate(pem) {
+  try {
+    return Boolean(new import_node_crypto3.X509Certificate(pem));
+  } catch {
+    return false;
+  }
+}
+__name(isCertificate, "isCertificate");
+function variable(name) {
+  const state = (
+    /** @type {any} */
+    globalThis.Deno?.permissions.querySync({ name: "env", variable: name }).state ?? "granted"
+  );
+  return state === "granted" ? process.env[name] : void 0;
+}
+__name(variable, "variable");
 function isShortOfFiles() {
   const opened = [];
   try {
@@ -645,10 +696,11 @@ __name(retry, "retry");
 
 // src/transport/failures.js
 var UNREACHABLE = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ENETDOWN", "ConnectionRefused"];
-var BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "ConnectionClosed"];
+var BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "UND_ERR_PRX_CONN", "ConnectionClosed"];
+var NO_TUNNEL = "UND_ERR_ABORTED";
 var NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|error sending request/i;
 function failureOf(error) {
-  const cause = error?.cause ?? error;
+  const cause = [error?.cause, error?.cause?.cause].find((each) => typeof each?.code === "string") ?? error?.cause ?? error;
   const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
   const usable = all.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
   if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files`, cause: error };
@@ -659,6 +711,7 @@ function failureOf(error) {
 __name(failureOf, "failureOf");
 function kindOf(code, message) {
   if (code === void 0) return NETWORK_MESSAGE.test(message) ? "broken" : "own";
+  if (code === NO_TUNNEL) return /\(4\d\d\)/.test(message) ? "own" : "broken";
   return UNREACHABLE.includes(code) ? "unreachable" : BROKEN.includes(code) ? "broken" : "own";
 }
 __name(kindOf, "kindOf");
@@ -679,10 +732,11 @@ var Exchange = class {
   /** While the lookup of the name waits for a thread of this process, a timeout says nothing about the node. */
   waitsForThread = false;
   isOverdue = false;
+  #hasToken = false;
   /** @type {Uint8Array[]} */
   #chunks = [];
   #ticks = 0;
-  #lookupTicks = 0;
+  #ownTicks = 0;
   #hasEnded = false;
   #abort = /* @__PURE__ */ __name(() => {
   }, "#abort");
@@ -703,12 +757,13 @@ var Exchange = class {
     const { waitMs = 0 } = request;
     this.#timer = setInterval2(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
-    try {
-      const send3 = /* @__PURE__ */ __name(() => node.transport.send(request, node.headersFor(request, timeoutMs), this), "send");
-      this.#abort = request.trace ? request.trace.run(send3) : send3();
-    } catch (error) {
-      void Promise.resolve().then(() => this.onError(error));
-    }
+    const authorization = node.authorization();
+    if (typeof authorization !== "object") this.#send(request, timeoutMs, authorization);
+    else authorization.then((header) => this.#send(request, timeoutMs, header), (error) => this.onEnd({ kind: "own", reason: error.message, cause: error }));
+  }
+  /** Whether the request may have reached a node. */
+  get mayHaveArrived() {
+    return this.#hasToken && this.failure?.kind !== "unreachable";
   }
   /** Whether a node has made the response, and not a proxy in front of it. */
   get isFromNode() {
@@ -754,6 +809,21 @@ var Exchange = class {
     if (this.isOverdue) this.node.health.overdue--;
     this.#listener.onEnd(this);
   }
+  /**
+   * @param {Outgoing} request
+   * @param {number} timeoutMs
+   * @param {string | undefined} authorization
+   */
+  #send(request, timeoutMs, authorization) {
+    if (this.#hasEnded) return;
+    this.#hasToken = true;
+    try {
+      const send3 = /* @__PURE__ */ __name(() => this.node.transport.send(request, this.node.headersFor(request, timeoutMs, authorization), this), "send");
+      this.#abort = request.trace ? request.trace.run(send3) : send3();
+    } catch (error) {
+      void Promise.resolve().then(() => this.onError(error));
+    }
+  }
   #noteActivity() {
     if (this.isSignOfLife) this.node.health.markAlive();
   }
@@ -762,8 +832,9 @@ var Exchange = class {
    * @param {boolean} isUrgent False for a probe or a long poll, which is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
-    if (this.waitsForThread) {
-      if (++this.#lookupTicks === TICKS) this.#timeOut("own", `its name was not looked up in ${Math.round(timeoutMs)} ms`);
+    if (this.waitsForThread || !this.#hasToken) {
+      const missing = this.#hasToken ? "its name was not looked up" : "the function token has not returned";
+      if (++this.#ownTicks === TICKS) this.#timeOut("own", `${missing} in ${Math.round(timeoutMs)} ms`);
       return;
     }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {
@@ -1003,7 +1074,7 @@ var Batch = class {
     }
     const routingKey = this.#routingKey();
     this.#entries = this.#entries.filter((entry) => entry.resolve !== void 0);
-    if (failure?.kind !== "unreachable") for (const { call: call2, rejectedTry } of this.#entries) call2.mayHaveApplied ||= rejectedTry !== call2.tries;
+    if (exchange.mayHaveArrived) for (const { call: call2, rejectedTry } of this.#entries) call2.mayHaveApplied ||= rejectedTry !== call2.tries;
     if (this.#entries.length === 0) {
       this.#nodes.learn(routingKey, exchange);
       this.#queue.onEnd(this);
@@ -1281,6 +1352,160 @@ function partsOf(rate) {
 }
 __name(partsOf, "partsOf");
 
+// src/checks/memory.js
+var ENTRIES_MAX = 5e4;
+var DROPPED_AT_ONCE = 500;
+var SWEEP_PAUSE_MS = 1e3;
+var Recent = class {
+  static {
+    __name(this, "Recent");
+  }
+  /** @type {Map<string, { value: T, move: number }>} */
+  entries = /* @__PURE__ */ new Map();
+  #moves = 0;
+  /** @type {(name: string) => T | undefined} */
+  get(name) {
+    const value = this.entries.get(name)?.value;
+    if (value !== void 0) this.set(name, value);
+    return value;
+  }
+  /** @type {(name: string, value: T) => void} */
+  set(name, value) {
+    const entry = this.entries.get(name);
+    if (entry && this.#moves - entry.move < DROPPED_AT_ONCE) return void (entry.value = value);
+    if (entry) this.entries.delete(name);
+    this.entries.set(name, { value, move: ++this.#moves });
+  }
+  dropOldest() {
+    const size = this.entries.size - DROPPED_AT_ONCE;
+    for (const name of this.entries.keys()) if (this.entries.delete(name) && this.entries.size <= size) return;
+  }
+};
+var Memory = class {
+  static {
+    __name(this, "Memory");
+  }
+  /** @type {Recent<string>} */
+  #results = new Recent();
+  /** @type {Recent<Count>} */
+  #counts = new Recent();
+  #sweptAt = -Infinity;
+  /** @type {(name: string) => string | undefined} */
+  recall(name) {
+    return this.#results.get(name);
+  }
+  /** @type {(name: string, result: string) => void} It has no effect if running counts fill the memory. */
+  remember(name, result) {
+    if (this.#results.entries.has(name) || this.#makeRoom()) this.#results.set(name, result);
+  }
+  /** @type {(name: string, windowMs: number, now: number) => Count} Returns the running count, or begins one. */
+  count(name, windowMs, now) {
+    const known = this.#counts.get(name);
+    if (known && now < known.endsAt) return known;
+    if (!known && !this.#makeRoom()) this.#counts.dropOldest();
+    const count = { used: 0, endsAt: now + windowMs };
+    this.#counts.set(name, count);
+    return count;
+  }
+  /** @param {string} name */
+  clearCount(name) {
+    this.#counts.entries.delete(name);
+  }
+  get #isFull() {
+    return this.#results.entries.size + this.#counts.entries.size >= ENTRIES_MAX;
+  }
+  /** Drops counts that have ended, and then results. Returns whether there is room. */
+  #makeRoom() {
+    if (!this.#isFull) return true;
+    const now = import_node_perf_hooks.performance.now();
+    if (now - this.#sweptAt >= SWEEP_PAUSE_MS) {
+      this.#sweptAt = now;
+      for (const [name, { value }] of this.#counts.entries) if (value.endsAt <= now) this.clearCount(name);
+    }
+    if (this.#isFull) this.#results.dropOldest();
+    return !this.#isFull;
+  }
+};
+var memory = shared("memory", new Memory());
+
+// src/checks/fallback.js
+var EXEMPT = "exempt";
+var BLOCKED = "blocked";
+var HEADERS_MAX = 1e4;
+var Fallback = class {
+  static {
+    __name(this, "Fallback");
+  }
+  /** It keeps the keys of clusters apart. */
+  #id = Math.random().toString(36).slice(2);
+  /** @type {Map<string, string>} The last header of each policy, and of each of its plans. */
+  #headers = /* @__PURE__ */ new Map();
+  /**
+   * @param {Limit[]} limits Each has a cost of at least 1.
+   * @param {NodeResponse} response
+   */
+  learn(limits, { status, json: { results }, fields }) {
+    const header = fields["ratelimit-policy"];
+    limits.forEach(({ policy, key }, at) => {
+      const result = results?.[at];
+      if (!result || isRate(policy) || result.degraded || result.shadow) return;
+      const name = this.#nameOf(policy, key);
+      if (result.reason === "no_plan") return memory.remember(name, BLOCKED);
+      if (result.allowed && result.remaining >= result.limit && !result.period) {
+        if (status === 200) memory.remember(name, EXEMPT);
+      } else if (header !== void 0) {
+        memory.remember(name, header);
+        if (this.#headers.size >= HEADERS_MAX) this.#headers.clear();
+        this.#headers.set(policy, header).set(`${policy} ${result.plan ?? ""}`, header);
+      }
+    });
+  }
+  /**
+   * Takes the costs from all limits, or from none. A limit whose numbers are unknown has no result.
+   * @param {Limit[]} limits
+   * @returns {{ results: (Result | undefined)[], giveBack: () => void }}
+   */
+  take(limits) {
+    const now = import_node_perf_hooks.performance.now();
+    const taken = [];
+    const results = limits.map(({ policy, key, cost = 1, plan }) => {
+      const name = this.#nameOf(policy, key);
+      const header = isRate(policy) ? void 0 : memory.recall(name) ?? this.#headers.get(`${policy} ${plan ?? ""}`) ?? this.#headers.get(policy);
+      if (header === BLOCKED) return { allowed: false, limit: 0, remaining: 0, retry_after_ms: null, reset_after_ms: 0, reason: "no_plan", degraded: "local" };
+      const numbers = numbersOf(policy, header);
+      if (numbers === void 0) return void 0;
+      const { limit, windowMs } = numbers;
+      const count = memory.count(name, windowMs, now);
+      const [allowed, leftMs] = [count.used + cost <= limit, Math.ceil(count.endsAt - now)];
+      if (allowed) {
+        count.used += cost;
+        taken.push(() => count.used -= cost);
+      }
+      const verdict = allowed ? { retry_after_ms: 0 } : { retry_after_ms: cost > limit ? null : leftMs, reason: "rate" };
+      return { allowed, limit, remaining: Math.max(limit - count.used, 0), reset_after_ms: leftMs, degraded: "local", ...verdict };
+    });
+    const giveBack = /* @__PURE__ */ __name(() => taken.splice(0).forEach((undo) => undo()), "giveBack");
+    if (results.some((result) => result?.allowed === false)) giveBack();
+    return { results, giveBack };
+  }
+  /** @type {(policy: string, key: string) => void} */
+  reset(policy, key) {
+    memory.clearCount(this.#nameOf(policy, key));
+  }
+  /** @type {(policy: string, key: string) => string} The spellings of a rate have one name, as on the nodes. */
+  #nameOf(policy, key) {
+    return `${this.#id} ${isRate(policy) ? nameOfRate(policy) : policy} ${key}`;
+  }
+};
+function numbersOf(policy, header) {
+  const rate = isRate(policy) && partsOf(policy);
+  if (rate) return { limit: Number(rate.tokens), windowMs: Number(rate.windowMs) };
+  const item = header?.split(",").find((each) => each.trim().startsWith(`"${policy}";`)) ?? "";
+  const [limit, seconds] = [/;q=(\d+)/, /;w=(\d+)/].map((parameter) => Number(parameter.exec(item)?.[1]));
+  return limit >= 0 && seconds > 0 ? { limit, windowMs: seconds * 1e3 } : void 0;
+}
+__name(numbersOf, "numbersOf");
+
 // src/checks/policies.js
 var KNOWN_MAX = 1e4;
 var byCluster = shared("policies", /* @__PURE__ */ new Map());
@@ -1288,8 +1513,9 @@ var KnownPolicies = class _KnownPolicies {
   static {
     __name(this, "KnownPolicies");
   }
-  /** @type {Map<string, { failsClosed: boolean, mayBeQuota: boolean }>} */
+  /** @type {Map<string, { onUnavailable: OnUnavailable, mayBeQuota: boolean }>} */
   #byName = /* @__PURE__ */ new Map();
+  fallback = new Fallback();
   /**
    * Returns what all clients with these URLs share, so that one which is made for each request knows it too.
    * @param {string[]} urls
@@ -1303,15 +1529,15 @@ var KnownPolicies = class _KnownPolicies {
   note(results) {
     for (const result of results) {
       if (result.policy === void 0 || result.policy[0] === "=") continue;
-      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { failsClosed: false, mayBeQuota: true });
-      known.failsClosed = result.on_unavailable === "deny";
+      const known = this.#byName.get(result.policy) ?? remember(this.#byName, result.policy, { onUnavailable: "local", mayBeQuota: true });
+      known.onUnavailable = result.shadow ? "allow" : result.on_unavailable ?? "local";
       const wasCounted = !result.degraded && result.allowed && result.remaining < result.limit;
       if (result.period || wasCounted) known.mayBeQuota = Boolean(result.period);
     }
   }
-  /** @type {(policy: string) => boolean} Whether the last result had `on_unavailable: deny`. */
-  failsClosed(policy) {
-    return this.#byName.get(policy)?.failsClosed ?? false;
+  /** @type {(policy: string) => OnUnavailable | undefined} What the last result said, if there was one. A shadow allows. */
+  onUnavailable(policy) {
+    return isRate(policy) ? "local" : this.#byName.get(policy)?.onUnavailable;
   }
   /** @type {(policy: string) => boolean} It is false for an inline rate, and once a result has shown that the policy is no quota. */
   mayBeQuota(policy) {
@@ -1325,6 +1551,124 @@ function remember(map, name, value) {
   return value;
 }
 __name(remember, "remember");
+
+// src/proxies/addresses.js
+var IPV4 = /^((25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)\.){3}(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)$/;
+var LOOPBACK = /^(127\.|::\/64)/;
+var PRIVATE = /^((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01])|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7]))\.|f([cd].|e[89ab]).:)/;
+var plain = /* @__PURE__ */ __name((text) => new URL(`http://[${text}]`).hostname.slice(1, -1), "plain");
+var withoutPort = /* @__PURE__ */ __name((reported) => /^(?:::ffff:)?(\d+\.\d+\.\d+\.\d+)(?::\d+)?$/.exec(reported)?.[1] ?? /^\[(.*)\](?::\d+)?$/.exec(reported)?.[1] ?? reported, "withoutPort");
+function groupsOf(address) {
+  const text = IPV4.test(address) ? `::ffff:${address}` : address.split("%")[0];
+  if (!/^[\da-f:.]+$/i.test(text) || !URL.canParse(`http://[${text}]`)) return void 0;
+  const [before, behind = []] = plain(text).split("::").map((half) => half.split(":").filter(Boolean));
+  return [...before, ...Array(8 - before.length - behind.length).fill("0"), ...behind];
+}
+__name(groupsOf, "groupsOf");
+var isAddress = /* @__PURE__ */ __name((address) => IPV4.test(address) || groupsOf(address) !== void 0, "isAddress");
+function bitsOf(address) {
+  if (IPV4.test(address)) return BigInt(address.split(".").reduce((sum, part) => sum * 256 + Number(part), 65535));
+  return groupsOf(address)?.reduce((sum, group) => (sum << 16n) + BigInt(`0x${group}`), 0n);
+}
+__name(bitsOf, "bitsOf");
+function addressKey(reported) {
+  if (!reported?.includes(":")) return reported || "unknown";
+  const address = withoutPort(reported);
+  const groups = IPV4.test(address) ? void 0 : groupsOf(address);
+  if (groups === void 0) return address.replace(/:\d+$/, "");
+  if (groups.slice(0, 6).join(":") !== "0:0:0:0:0:ffff") return `${plain(`${groups.slice(0, 4).join(":")}::`)}/64`;
+  return groups.slice(6).flatMap((group) => [Number.parseInt(group, 16) >> 8, Number.parseInt(group, 16) & 255]).join(".");
+}
+__name(addressKey, "addressKey");
+var isLoopback = /* @__PURE__ */ __name((address) => LOOPBACK.test(addressKey(address)), "isLoopback");
+var isPrivate = /* @__PURE__ */ __name((address) => isLoopback(address) || PRIVATE.test(addressKey(address)), "isPrivate");
+
+// src/proxies/proxies.js
+var PROXIES_MAX = 16;
+var FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
+var REMEDY = "set the client's option proxies, or ONCEWARD_PROXIES, to the number of proxies in front of this app or to their address ranges, and let each proxy append to X-Forwarded-For";
+function proxiesOf(option) {
+  const given = option === void 0 ? variable("ONCEWARD_PROXIES")?.trim() || void 0 : option;
+  if (given === void 0) return void 0;
+  const isCount = ["number", "string"].includes(typeof given) && /^\s*\d+\s*$/.test(String(given));
+  if (isCount && Number(given) <= PROXIES_MAX) return Number(given);
+  const ranges = (typeof given === "string" ? given.split(",") : [given].flat()).map(rangeOf);
+  if (ranges.length === 0 || !ranges.every((range) => range !== void 0)) {
+    const allowed = `the number of proxies in front of the app (0 to ${PROXIES_MAX}), or their addresses and ranges, like "10.0.0.0/8, 192.0.2.1", without /0`;
+    throw new RangeError(`${option === void 0 ? "ONCEWARD_PROXIES" : "proxies"} must be ${allowed}, not "${given}"`);
+  }
+  return (address) => {
+    const bits = bitsOf(address);
+    return bits !== void 0 && ranges.some(({ first, hostBits }) => (bits ^ first) >> hostBits === 0n);
+  };
+}
+__name(proxiesOf, "proxiesOf");
+function rangeOf(text) {
+  const [, address = "", prefix] = typeof text === "string" && /^([^/]+)(?:\/([1-9]\d*))?$/.exec(text.trim()) || [];
+  const [first, length] = [bitsOf(address), address.includes(":") ? 128 : 32];
+  const hostBits = length - Number(prefix ?? length);
+  return first === void 0 || hostBits < 0 ? void 0 : { first, hostBits: BigInt(hostBits) };
+}
+__name(rangeOf, "rangeOf");
+function clientKey(connection, proxies) {
+  const reported = proxies === void 0 ? connection.reported : connection.peer;
+  if (proxies === 0 || FORWARDING_HEADERS.every((name) => connection.header(name) === void 0)) return addressKey(reported);
+  const entries = (connection.header("x-forwarded-for") ?? "").split(",").map((entry) => withoutPort(entry.trim())).filter(Boolean);
+  if (typeof proxies === "number") return keyOfEntry(entries, entries.length - proxies);
+  if (proxies) {
+    if (reported === void 0 && connection.hasLeft) throw unknown("its connection is closed");
+    const at = Math.max(entries.findLastIndex((entry) => !proxies(entry)), 0);
+    if (reported === void 0 || proxies(withoutPort(reported))) return keyOfEntry(entries, at);
+    const keys = entries.map(addressKey);
+    if (keys[at] === addressKey(reported)) return keyOfEntry(entries, at);
+    if (keys.includes(addressKey(reported))) throw unknown("it has come through a proxy outside the ranges");
+  } else if (mayBeForged(connection, entries)) {
+    throw unknown("the framework believes every sender of X-Forwarded-For, so a client could choose its address");
+  }
+  const address = reported ?? "127.0.0.1";
+  if (isPrivate(address)) {
+    const isSame2 = /* @__PURE__ */ __name((other) => isLoopback(address) ? isLoopback(other) : addressKey(other) === addressKey(address), "isSame");
+    const named = FORWARDING_HEADERS.map((name) => connection.header(name)).join().toLowerCase().split(/[,;]/).map((part) => part.trim().replace(/^for=|"/g, ""));
+    if (!named.some(isSame2)) throw unknown("a proxy has forwarded it, and all of that proxy's clients would share one limit");
+    expectClient(entries, entries.findLastIndex(isSame2));
+  }
+  return addressKey(reported);
+}
+__name(clientKey, "clientKey");
+function mayBeForged(connection, entries) {
+  const senders = entries.length === 0 ? [] : [...entries.slice(1), connection.peer ?? ""];
+  return senders.some((sender) => !isPrivate(sender) && isAddress(sender)) && connection.trustsEverybody;
+}
+__name(mayBeForged, "mayBeForged");
+function keyOfEntry(entries, at) {
+  if (!isAddress(entries[at] ?? "")) throw unknown("X-Forwarded-For has no IP address where the first proxy should have written it");
+  expectClient(entries, at);
+  return addressKey(entries[at]);
+}
+__name(keyOfEntry, "keyOfEntry");
+function expectClient(entries, at) {
+  if (at > 0 && isPrivate(entries[at]) && !entries.slice(0, at + 1).every(isLoopback)) throw unknown("it has come through more proxies than are configured");
+}
+__name(expectClient, "expectClient");
+var unknown = /* @__PURE__ */ __name((why) => new UnknownAddress(`the address of this request's client is unknown, because ${why}: ${REMEDY}`), "unknown");
+function clientAddress(connection, proxies) {
+  if (proxies === void 0 && !connection.reportsAddress) throw unknown("this runtime reports none");
+  return clientKey(connection, proxies);
+}
+__name(clientAddress, "clientAddress");
+
+// src/transport/ca.js
+var CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g;
+function caOf({ ca, fetch }) {
+  if (ca === void 0) return void 0;
+  if (fetch !== void 0) throw new TypeError("ca has no effect on a fetch of your own: give the CAs to that fetch, and leave out ca");
+  if (!sharesIo) throw new TypeError("ca needs Node.js, Bun or Deno: in this runtime, pass a fetch that trusts your CAs");
+  const texts = [ca].flat().map((pem) => ArrayBuffer.isView(pem) ? new TextDecoder().decode(pem) : pem);
+  const certificates = texts.join("\n").match(CERTIFICATE);
+  if (!certificates?.every(isCertificate)) throw new TypeError('ca must be valid certificates in PEM, as text or a Buffer, like readFileSync("ca.pem")');
+  return certificates.join("\n");
+}
+__name(caOf, "caOf");
 
 // src/transport/queues.js
 var CALLS_MAX = sharesIo ? 64 : Infinity;
@@ -1385,32 +1729,33 @@ var Node = class {
   static {
     __name(this, "Node");
   }
-  #authorization;
   /**
    * @param {unknown} url
    * @param {number} index
-   * @param {Options} options
+   * @param {{ authorization: Authorization, ca?: string, fetch?: typeof globalThis.fetch }} options
    */
-  constructor(url, index, { token, fetch }) {
+  constructor(url, index, { authorization, ca, fetch }) {
     this.url = urlOf(url);
     this.index = index;
-    const known = fetch ? void 0 : byUrl.get(this.url);
-    this.transport = known?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url));
+    this.authorization = authorization;
+    const name = ca ? `${this.url} ${ca}` : this.url;
+    const known = fetch ? void 0 : byUrl.get(name);
+    this.transport = known?.transport ?? (fetch ? connect(this.url, fetch) : connect3(this.url, ca));
     this.health = known?.health ?? new Health();
     this.queues = known?.queues ?? new Queues();
     if (byUrl.size >= SHARED_MAX) byUrl.clear();
-    if (!fetch) byUrl.set(this.url, this);
-    this.#authorization = token && `Bearer ${token.trimEnd()}`;
+    if (!fetch) byUrl.set(name, this);
   }
   /**
    * @param {Outgoing} request
    * @param {number} timeoutMs
+   * @param {string | undefined} authorization
    * @returns {Record<string, string>}
    */
-  headersFor({ body, contentType = "application/json" }, timeoutMs) {
+  headersFor({ body, contentType = "application/json" }, timeoutMs, authorization) {
     const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
     if (body !== void 0) headers["content-type"] = contentType;
-    if (this.#authorization) headers.authorization = this.#authorization;
+    if (authorization) headers.authorization = authorization;
     return headers;
   }
 };
@@ -1422,6 +1767,65 @@ function urlOf(given) {
   throw new TypeError(`a node is one URL like "http://localhost:4001", with http or https and without credentials or a query, not ${shown}`);
 }
 __name(urlOf, "urlOf");
+
+// src/log.js
+var QUIET_MS = 1e4;
+function rareLog(level) {
+  let [quietUntil, skipped] = [0, 0];
+  return (message) => {
+    if (performance.now() < quietUntil) return void skipped++;
+    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
+    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
+  };
+}
+__name(rareLog, "rareLog");
+
+// src/transport/token.js
+var REREAD_MS = 1e3;
+var ALLOWED = "a string of printable ASCII characters";
+var headerOf = /* @__PURE__ */ __name((token) => typeof token === "string" && /^[ -~]+$/.test(token.trim()) ? `Bearer ${token.trim()}` : void 0, "headerOf");
+function authorizationOf({ token, tokenFile }) {
+  if (token && tokenFile !== void 0) throw new TypeError("give either token or tokenFile, not both");
+  if (tokenFile !== void 0) return fromFile(tokenFile);
+  if (typeof token === "function") return () => fromFunction(token);
+  const header = headerOf(token);
+  if (token && header === void 0 && !(typeof token === "string" && token.trim() === "")) throw new TypeError(`token must be ${ALLOWED}, or a function that returns one`);
+  return () => header;
+}
+__name(authorizationOf, "authorizationOf");
+async function fromFunction(getToken) {
+  let token;
+  try {
+    token = await getToken();
+  } catch (error) {
+    throw new Error(`the function token has thrown ${Object(error).code ?? Object(error).name}`, { cause: error });
+  }
+  const header = headerOf(token);
+  if (header === void 0) throw new TypeError(`the function token must return ${ALLOWED}`);
+  return header;
+}
+__name(fromFunction, "fromFunction");
+function fromFile(path) {
+  if (typeof path !== "string" && !(path instanceof URL)) throw new TypeError("tokenFile must be the path of a file");
+  const read2 = /* @__PURE__ */ __name(() => {
+    const header2 = headerOf(readText(path));
+    if (header2 === void 0) throw new TypeError(`tokenFile must contain ${ALLOWED}, and ${path} does not`);
+    return header2;
+  }, "read");
+  const log = rareLog("warn");
+  let [header, readAt] = [read2(), import_node_perf_hooks.performance.now()];
+  return () => {
+    if (import_node_perf_hooks.performance.now() - readAt < REREAD_MS) return header;
+    readAt = import_node_perf_hooks.performance.now();
+    try {
+      header = read2();
+    } catch (error) {
+      log(`tokenFile gives no token, so the last one stays in use: ${error}`);
+    }
+    return header;
+  };
+}
+__name(fromFile, "fromFile");
 
 // src/nodes.js
 var TRY_MAX_MS = 2500;
@@ -1508,15 +1912,17 @@ var Nodes = class {
    * @param {Leaders} leaders
    */
   constructor(urls, options, leaders) {
-    const { token, deadlineMs = 5e3, fetch, onFailOpen, ...others } = options;
-    const [unknown] = Object.keys(others);
-    if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch, onFailOpen`);
-    if (token && !(typeof token === "string" && /^[ -~]*$/.test(token.trimEnd()))) throw new TypeError("token must be a string of printable ASCII characters");
+    const { token, tokenFile, ca, proxies, deadlineMs = 5e3, fetch, onFailOpen, ...others } = options;
+    const [unknown2] = Object.keys(others);
+    if (unknown2 !== void 0) throw new TypeError(`there is no option ${unknown2}; the options are token, tokenFile, ca, proxies, deadlineMs, fetch, onFailOpen`);
     if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
     if (fetch !== void 0 && typeof fetch !== "function") throw new TypeError("fetch must be a function");
     if (onFailOpen !== void 0 && typeof onFailOpen !== "function") throw new TypeError("onFailOpen must be a function");
-    this.all = [urls].flat().map((url, index) => new Node(url, index, options));
+    const access = { authorization: authorizationOf({ token, tokenFile }), ca: caOf({ ca, fetch }), fetch };
+    this.all = [urls].flat().map((url, index) => new Node(url, index, access));
     if (this.all.length === 0) throw new RangeError("name at least one node");
+    if (access.ca && !this.all.some(({ url }) => /^https:/i.test(url))) throw new TypeError("ca needs nodes whose URLs begin with https://");
+    this.proxies = proxiesOf(proxies);
     this.policies = KnownPolicies.of(this.all.map(({ url }) => url));
     this.deadlineMs = deadlineMs;
     this.onFailOpen = onFailOpen;
@@ -1576,7 +1982,7 @@ var Nodes = class {
    * @returns {Node}
    */
   choose(routingKey, tried) {
-    const first = this.#leaders.first(routingKey, this.all.length);
+    const first = this.all.length > 1 ? this.#leaders.first(routingKey, this.all.length) : 0;
     let [best, bestRank] = [this.all[first], Infinity];
     for (let step = 0; step < this.all.length && bestRank > 0; step++) {
       const node = this.all[(first + step) % this.all.length];
@@ -1590,7 +1996,7 @@ var Nodes = class {
    * @param {Exchange} exchange
    */
   learn(routingKey, { node, headers }) {
-    this.#leaders.learn(routingKey, node.index, headers);
+    if (this.all.length > 1) this.#leaders.learn(routingKey, node.index, headers);
   }
   close() {
     this.closeCount++;
@@ -1655,7 +2061,7 @@ var Nodes = class {
     if (failure || !call2.isFinal(status)) node.health.noteFailure();
     else this.learn(call2.routingKey, exchange);
     if (failure) {
-      call2.mayHaveApplied ||= failure.kind !== "unreachable";
+      call2.mayHaveApplied ||= exchange.mayHaveArrived;
       throw new Unavailable(`${node.url}: ${failure.reason}`, { cause: failure.cause });
     }
     call2.mayHaveApplied ||= status >= 500 && !call2.isRejected(status);
@@ -1858,23 +2264,11 @@ var HeldKey = class {
 };
 var isFenced = /* @__PURE__ */ __name((error) => ["fenced", "already_completed"].includes(error?.code), "isFenced");
 
-// src/log.js
-var QUIET_MS = 1e4;
-function rareLog(level) {
-  let [quietUntil, skipped] = [0, 0];
-  return (message) => {
-    if (performance.now() < quietUntil) return void skipped++;
-    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
-    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
-  };
-}
-__name(rareLog, "rareLog");
-
 // src/options.js
 function withDefaults(options = {}, defaults) {
   if (typeof options !== "object" || options === null) throw new TypeError(`the options must be an object with some of ${Object.keys(defaults).join(", ")}`);
-  const unknown = Object.keys(options).find((name) => !(name in defaults));
-  if (unknown !== void 0) throw new TypeError(`there is no option ${unknown}; the options are ${Object.keys(defaults).join(", ")}`);
+  const unknown2 = Object.keys(options).find((name) => !(name in defaults));
+  if (unknown2 !== void 0) throw new TypeError(`there is no option ${unknown2}; the options are ${Object.keys(defaults).join(", ")}`);
   return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== void 0)) };
 }
 __name(withDefaults, "withDefaults");
@@ -1883,7 +2277,7 @@ __name(withDefaults, "withDefaults");
 function checkDatabase(database) {
   if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
   if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
-  const given = typeof database === "function" ? "client" : database?.constructor?.name ?? database;
+  const given = typeof database === "function" ? "client" : typeof database?.connect === "function" ? "Client" : typeof database;
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
 __name(checkDatabase, "checkDatabase");
@@ -1900,7 +2294,7 @@ __name(leaseExpiryOf, "leaseExpiryOf");
 var OF_PRISMA = /* @__PURE__ */ new Map([["P2034", "40001"], ["TransactionWriteConflict", "40001"], ["P2002", "23505"], ["P2003", "23503"]]);
 function stateOf(error, depth = 5) {
   if (!error || depth === 0) return void 0;
-  for (const code of [error.originalCode, error.code, error.errno, error.kind]) {
+  for (const code of [error.sqlState, error.originalCode, error.code, error.errno, error.kind]) {
     if (typeof code === "string" && /^(\d[\dA-Z]|P0|XX)[\dA-Z]{3}$/.test(code)) return code;
     if (OF_PRISMA.has(code)) return OF_PRISMA.get(code);
   }
@@ -1948,59 +2342,19 @@ var MARK_SENT = `UPDATE onceward_receipts SET unsent = free.rest FROM (
 var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
 var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
-  SELECT 1 AS one FROM deleted`;
-
-// src/receipts/pipeline.js
-var ignore = /* @__PURE__ */ __name(() => {
-}, "ignore");
-var takesCustomQueries = /* @__PURE__ */ __name(({ connection, pipeline: pipeline2 }) => Boolean(connection?.parse) && !connection.writer && !pipeline2, "takesCustomQueries");
-async function pipeline(client, statements) {
-  if (statements.length > 1 && takesCustomQueries(client)) {
-    return await new Promise((resolve, reject) => {
-      client.query(submittable(statements), (error, rows) => error ? reject(error) : resolve(rows));
-    });
-  }
-  let result;
-  for (const { text, values: values2 } of statements) result = await client.query(text, values2);
-  return result.rows;
-}
-__name(pipeline, "pipeline");
-function submittable(statements) {
-  const rows = [];
-  let columns = [];
-  return {
-    text: statements.map(({ text }) => text).join("; "),
-    /** @param {any} connection */
-    submit(connection) {
-      connection.stream.cork?.();
-      for (const { text, values: values2 } of statements) {
-        connection.parse({ text });
-        connection.bind({ values: values2 });
-        connection.describe({ type: "P" });
-        connection.execute({});
-      }
-      connection.sync();
-      connection.stream.uncork?.();
-    },
-    /** @param {{ fields: { name: string }[] }} description */
-    handleRowDescription: /* @__PURE__ */ __name(({ fields }) => columns = fields, "handleRowDescription"),
-    /** @param {{ fields: (string | null)[] }} row */
-    handleDataRow: /* @__PURE__ */ __name(({ fields }) => rows.push(Object.fromEntries(columns.map(({ name }, at) => [name, fields[at]]))), "handleDataRow"),
-    handleCommandComplete: ignore,
-    /** @param {unknown} error */
-    handleError(error) {
-      this.callback(error);
-    },
-    handleReadyForQuery() {
-      this.callback(null, rows);
-    }
-  };
-}
-__name(submittable, "submittable");
+  SELECT 'deleted' AS status FROM deleted`;
+var COLUMNS = /* @__PURE__ */ new Map([
+  [TAKE, ["id", "location"]],
+  [LOCATE, ["location"]],
+  [READ, ["fingerprint", "response", "unsent"]],
+  [OUTCOME, ["status"]],
+  [UNSENT, ["scope", "account", "key", "unsent"]],
+  [DELETE, ["status"]]
+]);
 
 // src/receipts/pool.js
 var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
-var ignore2 = /* @__PURE__ */ __name(() => {
+var ignore = /* @__PURE__ */ __name(() => {
 }, "ignore");
 function checkOpen(isOpen) {
   if (!isOpen) throw new Error("onceward: this transaction has ended; await all queries before you answer");
@@ -2025,8 +2379,6 @@ var Pooled = class {
   hasConflict = false;
   isUsed = false;
   isBound = true;
-  /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
-  defersStatements = false;
   #pool;
   /** @param {Database} pool */
   constructor(pool) {
@@ -2034,21 +2386,18 @@ var Pooled = class {
   }
   /** @param {Parameters<Transact<Transaction>>[0]} work */
   transact = /* @__PURE__ */ __name(async (work) => {
-    const client = (await this.#pool.connect()).on("error", ignore2);
-    const held = [{ text: "BEGIN" }];
-    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => {
-      held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values: values2 });
-      return this.defersStatements ? [] : await pipeline(client, held.splice(0));
-    }, "sql");
+    const client = (await this.#pool.connect()).on("error", ignore);
+    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values2)).rows, "sql");
     let isReusable = true;
     try {
+      await client.query("BEGIN");
       await work(this.#bind(client), sql);
-      await pipeline(client, [...held, { text: "COMMIT" }]);
+      await client.query("COMMIT");
     } catch (error) {
       await client.query("ROLLBACK").catch(() => isReusable = false);
       throw error;
     } finally {
-      if (isReusable) client.off("error", ignore2);
+      if (isReusable) client.off("error", ignore);
       client.release(!isReusable);
     }
   }, "transact");
@@ -2071,18 +2420,28 @@ var Pooled = class {
   }
 };
 
-// src/receipts/fences.js
-function fence(tx, state) {
-  if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
-  if (typeof tx?.session?.client?.query === "function") return { binding: fenceDrizzle(tx, state) };
-  if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
-  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
-  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
-  else if (tx?.isTransaction) tx.client?.on("query", ({ method, sql }) => method && checkWithin(sql));
-  return { binding: tx };
+// src/receipts/prisma.js
+function fencePrisma8(tx) {
+  const send3 = /* @__PURE__ */ __name(async (columns, ...query) => {
+    const statement = tx.raw.sql(...query);
+    if (!columns) return await tx.execute(statement.affectedCount().build());
+    const row = Object.fromEntries(columns.map((name) => [name, { codecId: "pg/text@1", nullable: true }]));
+    return await tx.query(statement.returnsRow(row).build());
+  }, "send");
+  return { binding: checkingPlans(tx), send: send3 };
 }
-__name(fence, "fence");
-function fencePrisma(tx, state) {
+__name(fencePrisma8, "fencePrisma8");
+var checkingPlans = /* @__PURE__ */ __name((tx) => new Proxy(tx, {
+  get(_, name) {
+    if (name === "transaction") return (work, ...more) => tx.transaction((inner) => work(checkingPlans(inner)), ...more);
+    if (name !== "query" && name !== "execute") return tx[name];
+    return (plan, ...more) => {
+      checkWithin(tx.toSql(plan).sql);
+      return tx[name](plan, ...more);
+    };
+  }
+}), "checkingPlans");
+function fencePrisma7(tx, state) {
   const running = /* @__PURE__ */ new Set();
   const start = /* @__PURE__ */ __name(async (operation) => {
     checkOpen(state.isOpen);
@@ -2090,7 +2449,7 @@ function fencePrisma(tx, state) {
     running.add(started);
     return await started.finally(() => running.delete(started));
   }, "start");
-  const isOperation = /* @__PURE__ */ __name((value) => value?.[Symbol.toStringTag] === "PrismaPromise", "isOperation");
+  const isOperation = /* @__PURE__ */ __name((value) => typeof value?.then === "function" && !(value instanceof Promise), "isOperation");
   const watched2 = /* @__PURE__ */ __name((object) => new Proxy(object, {
     get(_, name) {
       const value = object[name];
@@ -2110,16 +2469,68 @@ function fencePrisma(tx, state) {
   }), "watched");
   return { binding: watched2(tx), drain: /* @__PURE__ */ __name(() => Promise.allSettled(running), "drain") };
 }
-__name(fencePrisma, "fencePrisma");
+__name(fencePrisma7, "fencePrisma7");
+
+// src/receipts/fences.js
+var PROBE2 = "BEGIN /* onceward checks once that this is refused */";
+var probed = /* @__PURE__ */ new WeakSet();
+var unsupported = /* @__PURE__ */ __name((orm, cause) => new TypeError(`receipts can't keep this ${orm} from writing after its transaction: use node-pg, and a version of ${orm} that the manual lists`, { cause }), "unsupported");
+var hasMethods = /* @__PURE__ */ __name((object, ...names) => names.every((name) => typeof object?.[name] === "function"), "hasMethods");
+function fence(tx, state) {
+  if (hasMethods(tx, "$queryRaw")) return fencePrisma7(tx, state);
+  if (hasMethods(tx, "toSql", "query", "execute") && hasMethods(tx.raw, "sql")) return fencePrisma8(tx);
+  const raw = /* @__PURE__ */ __name(() => state.rows(PROBE2), "raw");
+  const probing = /* @__PURE__ */ __name((orm, install, ...attempts2) => {
+    const probe = /* @__PURE__ */ __name(async () => {
+      if (probed.has(Object.getPrototypeOf(tx))) return;
+      for (const attempt of attempts2) if (!await isRefused(attempt)) throw unsupported(orm);
+      probed.add(Object.getPrototypeOf(tx));
+    }, "probe");
+    try {
+      return { binding: install() ?? tx, probe };
+    } catch (error) {
+      throw unsupported(orm, error);
+    }
+  }, "probing");
+  if (hasMethods(tx, "setTransaction", "$with")) {
+    const fenced = probing("Drizzle", () => fenceDrizzle(tx, state), ...probesOfDrizzle(tx));
+    claimConnection(tx.session.client, state);
+    return fenced;
+  }
+  if (hasMethods(tx, "selectFrom", "withoutPlugins")) return probing("Kysely", () => fenceKysely(tx, state), raw);
+  if (hasMethods(tx, "getRepository") && tx.queryRunner) return probing("TypeORM", () => fenceTypeOrm(tx.queryRunner, state), raw);
+  if (hasMethods(tx, "afterCommit") && tx.LOCK) return probing("Sequelize", () => fenceSequelize(tx, state), raw, () => probeSavepoints(tx));
+  if (hasMethods(tx, "savepoint", "raw", "on")) return probing("Knex", () => fenceKnex(tx), raw);
+  return { binding: tx };
+}
+__name(fence, "fence");
+async function isRefused(attempt) {
+  try {
+    await attempt();
+    return false;
+  } catch (error) {
+    if (`${error} ${error?.cause}`.includes("onceward: ")) return true;
+    throw error;
+  }
+}
+__name(isRefused, "isRefused");
+function fenceKnex(tx) {
+  tx.on("query", ({ method, sql }) => method && checkWithin(sql));
+}
+__name(fenceKnex, "fenceKnex");
 var users = /* @__PURE__ */ new WeakMap();
-var derived = /* @__PURE__ */ __name((original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes), "derived");
-function fenceDrizzle(tx, state) {
-  const { client } = tx.session;
+function claimConnection(client, state) {
   if (users.get(client)?.isOpen) {
     users.get(client)?.rollback();
     throw new TypeError("two transactions share one connection: give Drizzle a Pool");
   }
   users.set(client, state);
+}
+__name(claimConnection, "claimConnection");
+var derived = /* @__PURE__ */ __name((original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes), "derived");
+function fenceDrizzle(tx, state) {
+  const { client } = tx.session;
+  if (typeof client.query !== "function") throw new TypeError("the driver is not node-pg");
   const query = /* @__PURE__ */ __name(async (statement, ...more) => {
     checkStatement(statement, state.isOpen);
     return await client.query(statement, ...more);
@@ -2129,6 +2540,13 @@ function fenceDrizzle(tx, state) {
   return derived(tx, { session, query: Object.fromEntries(relational) });
 }
 __name(fenceDrizzle, "fenceDrizzle");
+function probesOfDrizzle(tx) {
+  const ended = /* @__PURE__ */ __name(() => fenceDrizzle(tx, { isOpen: false }), "ended");
+  const relational = Object.keys(tx.query ?? {}).slice(0, 1).map((table) => () => ended().query[table].findMany({ limit: 0 }));
+  return [() => ended().execute(PROBE2), () => ended().transaction(async () => {
+  }), ...relational];
+}
+__name(probesOfDrizzle, "probesOfDrizzle");
 function checked(connection, methods, check) {
   return new Proxy(connection, {
     get(_, name) {
@@ -2198,6 +2616,18 @@ function fenceSavepoints(tx) {
   Object.defineProperty(tx.savepoints, "push", { configurable: true, value: push });
 }
 __name(fenceSavepoints, "fenceSavepoints");
+async function probeSavepoints(tx) {
+  const nested = await tx.sequelize.transaction({ transaction: tx });
+  tx.finished = "commit";
+  try {
+    await tx.sequelize.query("SELECT 1", { transaction: nested, logging: false });
+  } catch {
+    checkOpen(false);
+  } finally {
+    tx.finished = void 0;
+  }
+}
+__name(probeSavepoints, "probeSavepoints");
 
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
@@ -2210,15 +2640,17 @@ var OpenTransaction = class {
   binding;
   /** @type {Pooled | undefined} */
   pooled;
-  /** @type {Sql | undefined} It is missing unless the transaction is open. */
-  #sql;
+  /** @type {Send | undefined} It is missing unless the transaction is open. */
+  #send;
+  /** @type {Fence["probe"]} */
+  #probe;
   /** @type {(commits: boolean) => void} */
   #end = /* @__PURE__ */ __name(() => {
   }, "#end");
   /** @type {Promise<unknown> | undefined} */
   #ended;
   get isOpen() {
-    return this.#sql !== void 0;
+    return this.#send !== void 0;
   }
   /**
    * @param {Source} database
@@ -2229,9 +2661,12 @@ var OpenTransaction = class {
     let isSpent = false;
     return new Promise((begun, failed) => {
       const work = /* @__PURE__ */ __name(async (tx, sql) => {
-        if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE2);
-        const { binding, drain } = fence(tx, this);
-        [isSpent, this.binding, this.#sql] = [true, binding, sql];
+        if (isSpent) throw new TypeError(ADVICE2);
+        const { binding, drain, probe, send: send3 } = fence(tx, this);
+        if (typeof sql === "function") this.#send = (_, ...query) => sql(...query);
+        else if (send3) this.#send = send3;
+        else throw new TypeError(ADVICE2);
+        [isSpent, this.binding, this.#probe] = [true, binding, probe];
         begun();
         const commits = await new Promise((end) => this.#end = end);
         await drain?.();
@@ -2250,21 +2685,24 @@ var OpenTransaction = class {
    * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values2 = []) {
-    if (this.#sql === void 0) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE2}`);
-    const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
-    const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values2[Number(number) - 1]?.toString() ?? null);
-    const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
-    if (!/^(SELECT|WITH)/.test(statement)) return [];
+    if (this.#send === void 0) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE2}`);
+    const valueOf = /* @__PURE__ */ __name((number) => values2[Number(number) - 1]?.toString(), "valueOf");
+    const text = statement.replace(/\$(\d)/g, (name, number) => `${valueOf(number) === void 0 ? "NULL" : name}::text`);
+    const [parts, columns] = [text.split(/\$\d/), COLUMNS.get(statement)];
+    const used = [...text.matchAll(/\$(\d)/g)].map(([, number]) => valueOf(number));
+    const rows = await this.#send(columns, Object.assign(parts, { raw: [...parts] }), ...used);
+    if (!columns) return [];
     if (!Array.isArray(rows)) throw new TypeError(ADVICE2);
     return rows;
   }
   /** Until `unbind`, nobody can commit. */
   async guard() {
     if (!this.pooled) await this.rows(GUARD);
+    await this.#probe?.();
   }
-  /** With a pool, the statements that follow are sent together with the COMMIT. */
+  /** Lets the receipt commit. */
   async unbind() {
-    if (this.pooled) [this.pooled.isBound, this.pooled.defersStatements] = [false, true];
+    if (this.pooled) this.pooled.isBound = false;
     else await this.rows("CLOSE onceward");
   }
   async commit() {
@@ -2280,7 +2718,7 @@ var OpenTransaction = class {
   /** @param {boolean} commits */
   #close(commits) {
     if (this.pooled) this.pooled.isBound = false;
-    this.#sql = void 0;
+    this.#send = void 0;
     this.#end(commits);
   }
 };
@@ -2912,6 +3350,8 @@ var Admission = class {
   lease;
   /** @type {(() => Promise<unknown>) | undefined} It clears the key. */
   reset;
+  /** @type {(() => void) | undefined} It gives back what the fallback has taken. Only a request in an outage has it. */
+  giveBack;
   /** Whether `waive` would refund a quota. */
   isRefundable = false;
   #request;
@@ -2983,6 +3423,7 @@ var Admission = class {
     this.#hasEnded = true;
     clearTimeout2(this.#hangUp?.timer);
     const status = this.#hangUp ? this.#hangUp.status : sent;
+    if (status !== void 0 && this.#options.counts?.includes(status) === false) this.giveBack?.();
     await (status !== void 0 && this.#options.resets?.includes(status) && this.reset?.());
     await this.lease?.settle((estimate) => this.#costOf(estimate, status), this.#options.timeoutMs);
   }
@@ -3531,8 +3972,9 @@ var KeyHandler = class {
     this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then(
       async (outcome) => {
-        if (outcome instanceof Reply) await waive(request);
-        return outcome;
+        if (!(outcome instanceof Reply)) return outcome;
+        await waive(request);
+        return naming(this.#options.keyHeader, outcome);
       },
       (error) => waive(request).then(() => Promise.reject(error))
     );
@@ -3606,12 +4048,13 @@ var KeyHandler = class {
    * @param {Incoming} incoming
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }) {
-    const { account: accountOf, keyHeader } = this.#options;
+  async #names(request, { header, isRepeated }) {
+    const { account: accountOf } = this.#options;
     const given = header(this.keyHeader);
-    if (given === void 0) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
+    if (given === void 0) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    if (isRepeated?.(this.keyHeader) || isJoined(given)) return invalid("the request has more than one Idempotency-Key");
     const key = textOf(fromLatin1(given));
-    if (key === void 0) return invalid(`${keyHeader} must be UTF-8`);
+    if (key === void 0) return invalid("Idempotency-Key must be UTF-8");
     if (header("accept")?.startsWith("text/event-stream")) return invalid("an Idempotency-Key can't be used with event streams");
     const account = nameOf(await accountOf(request), "account");
     return account === void 0 ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };
@@ -3625,6 +4068,15 @@ var KeyHandler = class {
     return unavailable("the Idempotency-Key can't be checked now");
   }
 };
+function isJoined(value) {
+  return value.includes(",") && new Set(value.split(",").map((part) => part.trim())).size === 1;
+}
+__name(isJoined, "isJoined");
+function naming(keyHeader, reply) {
+  if (reply.headers.some(([name]) => name === "idempotent-replayed")) return reply;
+  return new Reply(reply.status, reply.headers, utf8(String(textOf(reply.body)).replaceAll("Idempotency-Key", keyHeader)));
+}
+__name(naming, "naming");
 function refused(response) {
   if (response.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
     return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters");
@@ -3755,6 +4207,8 @@ async function begin(keyHandler, request, raw) {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: /* @__PURE__ */ __name((name) => raw.headers[name]?.toString(), "header"),
+    // The requests that tools for tests and serverless hosts make may lack the raw headers.
+    isRepeated: /* @__PURE__ */ __name((name) => raw.rawHeaders?.filter((text, at) => at % 2 === 0 && text.toLowerCase() === name).length > 1, "isRepeated"),
     async body(bytesMax) {
       isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
       return isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0);
@@ -3829,11 +4283,18 @@ function hideHangUp(response, { onLeave, onBreak }) {
   let isHidden = true;
   const withheld = [];
   const later = /* @__PURE__ */ __name((event) => void (isHidden ? withheld.push(event) : event()), "later");
-  const standIn = standInFor(socket, () => isHidden, later, onBreak);
+  const standIn = standInFor(socket, () => isHidden, onBreak);
   for (const name of ["destroyed", "closed"]) mask(response, name, (real2) => real2 && !isHidden);
   mask(request, "aborted", (real2) => real2 && !(isHidden && socket.destroyed));
   for (const message of [request, response]) mask(message, "socket", (real2) => real2 && isHidden ? standIn : real2);
-  Reflect.set(response, "__onFinished", null);
+  const { emit: emitOnSocket } = socket;
+  const withhold = /* @__PURE__ */ __name((name, ...args) => {
+    if (!isHidden || name !== "close" && !(name === "error" && socket.destroyed)) return Reflect.apply(emitOnSocket, socket, [name, ...args]);
+    later(() => Reflect.apply(emitOnSocket, socket, [name, ...args]));
+    onLeave();
+    return true;
+  }, "withhold");
+  Reflect.set(socket, "emit", withhold);
   Reflect.set(response, "emit", (name, ...args) => {
     if (name !== "close" || !isHidden) return Reflect.apply(emit, response, [name, ...args]);
     later(() => Reflect.apply(emit, response, [name, ...args]));
@@ -3851,17 +4312,13 @@ function hideHangUp(response, { onLeave, onBreak }) {
   };
   return () => {
     isHidden = false;
+    if (socket.emit === withhold) socket.emit = emitOnSocket;
     queueMicrotask(() => withheld.splice(0).forEach((event) => event()));
   };
 }
 __name(hideHangUp, "hideHangUp");
-function standInFor(socket, isHidden, later, onBreak) {
+function standInFor(socket, isHidden, onBreak) {
   const open = { readable: true, writable: true, destroyed: false, closed: false };
-  const delayed = /* @__PURE__ */ new WeakMap();
-  const delay = /* @__PURE__ */ __name((listener) => {
-    if (!delayed.has(listener)) delayed.set(listener, (...args) => later(() => listener.apply(socket, args)));
-    return delayed.get(listener) ?? listener;
-  }, "delay");
   return new Proxy(socket, {
     get(_, name) {
       if (isHidden() && Object.hasOwn(open, name)) return open[name];
@@ -3869,7 +4326,6 @@ function standInFor(socket, isHidden, later, onBreak) {
       if (typeof value !== "function" || name === "constructor") return value;
       return (...args) => {
         if (name === "destroy") onBreak();
-        if (["close", "error"].includes(args[0]) && typeof args[1] === "function") args[1] = delay(args[1]);
         return value.apply(socket, args);
       };
     },
@@ -4060,34 +4516,54 @@ var Refusals = class {
   }
 };
 
-// src/middleware/addresses.js
-var FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
-var LOOPBACK = /^(127\.|::\/64)/;
-var PRIVATE = /^((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01])|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7]))\.|f([cd].|e[89ab]).:)/;
-var plain = /* @__PURE__ */ __name((text) => new URL(`http://[${text}]`).hostname.slice(1, -1), "plain");
-function addressKey(reported) {
-  if (!reported?.includes(":")) return reported || "unknown";
-  const mapped = /^(?:::ffff:)?(\d+\.\d+\.\d+\.\d+)(?::\d+)?$/.exec(reported);
-  if (mapped) return mapped[1];
-  const address = /^\[(.*)\](?::\d+)?$/.exec(reported)?.[1] ?? reported;
-  try {
-    const [before, behind = []] = plain(address.split("%")[0]).split("::").map((half) => half.split(":").filter(Boolean));
-    const groups = [...before, ...Array(8 - before.length - behind.length).fill("0"), ...behind];
-    if (groups.slice(0, 6).join(":") !== "0:0:0:0:0:ffff") return `${plain(`${groups.slice(0, 4).join(":")}::`)}/64`;
-    return groups.slice(6).flatMap((group) => [Number.parseInt(group, 16) >> 8, Number.parseInt(group, 16) & 255]).join(".");
-  } catch {
-    return address.replace(/:\d+$/, "");
+// src/proxies/connections.js
+var SAMPLE = { headers: { "x-forwarded-for": `192.0.2.255${", 11.22.33.44".repeat(32)}` }, socket: { remoteAddress: "11.22.33.44" } };
+function connectionOf(request) {
+  if ((request.socket || "ip" in request) && typeof request.headers?.get !== "function") return new NodeConnection(request);
+  const { req: { raw = request } = {}, env } = request;
+  if (env?.incoming) return new NodeConnection(env.incoming);
+  return {
+    reportsAddress: false,
+    reported: void 0,
+    get peer() {
+      return env?.remoteAddr?.hostname ?? (env?.server ?? env)?.requestIP?.(raw)?.address;
+    },
+    get hasLeft() {
+      return env !== void 0 && raw.signal.aborted;
+    },
+    trustsEverybody: false,
+    header: /* @__PURE__ */ __name((name) => raw.headers.get(name) ?? void 0, "header")
+  };
+}
+__name(connectionOf, "connectionOf");
+var NodeConnection = class {
+  static {
+    __name(this, "NodeConnection");
   }
-}
-__name(addressKey, "addressKey");
-function isUntrustedProxy(key, headers) {
-  const values2 = FORWARDING_HEADERS.flatMap((name) => headers?.[name] ?? []);
-  const isLoopback = key === "unknown" || LOOPBACK.test(key);
-  if (values2.length === 0 || !(isLoopback || PRIVATE.test(key))) return false;
-  const named = values2.join().toLowerCase().split(/[,;]/).map((part) => addressKey(part.trim().replace(/^for=|"/g, "")));
-  return !named.some((other) => isLoopback ? LOOPBACK.test(other) : other === key);
-}
-__name(isUntrustedProxy, "isUntrustedProxy");
+  reportsAddress = true;
+  #request;
+  /** @param {import("node:http").IncomingMessage & { ip?: string }} request */
+  constructor(request) {
+    this.#request = request;
+    this.peer = request.socket?.remoteAddress;
+  }
+  get reported() {
+    return "ip" in this.#request ? this.#request.ip : this.peer;
+  }
+  get hasLeft() {
+    const { socket } = this.#request;
+    return socket?.destroyed || this.peer === void 0 && socket?.localAddress !== void 0;
+  }
+  /** It asks the framework for the `ip` of a sample, because Fastify doesn't show its setting, and both take a function. */
+  get trustsEverybody() {
+    const { headers, socket } = SAMPLE;
+    return Object.create(this.#request, { headers: { value: headers }, socket: { value: socket }, raw: { value: SAMPLE } }).ip === "192.0.2.255";
+  }
+  /** @param {string} name */
+  header(name) {
+    return this.#request.headers?.[name]?.toString();
+  }
+};
 
 // src/middleware/limit-options.js
 var CHECKS_MAX2 = 16;
@@ -4170,50 +4646,36 @@ var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" |
 
 // src/middleware/rate-claims.js
 var RATES_MAX = 1e3;
-var FRAMES_MAX = 10;
-var claimsOfClients = /* @__PURE__ */ new WeakMap();
-function claimRates(nodes, { policies, slots, reserves, scope }, maker) {
+var ratesOfClients = /* @__PURE__ */ new WeakMap();
+function claimRates(nodes, { policies, slots, reserves, scope }) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
   if (rates.length === 0) return () => {
   };
-  const claims = claimsOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
-  claimsOfClients.set(nodes, claims);
-  const claim = { origin: originOfCall(maker), hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
-  for (const rate of rates) {
-    const first = claims.get(nameOfRate(rate));
-    if (first === void 0 || first.hasScope && claim.hasScope || isMadeAgain(first, claim)) continue;
+  const known = ratesOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
+  ratesOfClients.set(nodes, known);
+  if (known.size >= RATES_MAX) known.clear();
+  const claim = { hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
+  const states = rates.map((rate) => {
+    const state = known.get(nameOfRate(rate)) ?? { hasServed: false };
+    known.set(nameOfRate(rate), state);
+    const { latest: first, hasServed } = state;
+    if (first === void 0 || first.hasScope && claim.hasScope) return state;
     const remedy = first.hasPolicy || claim.hasPolicy ? `${MOVE_RATE}, or use one limiter in both places` : 'give each its own scope, like { scope: "login" }, or the same scope if they should share';
-    throw new RangeError(`another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: ${remedy}`);
-  }
-  if (claims.size >= RATES_MAX) claims.clear();
-  for (const rate of rates) claims.set(nameOfRate(rate), claim);
-  const age = /* @__PURE__ */ __name(() => void (claim.isFresh = false), "age");
-  void Promise.resolve().then(age);
-  return age;
+    const conflict = `another limiter has the rate ${rate} too, so both count in the same buckets: ${remedy}`;
+    if (first.isFresh && !hasServed) throw new RangeError(conflict);
+    first.rival = conflict;
+    return state;
+  });
+  for (const state of states) state.latest = claim;
+  void Promise.resolve().then(() => claim.isFresh = false);
+  const log = rareLog("warn");
+  let isUsed = false;
+  return () => {
+    if (isUsed && claim.rival) log(claim.rival);
+    if (!isUsed) for (const state of states) state.hasServed = isUsed = true;
+  };
 }
 __name(claimRates, "claimRates");
-function isMadeAgain({ origin: earlier, hasScope, isFresh }, { origin, ...second }) {
-  const isEdited = origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
-  const isReloaded = !isFresh && (isEdited || origin.isEval);
-  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
-  return isReloaded || isSameCall && hasScope === second.hasScope;
-}
-__name(isMadeAgain, "isMadeAgain");
-function originOfCall(maker) {
-  const { prepareStackTrace, stackTraceLimit } = Error;
-  const trace = {};
-  Reflect.set(Error, "prepareStackTrace", (_, frames2) => frames2);
-  Reflect.set(Error, "stackTraceLimit", FRAMES_MAX);
-  Error.captureStackTrace?.(trace, maker);
-  const frames = Array.isArray(trace.stack) ? trace.stack : [];
-  Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
-  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
-  const fileOf = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
-  const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
-  const [caller] = frames;
-  return { file: fileOf(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
-}
-__name(originOfCall, "originOfCall");
 
 // src/middleware/rate-limit.js
 var KEY_BYTES_MAX = 512;
@@ -4221,7 +4683,6 @@ var PLAIN_KEY = new RegExp(`^[ -~]{0,${KEY_BYTES_MAX}}$`);
 var QUEUE_TIMEOUTS = 30;
 var RENEW_MAX_MS2 = 36e5;
 var NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
-var UNTRUSTED_PROXY = "a proxy has forwarded this request, and all of its clients would share one limit: configure the framework's trusted proxies, or let the option key return the client's address";
 var Limiter = class {
   static {
     __name(this, "Limiter");
@@ -4231,37 +4692,39 @@ var Limiter = class {
   #sendOptions;
   #onUse;
   #refusals = new Refusals();
-  #logs = { open: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
+  #logs = { open: rareLog("warn"), counted: rareLog("warn"), closed: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn"), hook: rareLog("error") };
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
-   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options, maker) {
+  constructor(onceward, limit, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options, maker);
+    this.#onUse = claimRates(this.#nodes, this.#options);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
   /**
    * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
-   * @param {string} [address] The client's address, as the framework reports it.
-   * @param {Incoming} [incoming] Only a server of Node.js has it.
    * @returns {Promise<Admission | Reply>}
    */
-  async admit(request, address, incoming) {
+  async admit(request) {
     this.#onUse();
     const nodes = this.#nodes;
     const { closeCount } = nodes;
     const admission = new Admission(request, this.#options, nodes.policies);
-    const limits = await this.#limits(request, admission, address, incoming);
-    if (!Array.isArray(limits)) {
+    const connection = connectionOf(request);
+    let limits;
+    try {
+      limits = await this.#limits(request, admission, connection);
+    } catch (error) {
+      if (!(error instanceof UnknownAddress)) throw error;
+      if (!connection.hasLeft) this.#logs.mistake(error.message);
       attemptOf(request)?.release();
       await waive(request);
-      return limits;
+      return unavailable(error.message);
     }
     if (limits.length === 0) return admission;
     const lease = limits.some(({ reserve: reserve2 }) => reserve2) ? new Lease(nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS) : void 0;
@@ -4271,33 +4734,55 @@ var Limiter = class {
     admission.lease = lease;
     const refund = refundOf(nodes, limits, { call: call2, outcome, closeCount });
     if (refund) admission.onWaiver(refund);
+    if (call2.namesPolicy && outcome instanceof NodeResponse) nodes.policies.fallback.learn(limits, outcome);
     if (outcome instanceof NodeResponse && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
       admission.headers = limitHeaders(outcome);
       const unchecked = nodes.onFailOpen ? limits.filter((_, at) => outcome.json.results[at]?.degraded === "allowed") : [];
       if (unchecked.length > 0) void this.#callHook(unchecked);
       return admission;
     }
-    admission.reset = void 0;
-    if (!(outcome instanceof NodeResponse) && outcome.isOutage && this.#failsOpen(limits, outcome.reason)) return admission;
+    const verdict = !(outcome instanceof NodeResponse) && outcome.isOutage && this.#decideInOutage(limits, admission, outcome.reason);
+    if (verdict === true) return admission;
     void lease?.settle(() => 0, 0);
     attemptOf(request)?.release();
     await waive(request);
+    if (verdict) return await tooMany(verdict, await this.#options.refusal?.(request, verdict));
     return outcome instanceof NodeResponse ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
   /**
    * Decides about a request while all nodes are down, and reports the decision.
    * @param {Limit[]} limits
+   * @param {Admission} admission
    * @param {string} reason
-   * @returns {boolean}
+   * @returns {boolean | Decision} Whether it passes, or the fallback's refusal.
    */
-  #failsOpen(limits, reason) {
-    const { failOpen } = this.#options;
-    const closed = failOpen === void 0 ? limits.find(({ policy }) => this.#nodes.policies.failsClosed(policy)) : void 0;
-    const passes = failOpen ?? closed === void 0;
-    const effect = passes ? "pass their limit unchecked" : closed ? `get 503, because the policy ${closed.policy} has on_unavailable: deny` : "get 503";
-    this.#logs[passes ? "open" : "closed"](`no node answers, so requests ${effect}: ${reason}`);
-    if (passes) void this.#callHook(limits);
-    return passes;
+  #decideInOutage(limits, admission, reason) {
+    const [{ failOpen }, { policies }] = [this.#options, this.#nodes];
+    const closed = failOpen === void 0 ? limits.map((limit) => this.#whyClosed(limit)).find(Boolean) : void 0;
+    if (closed || failOpen === false) {
+      this.#logs.closed(`no node answers, so requests get 503${closed ? `, because ${closed}` : ""}: ${reason}`);
+      return false;
+    }
+    const local = failOpen ? [] : limits.filter(({ policy }) => policies.onUnavailable(policy) === "local");
+    const { results, giveBack } = policies.fallback.take(local);
+    const counted = local.filter((_, at) => results[at]).map(({ policy }) => policy);
+    const effect = counted.length > 0 ? `only as far as this process's own count of ${counted.join(", ")} allows` : "their limit unchecked";
+    this.#logs[counted.length > 0 ? "counted" : "open"](`no node answers, so requests pass ${effect}: ${reason}`);
+    const decision2 = decisionOf({ json: { results: results.filter(Boolean) }, fields: {} });
+    if (decision2?.allowed === false) return { ...decision2, headers: decision2.retryAfterMs ? { "retry-after": String(Math.ceil(decision2.retryAfterMs / 1e3)) } : {} };
+    admission.giveBack = giveBack;
+    void this.#callHook(limits);
+    return true;
+  }
+  /**
+   * @param {Limit} limit
+   * @returns {string | undefined} Why this limit can't pass in an outage.
+   */
+  #whyClosed({ policy, cost = 1 }) {
+    const [{ slots, reserves }, choice] = [this.#options, this.#nodes.policies.onUnavailable(policy)];
+    if (choice === "deny") return `the policy ${policy} has on_unavailable: deny`;
+    if (choice === void 0 && (slots.includes(policy) || reserves.includes(policy))) return `the policy ${policy} is in slots or reserve, and has had no result yet`;
+    return Number.isInteger(cost) && cost > 0 ? void 0 : `the cost ${cost} is no whole number of at least 1`;
   }
   /** @param {Limit[]} limits */
   async #callHook(limits) {
@@ -4311,11 +4796,10 @@ var Limiter = class {
   /**
    * @param {R} request
    * @param {Admission} admission
-   * @param {string} [address]
-   * @param {Incoming} [incoming]
-   * @returns {Promise<Limit[] | Reply>}
+   * @param {Connection} connection
+   * @returns {Promise<Limit[]>}
    */
-  async #limits(request, admission, address, incoming) {
+  async #limits(request, admission, connection) {
     const { when, cost: costOf4, plan: planOf, key: keyOf2, scope, policies, slots, reserve: reserve2, reserves, counts } = this.#options;
     if (when && !await when(request)) return [];
     const cost = typeof costOf4 === "function" ? await costOf4(request) : costOf4;
@@ -4331,15 +4815,12 @@ var Limiter = class {
     }
     if (limits.length === 0) return limits;
     const chosen = nameOf(await keyOf2?.(request), "key");
-    const own = chosen ?? addressKey(address);
-    if (chosen === void 0 && isUntrustedProxy(own, incoming?.headers)) {
-      if (!incoming?.socket?.destroyed) this.#logs.mistake(UNTRUSTED_PROXY);
-      return unavailable(UNTRUSTED_PROXY);
-    }
+    const { proxies } = this.#nodes;
+    const own = chosen ?? (connection.reportsAddress || proxies !== void 0 ? clientKey(connection, proxies) : "unknown");
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
     if (this.#options.resets) {
-      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key)));
+      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key, admission)));
     }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
@@ -4365,8 +4846,11 @@ var Limiter = class {
    * If this fails, the key only keeps its count.
    * @param {string} policy
    * @param {string} key
+   * @param {Admission} admission
    */
-  async #reset(policy, key) {
+  async #reset(policy, key, admission) {
+    this.#nodes.policies.fallback.reset(policy, key);
+    if (admission.giveBack) return;
     try {
       const response = await this.#nodes.request(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
       if (!response.ok) throw refusal(response);
@@ -4404,9 +4888,9 @@ __name(bucketOf, "bucketOf");
 
 // express.js
 function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, rateLimit);
+  const limiter = new Limiter(onceward, limit, options);
   return (request, response, next) => {
-    const admitted = limiter.admit(request, request.ip, request).then((verdict) => {
+    const admitted = limiter.admit(request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
       setLimitHeaders(response, verdict.headers, (name, value) => response.setHeader(name, value));
@@ -4443,9 +4927,9 @@ __export(fastify_exports, {
   rateLimit: () => rateLimit2
 });
 function rateLimit2(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, rateLimit2);
+  const limiter = new Limiter(onceward, limit, options);
   return async (request, reply) => {
-    const verdict = await limiter.admit(request, request.ip, request);
+    const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) send2(reply, verdict);
     else if (watch(request, reply.raw, verdict)) setLimitHeaders(reply, verdict.headers, (name, value) => reply.header(name, value));
     else reply.hijack();
@@ -4618,8 +5102,10 @@ __name(read, "read");
 var attemptOf2 = /* @__PURE__ */ __name((request) => attemptOf(recognize(request)), "attemptOf");
 var costOf2 = /* @__PURE__ */ __name((request) => costOf(recognize(request)), "costOf");
 function rateLimit3(onceward, limit, options) {
-  if (typeof options?.key !== "function") throw new TypeError("key must be a function, because a Request has no client address");
-  const limiter = new Limiter(onceward, limit, options, rateLimit3);
+  if (options?.key === void 0 && !nodesOf(onceward).proxies) {
+    throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
+  }
+  const limiter = new Limiter(onceward, limit, options);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch2(request, verdict, () => handler(request, ...rest));
@@ -4656,14 +5142,16 @@ __export(hono_exports, {
   idempotency: () => idempotency4,
   rateLimit: () => rateLimit4
 });
+var BOUNDARY_LINE = /^--[\w-]{1,72}\r\n/;
 var attemptOf3 = /* @__PURE__ */ __name((context) => attemptOf(recognizeContext(context)), "attemptOf");
 var costOf3 = /* @__PURE__ */ __name((context) => costOf(recognizeContext(context)), "costOf");
 function rateLimit4(onceward, limit, options) {
-  if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
-  const limiter = new Limiter(onceward, limit, options, rateLimit4);
+  if (options?.key === void 0 && nodesOf(onceward).proxies === void 0) {
+    throw new TypeError("Hono has no client address on most runtimes: give the limit a function key, or set the client's option proxies or ONCEWARD_PROXIES");
+  }
+  const limiter = new Limiter(onceward, limit, options);
   return async (context, next) => {
-    const incoming = nodeRequestOf(context);
-    const verdict = await limiter.admit(recognizeContext(context), incoming?.socket?.remoteAddress, incoming);
+    const verdict = await limiter.admit(recognizeContext(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));
     else setResponse(context, await watch2(context.req.raw, verdict, () => responseAfter(context, next)));
   };
@@ -4707,13 +5195,22 @@ function watchValidated({ req: request }, onRead) {
 }
 __name(watchValidated, "watchValidated");
 async function cachedBody({ req: request }) {
-  const [first] = Object.keys(request.bodyCache);
-  if (first === void 0) throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
-  if (first !== "formData") return new Uint8Array(await request.arrayBuffer());
-  const encoded = new Response(await request.formData());
+  const bytes2 = await request.arrayBuffer().then((buffer) => new Uint8Array(buffer), () => void 0);
+  if (bytes2 && !isEncodedAgain(bytes2, request.header("content-type") ?? "")) return bytes2;
+  const form = await request.formData().catch((cause) => {
+    throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it", { cause });
+  });
+  const encoded = new Response(form);
   return (await withFixedBoundary(new Uint8Array(await encoded.arrayBuffer()), encoded.headers.get("content-type") ?? ""))[0];
 }
 __name(cachedBody, "cachedBody");
+function isEncodedAgain(bytes2, contentType) {
+  const [line] = BOUNDARY_LINE.exec(String.fromCharCode(...bytes2.subarray(0, 80))) ?? [];
+  const declared = boundaryOf(contentType);
+  if (line === void 0) return false;
+  return declared === void 0 ? /^application\/x-www-form-urlencoded/i.test(contentType) : !line.startsWith(`--${declared}`);
+}
+__name(isEncodedAgain, "isEncodedAgain");
 async function responseAfter(context, next) {
   await next();
   if (!context.finalized) throw new Error("the handler has returned no Response");
@@ -4725,7 +5222,6 @@ function setResponse(context, response) {
   context.res = response;
 }
 __name(setResponse, "setResponse");
-var nodeRequestOf = /* @__PURE__ */ __name((context) => context.env?.incoming, "nodeRequestOf");
 
 // index.js
 var index_exports = {};
@@ -4738,6 +5234,7 @@ __export(index_exports, {
   Refused: () => Refused,
   ResultNotKept: () => ResultNotKept,
   Unavailable: () => Unavailable,
+  UnknownAddress: () => UnknownAddress,
   Unverified: () => Unverified,
   fetchOnce: () => fetchOnce
 });
@@ -5020,20 +5517,21 @@ var Leaders = class {
     if (leader === void 0) return this.#last;
     if (this.#places.has(leader)) return this.#places.get(leader);
     const places = [...this.#places.values()];
-    const unknown = Array.from({ length: nodes }, (_, place) => place).find((place) => !places.includes(place));
-    return unknown ?? this.#last;
+    const unknown2 = Array.from({ length: nodes }, (_, place) => place).find((place) => !places.includes(place));
+    return unknown2 ?? this.#last;
   }
   learn(about, place, headers) {
     this.#last = place;
     const own = headers["onceward-node"];
     if (own === void 0) return;
     this.#places.set(own, place);
-    if (about === void 0) return;
+    const leader = headers["onceward-leader"] ?? own;
+    if (about === void 0 || this.#known.get(about) === leader) return;
     if (this.#known.size >= LEADERS_MAX) this.#known.clear();
-    this.#known.set(about, headers["onceward-leader"] ?? own);
+    this.#known.set(about, leader);
     const group = groupOf(about);
     if (this.#ofGroups.size >= LEADERS_MAX) this.#ofGroups.clear();
-    if (group !== void 0) this.#ofGroups.set(group, this.#known.get(about));
+    if (group !== void 0) this.#ofGroups.set(group, leader);
   }
 };
 var Onceward = class {
@@ -5048,6 +5546,9 @@ var Onceward = class {
   close() {
     stopSweeping(this.#nodes);
     this.#nodes.close();
+  }
+  clientAddress(request) {
+    return clientAddress(connectionOf(request), this.#nodes.proxies);
   }
   async check(policy, key, cost = 1, { plan, ...options } = {}) {
     return await this.checkAll([{ policy, key, cost, plan }], options);
@@ -5204,7 +5705,7 @@ var Limits = class {
     const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
     const retryId = buckets.some(({ algorithm }) => algorithm === "calendar") ? body.retry_id : void 0;
     const [status, outcome] = this.#besideShadows({ ...body, request_id: body.request_id ?? retryId }, (part) => this.#check(part), true);
-    const withChoice = /* @__PURE__ */ __name((result, index) => buckets[index].failsClosed ? { ...result, on_unavailable: "deny" } : result, "withChoice");
+    const withChoice = /* @__PURE__ */ __name((result, index) => ({ ...result, on_unavailable: buckets[index].onUnavailable }), "withChoice");
     return [status, { ...outcome, results: outcome.results?.map(withChoice) }];
   }
   /** @type {(body: Json, settles: boolean) => Reply} */
@@ -5361,10 +5862,11 @@ ${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
     const options = own ?? (plan ? spec.plans[plan] : spec);
     const limit = options.burst ?? options.limit ?? rateOf(options.rate)?.tokens ?? ([options, options.default].includes("deny") ? void 0 : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
-    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
+    const isRefused2 = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
     const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
-    const failsClosed = !isShadow && (spec.on_unavailable ?? (["calendar", "concurrency"].includes(algorithm) && "deny")) === "deny";
-    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, failsClosed };
+    const choice = spec.on_unavailable ?? (["calendar", "concurrency"].includes(algorithm) ? "deny" : "local");
+    const onUnavailable = isShadow || choice === "local" ? void 0 : choice;
+    return { isRefused: isRefused2, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs, onUnavailable };
   }
   /** @type {(policy: string, changes: Json[]) => Reply} */
   assign(policy, changes) {

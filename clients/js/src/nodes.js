@@ -205,7 +205,7 @@ export class Nodes {
    * @returns {Node}
    */
   choose(routingKey, tried) {
-    const first = this.#leaders.first(routingKey, this.all.length);
+    const first = this.all.length > 1 ? this.#leaders.first(routingKey, this.all.length) : 0;
     let [best, bestRank] = [this.all[first], Infinity];
     for (let step = 0; step < this.all.length && bestRank > 0; step++) {
       const node = this.all[(first + step) % this.all.length];
@@ -220,7 +220,7 @@ export class Nodes {
    * @param {Exchange} exchange
    */
   learn(routingKey, { node, headers }) {
-    this.#leaders.learn(routingKey, node.index, headers);
+    if (this.all.length > 1) this.#leaders.learn(routingKey, node.index, headers);
   }
 
   close() {

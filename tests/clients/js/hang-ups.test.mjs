@@ -64,7 +64,8 @@ for (const [framework, [{ idempotency, rateLimit }, cases, serverOf]] of Object.
         first.destroy();
         await waitUntil(() => connection.destroyed);
         // The socket's `close` comes after the immediates of this turn.
-        for (const _ of [1, 2]) await new Promise(setImmediate);
+        await new Promise(setImmediate);
+        await new Promise(setImmediate);
       };
       const account = async () => (isEarly && (await left()), "ann");
       const layers = [rateLimit(onceward, [], { slots: "slots", key: () => "ann" }), idempotency(onceward, { account, waitMs: 0 })];

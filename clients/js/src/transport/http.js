@@ -34,6 +34,8 @@ class HttpTransport {
   #ca;
   #base;
   #name;
+  /** The parts of the URL, which are slow to read from it. */
+  #target;
   #module;
   #agent;
   #probeAgent;
@@ -52,7 +54,10 @@ class HttpTransport {
     this.#ca = ca;
     this.#base = new URL(url);
     this.#name = this.#base.hostname.replace(/^\[|\]$/g, "");
-    this.#module = this.#base.protocol === "https:" ? https : http;
+    const { host, pathname, port, protocol } = this.#base;
+    this.#module = protocol === "https:" ? https : http;
+    const servername = isIP(this.#name) ? undefined : this.#name.replace(/\.$/, "");
+    this.#target = { host, protocol, servername, port: Number(port || (protocol === "https:" ? 443 : 80)), hasPath: pathname !== "/" };
     this.#agent = this.#newAgent({ keepAlive: true, timeout: IDLE_MAX_MS });
     this.#probeAgent = this.#newAgent({ keepAlive: false });
     this.#addresses = new Addresses(this.#name);
@@ -148,7 +153,12 @@ class HttpTransport {
    * @returns {http.ClientRequest}
    */
   #request({ method, path, body, trace }, headers, exchange, onlyAddress) {
-    const { origin, pathname, port, protocol } = this.#base;
+    const { host, protocol, servername, port, hasPath } = this.#target;
+    // Node.js writes a list of names and values as it is, but copies an object field by field.
+    const fields = ["host", host];
+    for (const name in trace?.headers) if (!(name in headers)) fields.push(name, trace.headers[name]);
+    for (const name in headers) fields.push(name, headers[name]);
+    if (body !== undefined || !["GET", "HEAD", "DELETE", "OPTIONS"].includes(method.toUpperCase())) fields.push("content-length", String(Buffer.byteLength(body ?? "")));
     /** @type {LookupFunction} */
     const lookup = (_name, _options, done) => {
       const found = onlyAddress ? Promise.resolve([onlyAddress]) : this.#addresses.inOrder(exchange);
@@ -158,12 +168,12 @@ class HttpTransport {
     const options = {
       protocol,
       host: this.#name,
-      port: port || (protocol === "https:" ? 443 : 80),
-      servername: isIP(this.#name) ? undefined : this.#name.replace(/\.$/, ""),
+      port,
+      servername,
       method,
       // Unusual paths are encoded as `fetch` does it.
-      path: pathname === "/" && /^[\w/]+$/.test(path) ? path : new URL(this.#url + path).href.slice(origin.length).split("#")[0],
-      headers: { ...trace?.headers, ...headers, ...(body !== undefined && { "content-length": Buffer.byteLength(body) }) },
+      path: !hasPath && /^[\w/]+$/.test(path) ? path : new URL(this.#url + path).href.slice(this.#base.origin.length).split("#")[0],
+      headers: fields,
       agent: exchange.isProbe ? this.#probeAgent : this.#agent,
       lookup,
       autoSelectFamily: true,
