@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import socket
 import threading
+from contextlib import asynccontextmanager
 from typing import Annotated
 from urllib.parse import parse_qs
 
@@ -14,10 +15,14 @@ from fastapi.middleware.cors import CORSMiddleware
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import FileResponse, Response, StreamingResponse
 from mock_node import wait_until
-from websockets.exceptions import InvalidStatus
+from sqlalchemy import create_engine, func, select, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from starlette.background import BackgroundTask
+from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
 
 from onceward_client import asgi
+from onceward_client.fastapi import Routes
 
 KEYED = {"idempotency-key": "k"}
 SHOP = "https://shop.example.com"
@@ -35,8 +40,6 @@ def app():
 
 @pytest.fixture
 def routes(app, fake_async):
-    from onceward_client.fastapi import Routes
-
     routes = Routes(fake_async)
     routes.install(app)
     return routes
@@ -90,15 +93,25 @@ def test_neither_cost_nor_attempt_carries_over_to_the_next_request_of_a_connecti
     assert fake.check("1000/day", "ann", 0).remaining == 1000 - 7 - 100 - 100
 
 
-def test_a_websocket_handshake_is_limited_and_holds_its_slot(app, cluster, fake, fake_async, serve):
+@pytest.mark.parametrize("through", ["middleware", "dependencies"])
+def test_a_websocket_handshake_is_limited_and_holds_its_slot(cluster, fake, fake_async, serve, through):
+    options = {"slots": "slots", "key": ann, "when": lambda request: request.method == "GET"}
+    if through == "middleware":
+        app = FastAPI()
+        app.add_middleware(asgi.RateLimit, fake_async, "2/hour", **options)
+    else:
+        routes = Routes(fake_async)
+        once = routes.idempotent(account=ann, required=True)
+        app = FastAPI(dependencies=[Depends(routes.limit("2/hour", **options)), Depends(once)])
+        routes.install(app)
+
     @app.websocket("/")
     async def echo(websocket: WebSocket):
         await websocket.accept()
-        async for text in websocket.iter_text():
-            await websocket.send_text(text)
+        async for said in websocket.iter_text():
+            await websocket.send_text(said)
 
     cluster.limit("slots", 1)
-    app.add_middleware(asgi.RateLimit, fake_async, "2/hour", slots="slots", key=ann)
     url = str(serve(app).base_url).replace("http", "ws")
 
     def refusal():
@@ -113,6 +126,32 @@ def test_a_websocket_handshake_is_limited_and_holds_its_slot(app, cluster, fake,
             assert refusal() == (429, "1")
         wait_until(lambda: fake.check("slots", "ann", 0).remaining == 1)
     assert refusal() == (429, "1")
+
+
+def test_a_websocket_that_a_dependency_has_accepted_is_closed_over_its_limit(app, routes, serve):
+    async def accept(websocket: WebSocket):
+        await websocket.accept()
+
+    @app.websocket("/", dependencies=[Depends(accept), Depends(routes.limit("1/hour", key=ann))])
+    async def greet(websocket: WebSocket):
+        await websocket.close()
+
+    url, codes = str(serve(app).base_url).replace("http", "ws"), []
+    for _ in range(2):
+        with connect(url, proxy=None, open_timeout=100) as websocket, pytest.raises(ConnectionClosed) as closed:
+            websocket.recv()
+        codes.append(closed.value.rcvd.code)
+    assert codes == [1000, 1013]
+
+
+@under_uvicorn
+def test_a_limit_of_the_app_also_counts_the_files_of_its_frontend(fake_async, serve, tmp_path):
+    routes = Routes(fake_async)
+    routes.install(app := FastAPI(dependencies=[Depends(routes.limit("1/hour", key=ann))]))
+    (tmp_path / "index.html").write_text("shop")
+    app.frontend("/", directory=tmp_path)
+    http = serve(app)
+    assert [http.get("/").status_code for _ in range(2)] == [200, 429]
 
 
 @under_uvicorn
@@ -232,18 +271,38 @@ def post_key(http, key):
     return http.post("/", headers={"idempotency-key": key, "connection": "close"}).status_code
 
 
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@pytest.fixture
+def engine(tmp_path):
+    Base.metadata.create_all(engine := create_engine(f"sqlite:///{tmp_path}/db"))
+    yield engine
+    engine.dispose()
+
+
 @under_uvicorn
-@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task"])
-def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, serve, kind):
+@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL"])
+def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, engine, serve, kind):
     rows, has_response = [], threading.Semaphore(0)
 
     def session(idempotency_key: Annotated[str, Header()]):
-        yield
-        assert idempotency_key == "good", "the commit fails"
-        rows.append(idempotency_key)
+        with Session(engine) as session:
+            # Before tasks, only a transaction of SQLAlchemy counts. This one writes before the attempt begins.
+            if "task" in kind:
+                session.execute(text("INSERT INTO orders VALUES (1)")) if "SQL" in kind else session.add(Order())
+            yield
+            assert idempotency_key == "good", "the commit fails"
+            rows.append(idempotency_key)
 
     def task():
-        assert has_response.acquire(timeout=100) and kind == "task"
+        assert has_response.acquire(timeout=100) and kind != "failing task"
 
     @keyed_router.post("/", status_code=201)
     def pay(request: Request, tasks: BackgroundTasks):
@@ -264,18 +323,59 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
 
 
 @under_uvicorn
-def test_without_a_clean_up_a_background_task_delays_nothing(app, keyed_router, serve):
-    is_over = threading.Event()
+@pytest.mark.parametrize(
+    ("work", "task"),
+    [
+        *(("nothing", task) for task in ("added", "of the response", "made before")),
+        *((work, "added") for work in ("count", "commit and refresh", "left to the task")),
+    ],
+)
+def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, cluster, engine, serve, ending, work, task):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def opened():
+        with Session(engine) as session:
+            yield session
+
+    def run(session=None):
+        if work == "left to the task":
+            session.commit()
+            wait_until(lambda: cluster.messages)
+        has_begun.set()
+        may_end.wait()
+
+    made_before = BackgroundTask(run)
 
     @keyed_router.post("/")
-    def pay(tasks: BackgroundTasks):
-        tasks.add_task(is_over.wait, 200)
+    def pay(request: Request, tasks: BackgroundTasks, session: Annotated[Session, Depends(opened)]):
+        request.state.onceward.publish("paid", {})
+        if work == "count":
+            session.scalar(select(func.count()).where(Order.id.in_([1, 2])))
+        elif work != "nothing":
+            session.add(order := Order())
+        if work == "commit and refresh":
+            session.commit()
+            session.refresh(order)
+        if task == "added":
+            return tasks.add_task(run, session)
+        return Response(background=made_before if task == "made before" else BackgroundTask(run))
 
     app.include_router(keyed_router)
     http = serve(app)
-    statuses = [post_key(http, "k"), post_key(http, "k")]
-    is_over.set()
-    assert statuses == [200, 200]
+    ending.callback(may_end.set)
+    assert (post_key(http, "k"), has_begun.wait(100), cluster.messages) == (200, True, {"ann": [("paid", {})]})
+    assert post_key(http, "k") == 200
+
+
+@under_uvicorn
+def test_without_a_clean_up_a_long_stream_is_stored_at_once(app, keyed_router, cluster, serve):
+    @keyed_router.post("/")
+    def export(request: Request):
+        request.state.onceward.publish("exported", {})
+        return StreamingResponse(b"a" * 300_000 if first else b"%d" % len(cluster.messages) for first in (True, False))
+
+    app.include_router(keyed_router)
+    assert serve(app).post("/", headers=KEYED).content[-1:] == b"1"
 
 
 @under_uvicorn
@@ -312,6 +412,7 @@ def in_process(app):
 def test_a_shutdown_during_a_background_task_stores_the_response(app, keyed_router, cluster, end):
     rows, running = [], asyncio.Queue()
 
+    @asynccontextmanager
     async def session():
         yield
         rows.append(1)
@@ -353,11 +454,26 @@ def test_a_failed_commit_that_becomes_a_refusal_publishes_nothing(app, keyed_rou
     def pay(request: Request):
         request.state.onceward.publish(request.state.onceward.key, {})
         if request.state.onceward.key == "declined":
+            request.state.onceward.keep()
             raise HTTPException(402)
 
     app.include_router(keyed_router)
     http = serve(app)
     assert ([post_key(http, key) for key in ("paid", "declined")], cluster.messages) == ([409, 402], {"ann": [("declined", {})]})
+
+
+@under_uvicorn
+def test_a_raised_refusal_publishes_if_no_dependency_can_have_replaced_a_success(app, keyed_router, cluster, serve):
+    def session():
+        yield
+
+    @keyed_router.post("/", dependencies=[Depends(session)])
+    def pay(request: Request):
+        request.state.onceward.publish("declined", {})
+        raise HTTPException(402)
+
+    app.include_router(keyed_router)
+    assert (post_key(serve(app), "k"), cluster.messages) == (402, {"ann": [("declined", {})]})
 
 
 @under_uvicorn

@@ -149,10 +149,10 @@ def test_the_middleware_of_a_starlette_route_needs_a_scope_for_resets(fake_async
         Route("/", lambda _: Response(), middleware=[Middleware(asgi.RateLimit, fake_async, "2/h", key=ann, resets=[200])])
 
 
-def test_two_applications_of_one_client_are_refused(fake: Onceward) -> None:
+def test_two_applications_of_one_client_with_different_keys_are_refused(fake: Onceward) -> None:
     _shop = wsgi.RateLimit(Flask("shop"), fake, "9/h")
     with refused():
-        wsgi.RateLimit(Flask("admin"), fake, "9/h")
+        wsgi.RateLimit(Flask("admin"), fake, "9/h", key=ann)
 
 
 def test_each_mounted_application_has_its_buckets_whatever_its_parameters_are(fake_async: AsyncOnceward) -> None:
@@ -296,6 +296,19 @@ def test_the_logins_of_a_fastapi_factory_are_apart(fake_async: AsyncOnceward, pl
         return inner
 
     assert fastapi_logins(place, make, app, resets) == APART
+
+
+def test_the_logins_of_a_router_that_is_included_twice_are_apart(fake_async: AsyncOnceward) -> None:
+    app, router, routes = FastAPI(), APIRouter(), Routes(fake_async)
+    routes.install(app)
+
+    @router.post("/login", dependencies=[Depends(routes.limit("1/h", key=ann, resets=[200]))])
+    def login(team: str = "") -> Response:
+        return Response(None, 401 if team else 200)
+
+    for prefix in "/customers", "/staff/{team}":
+        app.include_router(router, prefix=prefix)
+    assert [TestClient(app).post(url).status_code for url in LOGINS] == APART
 
 
 @pytest.mark.parametrize("place", MOUNTS)

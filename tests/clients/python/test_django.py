@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import uuid
 from types import SimpleNamespace
 
 import django
@@ -222,6 +223,34 @@ def test_a_decorator_above_the_route_of_ninja_raises(decorators):
     Router().post("/")(decorators.limit("1/s")(lambda request: None))
     with pytest.raises(TypeError, match="put it below"):
         decorators.limit("1/s")(Router().post("/")(lambda request: None))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_decorators_see_the_user_and_the_response_of_ninja(site, decorators, is_async):
+    from ninja import NinjaAPI, Status
+    from ninja.errors import HttpError
+
+    api, numbers = NinjaAPI(auth=lambda request: request.headers["x-user"], urls_namespace=uuid.uuid4().hex), itertools.count(1)
+
+    def pay(request, status: int):
+        if status >= 400:
+            raise HttpError(status, str(next(numbers)))
+        return Status(status, next(numbers) // (status == 201))
+
+    async def pay_async(request, status: int):
+        return pay(request, status)
+
+    view = decorators.idempotent(account=lambda request: request.auth)(pay_async if is_async else pay)
+    api.post("/", response={201: str | int})(decorators.limit("6/hour", key=lambda request: request.auth)(view))
+    send = site({"": api.urls})
+
+    def post(status, name="ann"):
+        answer = send("POST", f"/?status={status}", headers={"idempotency-key": str(status), "x-user": name})
+        return answer.status_code, answer.status_code < 429 and answer.json(), answer.headers.get("ratelimit-remaining")
+
+    assert [post(201), post(201), post(201, "bob")] == [(201, 1, "5"), (201, 1, "4"), (201, 2, "5")]
+    assert [post(402), post(402)] == [(402, {"detail": "3"}, "3"), (402, {"detail": "3"}, "2")]
+    assert ([post(200)[0], post(200)[0], post(201)[0]], next(numbers)) == ([500, 500, 429], 5)
 
 
 def test_an_upload_that_was_read_and_not_kept_is_refused(site):

@@ -218,6 +218,14 @@ def test_a_chunked_body_that_was_read_and_not_kept_is_refused(app, fake, decorat
     assert fake.once("ann", "k", lambda: "free") == "free"
 
 
+def test_an_empty_chunked_body_that_was_read_and_kept_is_not_refused(app, fake, decorators):
+    app.before_request(lambda: request.get_data() or None)
+    app.post("/")(decorators.idempotent(fake, account=ann)(lambda: request.get_data() + request.stream.read()))
+    chunked = {"headers": KEYED | {"transfer-encoding": "chunked"}, "environ_overrides": {"wsgi.input_terminated": True}}
+    answer = app.test_client().post("/", **chunked)
+    assert (answer.status_code, answer.text) == (200, "")
+
+
 def test_fingerprint_can_read_the_body_from_the_environ(app, fake):
     def form(head, _):
         return Request(head.raw, populate_request=False).form

@@ -1,4 +1,4 @@
-"""A release of a library that renames one of the private names that the client relies on is refused at the setup."""
+"""A release of a library that changes what docs/internals/python-internals.md lists is refused at the setup."""
 
 import os
 import re
@@ -10,54 +10,61 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+SOURCE = Path(__file__).parents[3] / "clients/python/src"
 START = """
 from onceward_client import AsyncOnceward, Onceward, asgi, wsgi
 blocking, client = Onceward("http://fake"), AsyncOnceward("http://fake")
 """
-FLASK = "from onceward_client.flask import idempotent; idempotent(blocking, account=str)"
-RATE_LIMIT = "import starlette; asgi.RateLimit(None, client, '1/s')"
 IDEMPOTENCY = "import fastapi; asgi.Idempotency(None, client, account=str)"
-ROUTES = "from onceward_client.fastapi import Routes; Routes(client)"
+ROUTES = "from onceward_client.fastapi import Routes; Routes(client).idempotent(account=str)"
 RECEIPTS = "import sqlalchemy; wsgi.Idempotency(str, blocking, account=str, database=str)"
 SWEEP = "import sqlalchemy.orm; blocking.sweep(sqlalchemy.orm.Session())"
-NINJA = """
-from django.conf import settings; settings.configure(ONCEWARD={"nodes": ["http://fake"]})
-import ninja; from onceward_client.django import idempotent; idempotent(account=str)(lambda request: None)
-"""
+BYPASS = "Connection._commit_impl(self.connection,"
+UNWRAPPED = "__import__('inspect').unwrap(type(self.pool).connect)(self.pool)"
+#: A file, a text and its replacement, and a setup. Most changes keep all names, and only bypass one of them.
+CHANGES = {
+    "background tasks": ("starlette/background.py", "await task()", "await task.func()", IDEMPOTENCY),
+    "dependencies": ("fastapi/dependencies/utils.py", "use_cache=use_cache", "use_cache=True", ROUTES),
+    "a commit that": ("sqlalchemy/engine/base.py", "self.connection._commit_impl(", BYPASS, SWEEP),
+    "a block around": ("sqlalchemy/engine/util.py", "_trans_subject", "renamed", RECEIPTS),
+    "scoped_session": ("sqlalchemy/orm/scoping.py", "self.registry.clear()", "self.registry.registry.clear()", RECEIPTS),
+    "a thread waits": ("sqlalchemy/engine/base.py", "self.pool.connect()", UNWRAPPED, RECEIPTS),
+}
 
 
-@pytest.mark.parametrize(
-    ("file", "name", "setup"),
-    [
-        ("flask/app.py", "start_response", FLASK),
-        ("starlette/applications.py", "scope", RATE_LIMIT),
-        ("starlette/middleware/base.py", "_StreamingResponse", IDEMPOTENCY),
-        ("fastapi/routing.py", "fastapi_inner_astack", ROUTES),
-        ("sqlalchemy/engine/base.py", "_commit_impl", RECEIPTS),
-        ("sqlalchemy/engine/util.py", "_trans_subject", SWEEP),
-        ("ninja/operation.py", "temporal_response", NINJA),
-    ],
-    ids=lambda value: value if value.isidentifier() else "",
-)
-def test_a_missing_name_is_an_error_that_names_it(tmp_path: Path, file: str, name: str, setup: str) -> None:
-    package = file.split("/")[0]
-    spec = find_spec(package)
+def errors_of(code: str, *path: Path) -> str:
+    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (*path, SOURCE)))}
+    return subprocess.run([sys.executable, "-c", START + code], env=env, capture_output=True, text=True).stderr
+
+
+@pytest.mark.parametrize("ability", CHANGES)
+def test_a_release_that_behaves_differently_is_refused(tmp_path: Path, ability: str) -> None:
+    file, old, new, setup = CHANGES[ability]
+    spec = find_spec(package := file.split("/")[0])
     assert spec and spec.origin
     shutil.copytree(Path(spec.origin).parent, tmp_path / package)
-    (tmp_path / file).write_text(re.sub(rf"\b{name}\b", "renamed", (tmp_path / file).read_text()))
-    env = os.environ | {"PYTHONPATH": f"{tmp_path}:{ROOT}/clients/python/src"}
-    errors = subprocess.run([sys.executable, "-c", START + setup], env=env, capture_output=True, text=True).stderr
-    assert re.search(rf"RuntimeError: onceward-client relies on {name} in {package}\.", errors), errors
+    code = (tmp_path / file).read_text()
+    assert old in code
+    (tmp_path / file).write_text(code.replace(old, new))
+    errors = errors_of(setup, tmp_path)
+    assert re.search(rf"(?i)RuntimeError: onceward-client can't .*{ability}.* with this release of {package}", errors), errors
 
 
-def test_the_page_lists_each_name_that_is_checked() -> None:
-    from onceward_client._internals import INTERNALS
+def test_the_check_of_sqlalchemy_calls_no_listener_of_the_application() -> None:
+    listeners = """
+from sqlalchemy import Engine, Pool, event
+from sqlalchemy.orm import Session
+of_engines = "begin commit connect do_connect engine_connect before_cursor_execute handle_error"
+for kind, names in (Session, "after_begin after_commit do_orm_execute"), (Engine, of_engines), (Pool, "connect checkout"):
+    for name in names.split():
+        event.listen(kind, name, lambda *_: 1 / 0)
+"""
+    assert errors_of(listeners + RECEIPTS) == ""
 
-    page = (ROOT / "docs/internals/python-internals.md").read_text()
-    rows = re.findall(r"^\| `([\w.]+)` \| (.*?) \| (.*?) \|", page, re.MULTILINE)
-    listed = {(module, place.strip("`"), *re.findall(r"`(\w+)`", names)) for module, place, names in rows}
-    assert listed == {(one.module, one.place, *one.names.split()) for one in INTERNALS}
+
+def test_only_the_binding_of_sqlalchemy_reads_a_frame_or_swaps_a_class() -> None:
+    pattern = re.compile(r"_getframe|currentframe|walk_stack|walk_tb|\.f_[a-z]+\b|[a-z]{2}_frame\b|__class__|__mro__")
+    assert {path.parent.name for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())} == {"_sqlalchemy"}
 
 
 def test_the_app_for_receipts_refuses_a_django_without_composite_keys() -> None:
@@ -65,5 +72,4 @@ def test_the_app_for_receipts_refuses_a_django_without_composite_keys() -> None:
 import django; from django.conf import settings
 django.VERSION = (5, 1, 9, "final", 0); settings.configure(INSTALLED_APPS=["onceward_client.receipts"]); django.setup()
 """
-    errors = subprocess.run([sys.executable, "-c", setup], capture_output=True, text=True).stderr
-    assert "ImproperlyConfigured: onceward_client.receipts needs Django 5.2" in errors
+    assert "ImproperlyConfigured: onceward_client.receipts needs Django 5.2" in errors_of(setup)

@@ -24,7 +24,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session, scoped_session, selectinload
 from wallets import KINDS, RECEIPTS, Base, Debit, Note, Refusal, Shop, Tag, Wallet
 
-from onceward_client._middleware.threads import pass_queue_with_connections
+from onceward_client._middleware.threads import replace_waiting_threads
 from onceward_client.fastapi import Routes
 from onceward_client.receipts._sqlalchemy.leftovers import _warn_once
 
@@ -61,7 +61,7 @@ def shops(postgres, tmp_path_factory):
 @pytest.fixture
 def shop(shops, request):
     chosen = shops[getattr(request, "param", "postgresql")]
-    chosen.options, chosen.prepare, chosen.error = {}, lambda _: None, None
+    chosen.options, chosen.prepare, chosen.check, chosen.error = {}, lambda _: None, lambda: None, None
     return chosen
 
 
@@ -298,20 +298,27 @@ def test_a_refusal_that_has_only_read_behind_a_lock_frees_its_key(shop, statemen
     assert shop.outcome("fastapi closes", STEPS["add"], is_retry=True) == (200, 30, ("4242", 100, [30]))
 
 
-def test_one_thread_passes_the_queue_for_each_connection(shop):
-    async def fan_out():
-        pass_queue_with_connections()
-        limiter, has_counted = anyio.to_thread.current_default_thread_limiter(), threading.Event()
-        with shop.engine.connect():
-            calls = [asyncio.ensure_future(anyio.to_thread.run_sync(has_counted.wait)) for _ in range(50)]
-            for _ in range(20):
-                await asyncio.sleep(0)
-            counts = limiter.borrowed_tokens, limiter.statistics().tasks_waiting
-            has_counted.set()
-            await asyncio.gather(*calls)
-        return counts
+def test_only_a_thread_that_waits_for_a_connection_leaves_its_place_to_another(shop):
+    engine, may_end = create_engine(shop.engine.url, pool_size=1, max_overflow=0, pool_timeout=200), threading.Event()
 
-    assert asyncio.run(fan_out()) == (40, 9)
+    def work():
+        engine.connect().close()
+        may_end.wait()
+
+    async def fan_out():
+        replace_waiting_threads()
+        limiter = anyio.to_thread.current_default_thread_limiter()
+        limiter.total_tokens = 2
+        with await asyncio.to_thread(engine.connect):
+            calls = [asyncio.ensure_future(anyio.to_thread.run_sync(work)) for _ in range(5)]
+            await asyncio.to_thread(until, lambda: limiter.total_tokens == 7)
+        await asyncio.to_thread(until, lambda: limiter.total_tokens == 2)
+        may_end.set()
+        await asyncio.gather(*calls)
+        return limiter.total_tokens, limiter.borrowed_tokens
+
+    assert asyncio.run(fan_out()) == (2, 0)
+    engine.dispose()
 
 
 @pytest.mark.parametrize(
@@ -483,9 +490,29 @@ def test_no_commit_gets_past_the_receipt(shop, commit):
     assert "session.commit()" in str(shop.error)
 
 
-@pytest.mark.parametrize("kind", ["fastapi closes", "fastapi commits", "fastapi begins"])
-def test_the_code_behind_a_dependency_finds_the_rows(shop, kind):
-    assert shop.outcome(kind, STEPS["add"])[2] == shop.found == ("4242", 100, [30])
+@pytest.mark.parametrize(
+    ("kind", "steps"), [("fastapi closes", ["add", "commit", "get"]), ("fastapi commits", ["add"]), ("fastapi begins", ["add"])]
+)
+def test_the_code_behind_a_dependency_finds_the_committed_rows(shop, kind, steps):
+    assert shop.outcome(kind, refusing(steps, None))[2] == shop.found == ("4242", 100, [30])
+
+
+@pytest.mark.parametrize("error", [ValueError(), HTTPException(409), HTTPException(303)], ids=repr)
+@pytest.mark.parametrize("kind", [*KINDS[:9], "flask tears"])
+def test_an_error_between_the_handler_and_its_commit_commits_nothing(shop, kind, error):
+    def handler(call):
+        call.pay(30)
+        call.session.flush()
+        call.attempt.publish("paid", {"n": 1})
+
+    def check():
+        raise error
+
+    shop.check = check
+    status, _, rows = shop.outcome(kind, handler)
+    assert (status, rows, messages(shop.ref)) == (getattr(error, "status_code", 500) if "early" in kind else 500, UNTOUCHED, [])
+    shop.check = lambda: None
+    assert shop.outcome(kind, handler, is_retry=True) == (200, None, ("4242", 100, [30]))
 
 
 @pytest.mark.parametrize("end", ["close", "rollback"])
@@ -606,13 +633,13 @@ def test_a_request_without_a_key_that_holds_a_connection_waits_for_no_thread(sho
     def handler(call):
         call.pay(1)
         call.session.flush()
-        # No connection comes back until the pool is empty and all threads are taken.
+        # No connection comes back until the pool is empty, and as many threads wait for it as the limiter allows.
         is_jammed.wait()
 
     async def flood():
         limiter = anyio.to_thread.current_default_thread_limiter()
         posts = [asyncio.ensure_future(shop.post("fastapi commits", ref, number % 3 == 0)) for number, ref in enumerate(refs)]
-        await asyncio.to_thread(until, lambda: shop.engine.pool.checkedout() == 15 and not limiter.available_tokens)
+        await asyncio.to_thread(until, lambda: shop.engine.pool.checkedout() == 15 and limiter.borrowed_tokens >= 40)
         is_jammed.set()
         return await asyncio.gather(*posts)
 

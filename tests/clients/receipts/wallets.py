@@ -99,6 +99,8 @@ class Shop:
         self.client = AsyncOnceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
         #: The arguments of each session, and what happens to it before the key is checked.
         self.options, self.prepare = {}, lambda _: None
+        #: What FastAPI's dependency or Flask's teardown function does before its commit.
+        self.check = lambda: None
         #: The rows that FastAPI's dependency has found at its end.
         self.found = None
         self.scoped = scoped_session(self._session)
@@ -200,6 +202,7 @@ class Shop:
             self.error = error
             try:
                 if end == "tears" and error is None:
+                    self.check()
                     scoped.commit()
             finally:
                 scoped.remove()
@@ -211,6 +214,7 @@ class Shop:
             with self._session() as session, session.begin() if end == "begins" else nullcontext():
                 self.prepare(Call(session, request.headers["x-user"], None, None))
                 yield session
+                self.check()
                 if end == "commits":
                     session.commit()
             self.found = self.rows(request.headers["x-user"])
@@ -220,6 +224,7 @@ class Shop:
             async with session, session.begin() if end == "begins" else nullcontext():
                 await session.run_sync(lambda inner: self.prepare(Call(inner, request.headers["x-user"], None, None)))
                 yield session
+                self.check()
                 if end == "commits":
                     await session.commit()
 

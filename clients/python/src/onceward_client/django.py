@@ -7,8 +7,9 @@ limit) or `ONCEWARD_IDEMPOTENCY`. The decorators take the same options for one v
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
@@ -21,12 +22,15 @@ from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
+from ._libraries import is_instance
 from ._middleware.admission import ATTEMPT, note_exception, state_of
+from ._middleware.attempt import ReceiptedAttempt
 from ._middleware.buckets import buckets_of, check_resets, check_route, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
-from ._middleware.django_commits import complete_on_commit
+from ._middleware.django_commits import OuterTransactions
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
-from ._middleware.django_views import in_mode, responder, roll_back_decorators, wrapped
+from ._middleware.django_ninja import Operation, pause
+from ._middleware.django_views import has_raised, in_mode, raise_in_block, respond
 from ._middleware.idempotency import Claim, KeyHandler
 from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.limit_headers import NAMES, merged
@@ -39,7 +43,7 @@ from .receipts._sweeper import stop_sweeping, sweep_in_background
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-__all__ = ["Idempotency", "RateLimit", "idempotent", "limit"]
+__all__ = ["Idempotency", "RateLimit", "client_address", "idempotent", "limit"]
 
 T = TypeVar("T")
 Client = Onceward | AsyncOnceward
@@ -48,7 +52,6 @@ V = TypeVar("V", bound=View)
 #: The steps that give the response of all that stands further inside.
 Inner = Callable[[], Steps[HttpResponseBase]]
 
-_CORS = "corsheaders.middleware.CorsMiddleware"
 # By mode, the client and the setting that it was made from.
 _clients: dict[bool, tuple[Any, Client]] = {}
 # The aliases of the databases with receipts.
@@ -67,7 +70,7 @@ class _Middleware:
         if is_async:
             markcoroutinefunction(self)
         self._onceward = _client(is_async)
-        self._layer = _cors_layer(f"{type(self).__module__}.{type(self).__name__}", is_async)
+        self._layer = _cors_layer(type(self), is_async)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase | Awaitable[HttpResponseBase]:
         return self._onceward._connections.run(self._steps(request_of(request), partial(_work, self.get_response, request)))
@@ -148,7 +151,20 @@ def _pattern_of(*urls: Any) -> str:
 def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[V], V]:
     """Runs a view, or a method of one, once for each `Idempotency-Key` of an account. Its `Attempt` is `request.onceward`."""
     key_handler_of = _per_client(lambda onceward: _key_handler(onceward, {"account": account, **options}))
-    return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, key_handler_of(onceward), head, inner))
+    key_header = key_handler_of(_client(is_async=False)).key_header
+
+    def steps(onceward: Client, head: Request, inner: Inner, _: View) -> Steps[HttpResponseBase]:
+        return _keyed(onceward, key_handler_of(onceward), head, inner)
+
+    return lambda view: _decorated(steps, view, key_header)
+
+
+def client_address(request: Any) -> str:
+    """Returns the key that a limit uses by default: the client's address, as `proxies` in the setting `ONCEWARD` resolves it.
+
+    Raises `UnknownAddress`, for which the limit responds with 503.
+    """
+    return _client(is_async=False).client_address(request)
 
 
 def _key_handler(onceward: Client, options: Mapping[str, Any], layer: Layer | None = None) -> KeyHandler:
@@ -167,26 +183,37 @@ def _start_sweeps(**_: object) -> None:
             sweep_in_background(_client(is_async=False)._nodes, DjangoTransaction(alias, is_async=False, is_in_request=False))
 
 
-def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: V) -> V:
+def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: V, key_header: str = "") -> V:
     if isinstance(view, type):
         raise TypeError("decorate a method of this class, or the result of its as_view()")
-    if hasattr(view, "_ninja_operation"):
-        raise TypeError(f"Ninja has registered {view.__name__} without this decorator: put it below the one of the route")
     is_async = iscoroutinefunction(view)
 
-    def run(*arguments: Any, **named: Any) -> Any:
-        # A method gets its view first, and REST framework's request wraps Django's.
-        request = next(one for one in arguments if isinstance(getattr(one, "_request", one), HttpRequest))
+    def run_operation(request: HttpRequest, around: Steps[Any]) -> Any:
         onceward = _client(is_async)
-        inner = partial(responder(), onceward._nodes, request, partial(view, *arguments, **named))
-        response = onceward._connections.run(steps(onceward, request_of(request), inner, view))
-        roll_back_decorators(request)
+        return onceward._connections.run(_to_its_end(onceward, around) if key_header in request.headers else around)
+
+    operation = Operation(run_operation, is_async)
+
+    def run(*arguments: Any, **named: Any) -> Any:
+        # A method gets its view first.
+        request = next(one for one in arguments if _is_request(one))
+        onceward, head, call = _client(is_async), request_of(request), partial(view, *arguments, **named)
+        if operation.is_running(request):
+            return onceward._connections.run(operation.begin(request, steps(onceward, head, pause, view), call))
+        response = onceward._connections.run(steps(onceward, head, partial(respond, onceward._nodes, request, call), view))
+        raise_in_block(request)
         return response
 
     async def run_async(*arguments: Any, **named: Any) -> Any:
         return await run(*arguments, **named)
 
-    return cast(V, wrapped(view, run_async if is_async else run))
+    wrapper = wraps(view)(run_async if is_async else run)
+    operation.attach(view, wrapper)
+    return cast(V, wrapper)
+
+
+def _is_request(argument: object) -> bool:
+    return isinstance(argument, HttpRequest) or is_instance(argument, "rest_framework.request", "Request")
 
 
 def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, route: str = "") -> Steps[HttpResponseBase]:
@@ -221,17 +248,19 @@ def _keyed(onceward: Client, key_handler: KeyHandler, head: Request, inner: Inne
     if isinstance(claim, Reply):
         return response_of(claim)
     once = _once(onceward, key_handler, claim, inner)
-    if isinstance(onceward, AsyncOnceward):
-        once = _work(_to_its_end, asyncio.ensure_future(onceward._connections.run(once)))
-    return (yield from once)
+    # Steps that pause run in a task of their own already.
+    return (yield from once if inner is pause else _to_its_end(onceward, once))
 
 
 def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner) -> Steps[HttpResponseBase]:
     request = claim.request.raw
-    attempt = yield from key_handler.begin(claim, body_of(request, key_handler.max_body_bytes))
+    outer = OuterTransactions(key_handler) if isinstance(onceward, Onceward) else None
+    attempt = yield from key_handler.begin(claim, body_of(request))
     if isinstance(attempt, Reply):
         return response_of(attempt)
     state_of(claim.request)[ATTEMPT] = attempt
+    if isinstance(attempt, ReceiptedAttempt):
+        attempt._receipt.transaction.precedes_view = getattr(request, "resolver_match", None) is None
     # A retry may come from a client that reads no compressed responses.
     request.META["HTTP_ACCEPT_ENCODING"] = "identity"
     with attempt:
@@ -244,18 +273,23 @@ def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner)
             if reply := (yield from key_handler.fail(attempt, error)):
                 return response_of(reply)
             raise
-        # The first call marks the transaction of a receipt, and the second one the block around it.
-        roll_back_decorators(request)
         reply = yield from key_handler.prepare(attempt, response.status_code, list(response.items()), body)
-        roll_back_decorators(request)
-        if reply is None and not (isinstance(onceward, Onceward) and complete_on_commit(key_handler, attempt, response)):
+        # Without a receipt, the response for an exception stands although that exception rolls the transaction back.
+        may_wait = isinstance(attempt, ReceiptedAttempt) or not has_raised(request)
+        if reply is None and not (outer and may_wait and outer.complete_on_commit(attempt, response)):
             reply = yield from key_handler.complete(attempt)
     sent: HttpResponseBase = response if reply is None else response_of(reply)
     return sent
 
 
-async def _to_its_end(task: asyncio.Future[HttpResponseBase]) -> HttpResponseBase:
+def _to_its_end(onceward: Client, steps: Steps[HttpResponseBase]) -> Steps[HttpResponseBase]:
     """Django cancels a request whose client hangs up, and then closes its database connections. Both must wait."""
+    if isinstance(onceward, AsyncOnceward):
+        steps = _work(_shielded, asyncio.ensure_future(onceward._connections.run(steps)))
+    return (yield from steps)
+
+
+async def _shielded(task: asyncio.Future[HttpResponseBase]) -> HttpResponseBase:
     try:
         return await asyncio.shield(task)
     except asyncio.CancelledError:
@@ -299,12 +333,12 @@ def _adapted(onceward: Client, options: Mapping[str, Any]) -> dict[str, Any]:
     return adapted(options, adapt)
 
 
-def _cors_layer(own_name: str, is_async: bool) -> Layer | None:
+def _cors_layer(own: type, is_async: bool) -> Layer | None:
     """The middleware of django-cors-headers, if it stands further inside."""
-    names = list(settings.MIDDLEWARE or ())
-    if own_name not in names or _CORS not in names[names.index(own_name) :]:
+    kinds = [import_string(name) for name in settings.MIDDLEWARE or ()]
+    middleware = getattr(sys.modules.get("corsheaders.middleware"), "CorsMiddleware", None)
+    if middleware is None or own not in kinds or middleware not in kinds[kinds.index(own) :]:
         return None
-    middleware = import_string(_CORS)
 
     def cors_of(head: Request, status: int) -> Reply:
         response = middleware(lambda _: HttpResponse(status=status))(head.raw)

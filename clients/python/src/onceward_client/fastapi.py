@@ -7,37 +7,40 @@ function gets FastAPI's request.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
-from fastapi import FastAPI, Request, Response, params
+from fastapi import FastAPI, Request, Response, WebSocket, params
 from starlette.middleware import Middleware
-from starlette.requests import ClientDisconnect
+from starlette.requests import ClientDisconnect, HTTPConnection
+from starlette.websockets import WebSocketState
 
 from ._client import AsyncOnceward, async_client
-from ._internals import check_internals
 from ._middleware.admission import ATTEMPT, COST, note_exception
-from ._middleware.asgi_cleanup import storing_at_shutdown
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
-from ._middleware.asgi_responses import attempted, leased, to_its_end, with_headers
-from ._middleware.asgi_startup import deferring_errors, fail_startup, is_in_request, mount_path, with_included
+from ._middleware.asgi_responses import NOTES_EXCEPTIONS, attempted, leased, refuse_handshake, to_its_end, with_headers
+from ._middleware.asgi_startup import Layer, deferring_errors, mount_path
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets, check_route
+from ._middleware.client_address import UnknownAddress
+from ._middleware.fastapi_routes import IS_OURS, check_dependencies, dependencies_of, route_of, with_included
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import KeyHandler
 from ._middleware.key_settings import IdempotencyOptions
 from ._middleware.messages import Reply
+from ._middleware.openapi import DESCRIBE, Describe, extend_document, of_keys, of_limit
 from ._middleware.options import adapted
-from ._middleware.rate_limit import Limiter, LimitOptions
-from ._middleware.threads import pass_queue_with_connections
+from ._middleware.rate_limit import Limiter, LimitOptions, unknown_address
+from ._middleware.starlette_hooks import storing_at_shutdown, watch_streams, watch_tasks
+from ._middleware.threads import replace_waiting_threads
 from ._multipart import Body, form_parts
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-__all__ = ["Routes"]
+__all__ = ["Routes", "extend_openapi"]
 
 # The scope has the request's `_Hooks` under this name.
 _HOOKS = "onceward.hooks"
@@ -49,7 +52,7 @@ class Routes:
     """Makes the dependencies. `install` prepares each application that uses them."""
 
     def __init__(self, onceward: AsyncOnceward) -> None:
-        check_internals("starlette", "fastapi", "contextlib")
+        check_dependencies()
         self._onceward = async_client(onceward)
         self._run = onceward._connections.run
         #: The headers in which a dependency looks for an idempotency key.
@@ -62,7 +65,10 @@ class Routes:
             raise RuntimeError("install must be called before the application starts")
         hooked = Middleware(_Hooked, routes=app.routes, key_headers=self._key_headers, with_receipts=self._with_receipts)
         app.user_middleware.append(hooked)
-        app.add_exception_handler(_EarlyResponse, _respond)
+        app.add_exception_handler(_EarlyResponse, self._respond)
+        # A dependency in the option `key` raises it outside of the limiter.
+        app.add_exception_handler(UnknownAddress, self._respond)
+        extend_document(app)
 
     def limit(self, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[..., Awaitable[Any]]:
         """A dependency with the options of `asgi.RateLimit`. Its value is the request's `Cost`, if it has leases.
@@ -72,12 +78,14 @@ class Routes:
         resolved, dependencies = _resolved({"limit": limit, **options})
         limiter = Limiter.of(self._onceward._nodes, resolved)
         check_route(limiter)
+        if limiter.reserve:
+            watch_streams()
 
         async def depend(hooks: _Hooks, scope: Scope) -> Any:
-            route = _scope_of(scope["endpoint"], scope.get("route"))
+            route = _scope_of(scope.get("endpoint"), scope.get("route"))
             # The routes of a factory differ only in their prefixes, and one login must not clear the other.
             if limiter.resets:
-                route += f" {hooks.mount}{_path_with_prefixes(scope)}"
+                route += f" {hooks.mount}{getattr(route_of(scope), 'path', '')}"
             verdict = await self._run(limiter.admit(request_of(scope), scope.get(ATTEMPT), route))
             if isinstance(verdict, Reply):
                 raise _EarlyResponse(verdict)
@@ -90,7 +98,7 @@ class Routes:
                 hooks.next_send = await hooks.stack.enter_async_context(watching)
             return verdict.cost
 
-        dependency = _dependency(depend, dependencies)
+        dependency = _dependency(depend, dependencies, of_limit(options))
         vars(dependency)[_LIMITER] = limiter
         return dependency
 
@@ -102,15 +110,17 @@ class Routes:
         resolved, dependencies = _resolved(given)
         key_handler = KeyHandler.of(self._onceward._nodes, given, resolved)
         self._key_headers.add(key_handler.key_header.lower().encode())
+        watch_tasks()
         if key_handler.database is not None:
             self._with_receipts.append(key_handler)
-            # With the scope of the session's dependency, it ends just before that does.
-            same_scope: dict[str, Any] = {"scope": "function"} if getattr(database, "scope", None) == "function" else {}
-            dependencies["onceward_handler"] = params.Depends(self._watch_handler, use_cache=False, **same_scope)
+        # It ends just before a session's dependency with the default scope, and sees the errors of those that end earlier.
+        dependencies["onceward_request"] = params.Depends(self._watch_handler, use_cache=False)
+        if getattr(database, "scope", None) == "function":
+            dependencies["onceward_function"] = params.Depends(self._watch_handler, use_cache=False, scope="function")
 
         async def depend(hooks: _Hooks, scope: Scope) -> Attempt | None:
             if isinstance(database, params.Depends):
-                _check_one_session(getattr(scope.get("route"), "dependant", None), database)
+                _check_one_session(scope.get("route"), database)
             outer: Attempt | None = scope.get(ATTEMPT)
             hooks.expose(scope, ATTEMPT, outer)
             claim = await self._run(key_handler.claim(request_of(scope)))
@@ -127,50 +137,58 @@ class Routes:
             hooks.expose(scope, ATTEMPT, attempt)
             return attempt
 
-        return _dependency(depend, dependencies)
+        return _dependency(depend, dependencies, of_keys(options))
 
-    async def _watch_handler(self, request: Request) -> AsyncIterator[None]:
+    async def _watch_handler(self, connection: HTTPConnection) -> AsyncIterator[None]:
+        connection.scope[NOTES_EXCEPTIONS] = True
         try:
             yield
         except BaseException:
-            note_exception(request.scope)
+            note_exception(connection.scope)
             raise
         finally:
-            if attempt := request.scope.get(ATTEMPT):
+            if attempt := connection.scope.get(ATTEMPT):
                 await self._run(attempt._end_work())
 
+    vars(_watch_handler)[IS_OURS] = True
 
-def _scope_of(endpoint: Any, route: object) -> str:
-    return f"{endpoint.__module__}.{getattr(endpoint, '__name__', '')} {getattr(route, 'path', '')}"
+    async def _respond(self, connection: HTTPConnection, error: Exception) -> Any:
+        assert isinstance(error, _EarlyResponse | UnknownAddress)
+        reply = error.reply if isinstance(error, _EarlyResponse) else unknown_address(self._onceward._nodes, error)
+        if not isinstance(connection, WebSocket):
+            response = Response(reply.body, reply.status)
+            response.raw_headers = raw(reply.sized_headers())
+            return response
+        # An earlier dependency may have accepted it.
+        is_open = connection.application_state is WebSocketState.CONNECTED
+        return await (connection.close(1013) if is_open else refuse_handshake(connection.scope, connection.send, reply))
 
 
-def _path_with_prefixes(scope: Scope) -> str:
-    """The route's pattern in its application. A FastAPI without contexts puts the prefixes into a copy of the route."""
-    route, context = scope.get("route"), scope.get("fastapi", {}).get("effective_route_context")
-    return getattr(context if context is not None and context.original_route is route else route, "path", "")
+def extend_openapi(app: FastAPI) -> None:
+    """Lets `app.openapi()` show Onceward's header and responses at once. `Routes.install` and the app's startup do this too."""
+    if not isinstance(app, FastAPI):
+        raise TypeError(f"extend_openapi needs a FastAPI application, not a {type(app).__name__}")
+    extend_document(app)
+
+
+def _scope_of(endpoint: object, route: object) -> str:
+    return f"{getattr(endpoint, '__module__', '')}.{getattr(endpoint, '__name__', '')} {getattr(route, 'path', '')}"
 
 
 def _check_buckets(routes: Sequence[Any]) -> None:
     buckets = Buckets()
     for route in with_included(routes):
-        for limiter in _limiters_of(getattr(route, "dependant", None)):
-            buckets.claim(limiter, _scope_of(route.endpoint, route), limiter)
+        for used in dependencies_of(route):
+            if isinstance(limiter := getattr(used.call, _LIMITER, None), Limiter):
+                buckets.claim(limiter, _scope_of(route.endpoint, route), limiter)
 
 
-def _limiters_of(dependant: Any) -> Iterator[Limiter]:
-    for used in getattr(dependant, "dependencies", ()):
-        if isinstance(limiter := getattr(used.call, _LIMITER, None), Limiter):
-            yield limiter
-        yield from _limiters_of(used)
-
-
-def _check_one_session(dependant: Any, database: params.Depends) -> None:
+def _check_one_session(route: object, database: params.Depends) -> None:
     """FastAPI calls a dependency once for each scope. The writes of a second session would have no receipt."""
-    for used in getattr(dependant, "dependencies", ()):
+    for used in dependencies_of(route):
         scopes = {getattr(one, "scope", None) or "request" for one in (used, database)}
         if used.call is database.dependency and (len(scopes) > 1 or not used.use_cache):
             raise RuntimeError("database and the route must share one session: give both Depends the same scope, with a cache")
-        _check_one_session(used, database)
 
 
 class _Hooks:
@@ -218,24 +236,27 @@ class _Hooks:
             return form_parts(fields, lambda file: (file.filename, file.content_type, file.file)) or b""
 
 
-class _Hooked:
-    _setup_error: Exception | None = None
-
+class _Hooked(Layer):
     @deferring_errors
     def __init__(self, app: App, routes: Sequence[Any], key_headers: set[bytes], with_receipts: list[KeyHandler]) -> None:
-        if not is_in_request():
+        self.app, self._routes, self._key_headers, self._with_receipts = app, routes, key_headers, with_receipts
+        if not self._is_made_late:
             _check_buckets(routes)
-        self.app, self._key_headers, self._with_receipts = app, key_headers, with_receipts
-        self._mount = mount_path().removesuffix("/")
+
+    def _start(self, scope: Scope) -> None:
+        if scope["type"] == "lifespan":
+            _check_buckets(self._routes)
+        self._mount = mount_path(scope).removesuffix("/")
+        extend_document(scope.get("app"))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if self._setup_error is not None:
-            return await fail_startup(self._setup_error, scope, receive, send)
+        if not self._has_started:
+            await self._start_or_fail(scope, receive, send)
         for key_handler in self._with_receipts:
             key_handler.start_sweep()
-        if scope["type"] != "http":
+        if scope["type"] not in ("http", "websocket"):
             await self.app(scope, storing_at_shutdown(receive), send)
-        elif any(name in self._key_headers for name, _ in scope["headers"]):
+        elif scope["type"] == "http" and any(name in self._key_headers for name, _ in scope["headers"]):
             await to_its_end(self._handle(scope, receive, send), scope)
         else:
             await self._handle(scope, receive, send)
@@ -244,7 +265,7 @@ class _Hooked:
         hooks = scope[_HOOKS] = _Hooks(receive, send, self._mount)
         own_state(scope)
         if self._with_receipts:
-            pass_queue_with_connections()
+            replace_waiting_threads()
         async with hooks.stack:
             await self.app(scope, hooks.receive, hooks.send)
 
@@ -255,13 +276,6 @@ class _EarlyResponse(Exception):
     def __init__(self, reply: Reply) -> None:
         super().__init__("this application needs Routes.install(app) of its own")
         self.reply = reply
-
-
-async def _respond(_: Request, early: Exception) -> Response:
-    assert isinstance(early, _EarlyResponse)
-    response = Response(early.reply.body, early.reply.status)
-    response.raw_headers = raw(early.reply.sized_headers())
-    return response
 
 
 def _resolved(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, params.Depends]]:
@@ -282,18 +296,20 @@ def _resolved(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, par
 
 
 def _dependency(
-    depend: Callable[[_Hooks, Scope], Awaitable[Any]], dependencies: dict[str, params.Depends]
+    depend: Callable[[_Hooks, Scope], Awaitable[Any]], dependencies: dict[str, params.Depends], describe: Describe
 ) -> Callable[..., Awaitable[Any]]:
-    async def dependency(request: Request, **values: Any) -> Any:
-        hooks = request.scope.get(_HOOKS)
-        if hooks is None:
+    async def dependency(connection: HTTPConnection, **values: Any) -> Any:
+        scope = connection.scope
+        if (hooks := scope.get(_HOOKS)) is None:
             raise RuntimeError("this dependency needs Routes.install(app)")
-        hooks.request, hooks.values = request, values
-        return await depend(hooks, request.scope)
+        # The functions in the options get the handshake of a WebSocket as the GET that it is.
+        hooks.request = connection if isinstance(connection, Request) else Request({**scope, "type": "http", "method": "GET"})
+        hooks.values = values
+        return await depend(hooks, scope)
 
     # FastAPI finds the dependencies of a function in its signature.
     keyword = inspect.Parameter.KEYWORD_ONLY
     parameters = [inspect.Parameter(name, keyword, default=option) for name, option in dependencies.items()]
-    parameters.append(inspect.Parameter("request", keyword, annotation=Request))
-    vars(dependency)["__signature__"] = inspect.Signature(parameters)
+    parameters.append(inspect.Parameter("connection", keyword, annotation=HTTPConnection))
+    vars(dependency).update({"__signature__": inspect.Signature(parameters), DESCRIBE: describe})
     return dependency

@@ -202,15 +202,18 @@ def _capture(response: Response) -> bytes:
 
 def _body(bytes_max: int) -> Body:
     """Reads the body, and leaves it readable for the view."""
-    was_read = "stream" in vars(request) and not hasattr(request, "_cached_data")
+    was_read = "stream" in vars(request)
     if body := read_up_to(request.stream, bytes_max + 1):
         request.stream = io.BytesIO(body)
         return body
-    # The body is empty, or it has been read before.
+    # The body is empty, or it has been read before. If it was kept, `get_data` leaves the stream alone.
+    request.stream = io.BytesIO(b" ")
+    request.get_data(cache=False)
+    was_kept = bool(request.stream.read())
     if body := request.get_data():
         return body
     fields = [*request.form.items(multi=True), *request.files.items(multi=True)]
     # With a length, the core sees that bytes are missing.
-    if was_read and not fields and "transfer-encoding" in request.headers:
+    if was_read and not fields and "transfer-encoding" in request.headers and not was_kept:
         raise RuntimeError(BODY_IS_GONE)
     return form_parts(fields, lambda file: (file.filename, file.content_type, file.stream)) or b""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward, blocking_client
+from ._libraries import is_instance
 from ._middleware.admission import ATTEMPT, WatchedBody
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import check_middleware, check_resets
@@ -184,7 +185,7 @@ class _Response:
 
 def _cors_layer(app: WSGIApplication) -> Layer | None:
     for layer in layers(app):
-        if any(kind.__module__ == "flask.app" for kind in type(layer).__mro__):
+        if is_instance(layer, "flask", "Flask"):
             # The middleware itself needs no Flask.
             from ._middleware.flask_cors import cors_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import unittest
 from contextlib import suppress
 from itertools import product
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from till_django import Payment, urlpatterns
 
@@ -60,9 +60,11 @@ def pay(request, order: Order, response: HttpResponse):
 
 
 api.post("/decline")(keyed(declining(HttpError(402, "declined"))))
-for number, ours in enumerate([limit("9/s"), idempotent(account=lambda _: "ann")]):
+for number, ours in enumerate([limit("99/s"), *(idempotent(account=lambda _: "ann", database=one) for one in (None, "default"))]):
     api.post(f"/atomic{number}")(transaction.atomic(ours(declining(HttpError(403, "declined")))))
-    urlpatterns += [path(f"atomic{number}", transaction.atomic(require_POST(ours(declining(PermissionDenied)))))]
+    view = transaction.atomic(require_POST(ours(declining(PermissionDenied))))
+    urlpatterns += [path(f"atomic{number}", view), path(f"exempt{number}", transaction.non_atomic_requests(view))]
+api.post("/atomic")(transaction.atomic(keyed(lambda request: Payment.objects.create(ref="1").pk)))
 urlpatterns += [
     path("decline", keyed(declining(PermissionDenied))),
     path("inside", api_view(["POST"])(keyed(declining(ValidationError)))),
@@ -88,7 +90,6 @@ def raising(make):
 BLOCKS = {
     "bare": transaction.atomic,
     "alias": transaction.atomic(using="default"),
-    "no savepoint": transaction.atomic(savepoint=False),
 }
 
 
@@ -99,6 +100,8 @@ def writing(request):
                 Payment.objects.create(ref="1")
             case "get_or_create":
                 Payment.objects.get_or_create(ref="1")
+            case "no savepoint":
+                transaction.atomic(savepoint=False)(Payment.objects.create)(ref="1")
             case "no row":
                 Payment.objects.filter(ref="none").update(amount=1)
             case "failed statement":
@@ -124,6 +127,12 @@ def writing(request):
     return HttpResponse(status=403)
 
 
+def with_failing_callback(_):
+    transaction.on_commit(lambda: 1 / 0)
+    return HttpResponse(Payment.objects.create(ref="1").pk, status=201)
+
+
+KEY = {"idempotency-key": "k"}
 optional, REFUSING = idempotent(account=lambda _: "ann", database="default"), ["/ninja/refuse"]
 api.post("/refuse")(optional(counting(raising(lambda status: HttpError(status, "wrong")))))
 RETURNS, RAISES = counting(lambda status: HttpResponse(status=status)), counting(raising(lambda _: PermissionDenied))
@@ -135,6 +144,7 @@ for view, around in product([RETURNS, RAISES, IN_REST], [lambda view: view, tran
         urlpatterns.append(path(REFUSING[-1][1:], around(one)))
 urlpatterns += [path("ninja/", api.urls), path("required", transaction.non_atomic_requests(keyed(writing)))]
 urlpatterns += [path("optional", transaction.non_atomic_requests(optional(writing)))]
+urlpatterns += [path("callback", idempotent(account=lambda _: "ann")(with_failing_callback))]
 urlpatterns += [path("setting", writing), path("own", transaction.non_atomic_requests(transaction.atomic(writing)))]
 
 
@@ -218,9 +228,21 @@ class Cases(TransactionTestCase):
                 self.assertEqual((retry.status_code, Payment.objects.all().delete()[0]), expected, url)
 
     def test_an_atomic_above_our_decorator_rolls_back(self):
-        for url in "/atomic0", "/atomic1", "/ninja/atomic0", "/ninja/atomic1":
-            for key in None, url, url:
-                self.assertEqual((self.post(url, key).status_code, Payment.objects.count()), (403, 0), url)
+        for has_setting, place, number in product([True, False], ["/atomic", "/exempt", "/ninja/atomic"], range(3)):
+            with patch.dict(connection.settings_dict, ATOMIC_REQUESTS=has_setting):
+                for key in None, *[f"{has_setting} {place} {number}"] * 2:
+                    self.assertEqual((self.post(f"{place}{number}", key).status_code, Payment.objects.count()), (403, 0), key)
+
+    def test_an_atomic_between_ninja_and_a_receipt_commits_both(self):
+        for has_setting in True, False:
+            with patch.dict(connection.settings_dict, ATOMIC_REQUESTS=has_setting):
+                first, retry = (self.post("/ninja/atomic", str(has_setting)) for _ in range(2))
+            self.assertEqual((first.json(), retry["idempotent-replayed"]), (Payment.objects.latest("pk").pk, "true"))
+        self.assertEqual((Payment.objects.count(), Receipt.objects.count()), (2, 2))
+
+    def test_a_callback_of_the_view_that_raises_hides_no_commit(self):
+        statuses = [self.client_class(raise_request_exception=False).post("/callback", headers=KEY).status_code for _ in range(2)]
+        self.assertEqual((statuses, Payment.objects.count()), ([500, 201], 1))
 
     def test_the_user_of_ninja_is_the_account(self):
         for key, user, payments in [(None, "ann", 1), ("k", "ann", 2), ("k", "ann", 2), ("k", "bob", 3)]:
@@ -239,7 +261,8 @@ class Cases(TransactionTestCase):
                 self.assertEqual(keyed, (statuses, rows * (2 if statuses == {401} else 1)), url)
 
     def test_a_required_key_keeps_only_what_the_view_commits_itself(self):
-        for how, rows in {"plain": 0, "get_or_create": 0, "failed block": 0, "block": 1, **dict.fromkeys(BLOCKS, 1)}.items():
+        expected = {"plain": 0, "no savepoint": 0, "failed block": 0, "get_or_create": 1, "block": 1, **dict.fromkeys(BLOCKS, 1)}
+        for how, rows in expected.items():
             statuses = [self.post(f"/required?how={how}", how).status_code for _ in range(2)]
             self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], rows), how)
 
@@ -257,8 +280,9 @@ class Cases(TransactionTestCase):
     def test_the_block_of_the_setting_is_not_the_views_own(self):
         options = {"account": lambda _: "ann", "database": "default", "required": True}
         with self.settings(MIDDLEWARE=["onceward_client.django.Idempotency"], ONCEWARD_IDEMPOTENCY=options):
-            for url, rows in ("/setting", 0), ("/own", 1):
-                status = self.post(f"{url}?how=plain", url).status_code
+            for url, has_setting, rows in ("/setting", True, 0), ("/own", False, 1):
+                with patch.dict(connection.settings_dict, ATOMIC_REQUESTS=has_setting):
+                    status = self.post(f"{url}?how=plain", url).status_code
                 self.assertEqual((status, Payment.objects.all().delete()[0]), (403, rows), url)
 
 

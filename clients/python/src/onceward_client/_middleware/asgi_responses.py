@@ -8,18 +8,24 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from .._attempts import BODY_BYTES_MAX
-from .._commits import Commits
 from .._log import log
 from .._nodes import Nodes
+from ..receipts._commits import current_commits, watch_commits
 from .admission import ATTEMPT, HANDLING, Admission
-from .asgi_cleanup import AfterResponse, check_cleanup, response_of_caller
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
+from .asgi_startup import is_starlette
 from .attempt import Attempt
-from .hang_ups import Stream, wait_for_failure
+from .fastapi_routes import dependencies_of, has_late_exit, route_of
+from .hang_ups import wait_for_clean_up
 from .idempotency import KeyHandler
 from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
+from .starlette_hooks import Task, close_streams, follower, running, streams
 
+#: The scope has this name if a dependency notes the exceptions of its route.
+NOTES_EXCEPTIONS = "onceward.notes_exceptions"
+
+_MAY_BE_OF_CLEAN_UP = 'may have failed in a dependency with scope="function", and has not called keep(),'
 _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
 _BODIES = ("http.response.body", "websocket.http.response.body")
 _LIMIT_HEADERS = {name.encode() for name in NAMES}
@@ -46,30 +52,41 @@ def with_headers(send: Send, of_limit: Headers) -> Send:
     return send_with_headers if of_limit else send
 
 
+async def refuse_handshake(scope: Scope, send: Send, reply: Reply) -> None:
+    """Refuses a WebSocket. A server that can't send a response to its handshake sends 403."""
+    if "websocket.http.response" in (scope.get("extensions") or ()):
+        await send_reply(send, reply, "websocket.http")
+    else:
+        await send({"type": "websocket.close", "code": 1013})
+
+
 @asynccontextmanager
 async def leased(nodes: Nodes, admission: Admission, scope: Scope, send: Send) -> AsyncIterator[Send]:
     """Gives the application a `send` that ends the admission before the last bytes leave, or else ends it with the block."""
-    run, has_head, stream = nodes.run, False, None
+    run, has_head, has_bytes, is_empty = nodes.run, False, False, False
+    ending: asyncio.Future[None] | None = None
 
     async def send_watched(message: Message) -> None:
-        nonlocal has_head, stream
+        nonlocal has_head, has_bytes, is_empty, ending
         kind, is_last = message["type"], False
         if kind in _HEADS:
             admission.start(scope.get("method", "GET"), message.get("status", 101), text(message.get("headers") or ()))
             has_head, is_last = True, admission.is_completed_by(b"")
-            if admission.lacks_cost:
-                stream = Stream(response_of_caller())
         elif kind in _BODIES:
-            if admission.is_open:
-                await wait_for_failure(message)
-            is_last = admission.is_completed_by(message.get("body", b"")) or not message.get("more_body")
+            has_bytes |= bool(body := message.get("body", b""))
+            is_last = admission.is_completed_by(body)
+            if not (is_last or message.get("more_body")):
+                # Middleware and FastAPI's server-sent events end a stream properly before they raise its error.
+                is_empty = not has_bytes and (admission.lacks_cost or not admission.slots)
+                is_last = not is_empty
         elif kind == "websocket.close":
             is_last = True
             if not has_head:
                 # The server refuses the handshake with this status.
                 admission.start("GET", 403, [])
         if is_last and admission.is_open:
-            await run(admission.end())
+            # A hang-up or a failed stream may cancel this call.
+            await asyncio.shield(ending := asyncio.ensure_future(run(admission.end())))
         try:
             await send(message)
         except OSError:
@@ -78,12 +95,20 @@ async def leased(nodes: Nodes, admission: Admission, scope: Scope, send: Send) -
 
     if admission.needs_body:
         remove_bypasses(scope)
+    outer = streams.get()
+    made = [] if outer is None else outer
+    if admission.reserves:
+        streams.set(made)
     try:
         try:
             yield send_watched
         finally:
-            if stream is not None and admission.lacks_cost and not (admission.handling and admission.handling.task):
-                await stream.close()
+            streams.set(outer)
+            # A server also reports a disconnect once the response is complete.
+            admission.has_left &= not is_empty
+            if admission.lacks_cost and not (is_empty or (admission.handling and admission.handling.task)):
+                await close_streams(made)
+                await wait_for_clean_up(admission)
     except Exception:
         await run(admission.fail())
         raise
@@ -91,7 +116,7 @@ async def leased(nodes: Nodes, admission: Admission, scope: Scope, send: Send) -
         if (task := admission.handling and admission.handling.task) and not task.done():
             task.add_done_callback(lambda _: nodes.start(admission.end()))
         else:
-            await run(admission.end())
+            await (asyncio.shield(ending) if ending else run(admission.end()))
 
 
 @asynccontextmanager
@@ -107,13 +132,12 @@ async def attempted(
     remove_bypasses(scope)
     with attempt:
         held = HeldResponse(key_handler, attempt, body, receive, send)
-        if key_handler.database is None:
-            held.commits.watch()
+        follower.set(held)
         try:
             yield held
             await held.finish()
         except BaseException as error:
-            if attempt._is_committed() or (held.errors_of_tasks and held.lets_errors_pass):
+            if attempt._is_committed() or held.is_committed_by_task:
                 await held.finish()
             if (reply := await run(key_handler.fail(attempt, error))) is None or held.is_sent:
                 raise
@@ -122,13 +146,18 @@ async def attempted(
             held.ended.set()
         # An application that returns without a response has failed, too.
         await run(key_handler.fail(attempt))
-    if held.errors_of_tasks:
-        raise held.errors_of_tasks[0]
+    if held.error_of_task:
+        raise held.error_of_task
 
 
 async def to_its_end(handling: Coroutine[Any, Any, None], scope: Scope) -> None:
     """Some servers cancel the application when the client hangs up. The handling goes on in a task."""
-    task = asyncio.create_task(handling)
+
+    async def handle() -> None:
+        watch_commits()
+        await handling
+
+    task = asyncio.create_task(handle())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     try:
@@ -148,21 +177,29 @@ def _log_failure(task: asyncio.Task[None]) -> None:
 class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
 
-    It is stored after the application's clean-up, which may commit. If background tasks or a long stream come before that, the
-    client gets it first.
+    It is stored after the application's clean-up, which may commit. But the client can't wait for background tasks or a long
+    stream. Then it is stored at once, unless a transaction may be open: in that case, the client gets it first.
     """
 
     def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
         self._run, self._key_handler, self._attempt = key_handler.nodes.run, key_handler, attempt
         self._request_body, self._receive, self._send = body, receive, send
+        #: The last message of a response that is not stored yet.
         self._last: Message | None = None
         self._start: Message = {}
         self._body = bytearray()
-        self._finished = asyncio.Event()
+        self._finished, self._storing = asyncio.Event(), asyncio.Lock()
         self._is_replaced = False
-        self.errors_of_tasks: list[BaseException] = []
+        self._commits = current_commits()
+        # A commit before the attempt, as of the authentication, says nothing about the handler's work.
+        self._commits.has_committed = False
+        #: Whether dependencies may get the error of a task. Until the handler's work is committed, they would roll that back.
+        self._lets_errors_pass = True
+        #: Whether the response is known to come from Starlette, which returns right after its clean-up and its tasks.
+        self.is_of_starlette = False
+        self.has_tasks = self.is_committed_by_task = False
+        self.error_of_task: BaseException | None = None
         self.ended = asyncio.Event()
-        self.commits, self.lets_errors_pass = Commits(), False
 
     @property
     def is_sent(self) -> bool:
@@ -181,40 +218,87 @@ class HeldResponse:
         if self._finished.is_set() or message["type"] not in ("http.response.start", "http.response.body"):
             return await self._send(message)
         if message["type"] == "http.response.start":
-            check_cleanup(self._attempt._request.raw)
+            self._check_events(message["status"])
             self._start = {**message, "headers": list(message.get("headers", ()))}
             return
         self._body += message.get("body", b"")
         if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
             return
-        self._last, status = message, self._start["status"]
-        after = AfterResponse(self._attempt._request.raw, message)
-        after.pass_fence(self._attempt._leave_fence)
-        if not await self._waits_for(after, status):
-            return await self.finish()
-        self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
-        if after.is_long:
-            self.lets_errors_pass = self.commits.are_complete()
-            after.catch_errors(self.errors_of_tasks, self.ended, self.lets_errors_pass)
-            await self._pass_on(message, None)
+        self._last = message
+        returns_soon = self.is_of_starlette or is_starlette(self._attempt._request.raw.get("app"))
+        await self._respond(message, can_wait=returns_soon and not (self.has_tasks or message.get("more_body")))
 
-    async def _waits_for(self, after: AfterResponse, status: int) -> bool:
-        """Whether the attempt ends only when the application returns."""
-        has_receipt = self._key_handler.database is not None
-        is_open_ended = after.is_long or not after.is_known
-        if is_open_ended and not (has_receipt or after.has_dependencies):
-            return False
-        return bool(await self._run(self._attempt._end_work(status, is_open_ended)))
+    def _check_events(self, status: int) -> None:
+        """A dependency that exits before the response may replace a success, and nothing tells its error from the handler's."""
+        attempt, scope = self._attempt, self._attempt._request.raw
+        may_have_raised = attempt._has_raised if NOTES_EXCEPTIONS in scope else status >= 400
+        is_in_doubt = attempt._messages and may_have_raised and status < 500 and not attempt._is_kept
+        if is_in_doubt and any(getattr(used, "scope", None) == "function" for used in dependencies_of(route_of(scope))):
+            attempt._drop_messages(_MAY_BE_OF_CLEAN_UP)
+
+    async def _respond(self, last: Message, can_wait: bool) -> None:
+        """Stores the response, or leaves that to the application's return."""
+        attempt, status = self._attempt, self._start["status"]
+        waits = await self._run(attempt._end_work(status, has_tasks=not can_wait))
+        self._lets_errors_pass = not waits
+        if self._key_handler.database is not None:
+            # Once the key is freed, its fence would keep the dependencies from the database.
+            if can_wait and attempt._is_freed_by(status):
+                return
+            attempt._leave_fence()
+        elif waits and not can_wait:
+            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
+            is_stream = last.get("more_body") and not self.has_tasks
+            waits = self._commits.is_open() or (is_stream and has_late_exit(route_of(attempt._request.raw)))
+            self._lets_errors_pass = self._commits.has_committed and not waits
+        if not waits:
+            return await self.finish()
+        attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
+        if not can_wait:
+            await self._pass_on(last, None)
+
+    async def run_task(self, task: Task) -> None:
+        """Runs a background task. One that comes before the response belongs to a sub-request."""
+        if not self._start:
+            return await task()
+        if self._last is not None and not self.is_sent:
+            # The task was made before the attempt.
+            await self._respond(self._last, can_wait=False)
+        self._attempt._leave_fence()
+        if self._lets_errors_pass:
+            await task()
+        elif self.error_of_task is None:
+            await self._run_before_commit(task)
+
+    async def _run_before_commit(self, task: Task) -> None:
+        loop, own = asyncio.get_running_loop(), asyncio.current_task()
+
+        def store() -> None:
+            self.is_committed_by_task, self._commits.on_last_commit = True, None
+            asyncio.run_coroutine_threadsafe(self.finish(), loop)
+
+        running[own], token = self.ended, follower.set(None)
+        # A task may commit the request's session, and go on for long.
+        self._commits.on_last_commit = store if self._last is not None and self._key_handler.database is None else None
+        try:
+            await task()
+        except (Exception, asyncio.CancelledError) as error:
+            self.error_of_task = error
+        finally:
+            self._commits.on_last_commit = None
+            follower.reset(token)
+            running.pop(own, None)
 
     async def finish(self) -> None:
         """Stores and sends the response, if one waits."""
-        message, self._last, body = self._last, None, bytes(self._body)
-        if message is None:
-            return
-        status, headers = self._start["status"], text(self._start["headers"])
-        reply = await self._run(self._key_handler.finish(self._attempt, status, headers, body))
-        if not self.is_sent:
-            await self._pass_on(message, reply)
+        async with self._storing:
+            message, self._last, body = self._last, None, bytes(self._body)
+            if message is None:
+                return
+            status, headers = self._start["status"], text(self._start["headers"])
+            reply = await self._run(self._key_handler.finish(self._attempt, status, headers, body))
+            if not self.is_sent:
+                await self._pass_on(message, reply)
 
     async def _pass_on(self, last: Message, reply: Reply | None) -> None:
         self._is_replaced = reply is not None

@@ -26,7 +26,6 @@ _SHARED = (
 _MOVE = "move the rate into a limit of its own with a scope, apart from the stored policy"
 _SHARED_WITH_POLICY = f"two limits with the rate {{!r}} would share their buckets: {_MOVE}, or use one limit in both places"
 _CLEARS = "resets would clear the buckets of every limit with the rate {!r}: "
-_PACKAGE = __name__.split(".")[0]
 # A decorated view has its limiters under this name, which `functools.wraps` copies.
 _OF_VIEW = "_onceward_limiters"
 
@@ -67,9 +66,9 @@ def limiters_inside(limiter: Limiter, app: object) -> list[Limiter]:
 
 
 def check_middleware(limiter: Limiter, app: object) -> None:
-    """Checks the limiter of middleware against those further inside, and those of its client that other code has made."""
+    """Checks the limiter of middleware against those further inside, and the other ones of its client."""
     keep_apart([limiter, *limiters_inside(limiter, app)])
-    buckets_of(limiter.nodes).claim(limiter, "", _call_site())
+    buckets_of(limiter.nodes).claim(limiter, "", (_source_of(limiter.key), _source_of(limiter.when)))
 
 
 def check_route(limiter: Limiter) -> None:
@@ -97,9 +96,8 @@ def stacked(limiter: Limiter, view: F) -> F:
     return view
 
 
-def _call_site() -> object:
-    """The place in the application's code that is making a limiter. What a factory makes there again is the same limiter."""
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").split(".")[0] == _PACKAGE:
-        frame = frame.f_back
-    return frame and (frame.f_code.co_filename, frame.f_code.co_firstlineno, frame.f_lasti)
+def _source_of(function: object) -> object:
+    """What stays the same if a factory makes a function again. Middleware with the same `key` and `when` is one limit."""
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__code__", type(function))

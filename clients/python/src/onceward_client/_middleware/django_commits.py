@@ -2,41 +2,73 @@
 
 from __future__ import annotations
 
+import threading
 import weakref
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from django.db import connections
+from django.core.signals import request_finished
+from django.db import connections, transaction
 
+from ..receipts._django_blocks import is_in_block, is_to_commit
 from .attempt import Attempt
 from .django_messages import response_of
 from .idempotency import KeyHandler
 from .messages import Reply
 
 
-def complete_on_commit(key_handler: KeyHandler, attempt: Attempt, response: Any) -> bool:
-    """Returns false if there is no commit to wait for."""
-    waiting = [connection for connection in connections.all(initialized_only=True) if _is_to_commit(connection)]
-    if not waiting or attempt._stored is None:
-        return False
-
-    def committed() -> None:
-        waiting.pop()
-        if not waiting and rollback.detach() and (reply := key_handler.nodes.run(key_handler.complete(attempt))):
-            _replace(response, reply)
-
-    # Django has no hook for a rollback, but it drops the callbacks then.
-    rollback = weakref.finalize(committed, lambda: key_handler.nodes.start(attempt._rolled_back()))
-    for connection in waiting:
-        connection.on_commit(committed)
-        # A callback of the view that raises would drop this one, although the work is committed.
-        connection.run_on_commit.insert(0, connection.run_on_commit.pop())
-    return True
+class _OfThread(threading.local):
+    def __init__(self) -> None:
+        self.waiting: weakref.WeakSet[OuterTransactions] = weakref.WeakSet()
 
 
-def _is_to_commit(connection: Any) -> bool:
-    # Django's TestCase never commits its own transaction.
-    is_in_test = any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
-    return bool(connection.in_atomic_block) and not (connection.needs_rollback or is_in_test)
+_of_thread = _OfThread()
+
+
+class OuterTransactions:
+    """It must be made before the view runs. A callback of the view that raises would otherwise drop those of the attempt."""
+
+    def __init__(self, key_handler: KeyHandler) -> None:
+        self._key_handler = key_handler
+        #: The aliases whose transactions have neither committed nor rolled back.
+        self._open = {one.alias for one in connections.all(initialized_only=True) if is_to_commit(one.alias)}
+        self._waiting: tuple[Attempt, Any] | None = None
+        for alias in self._open:
+            committed: Callable[[], None] = partial(self._commit, alias)
+            transaction.on_commit(committed, alias)
+            # Django has no hook for a rollback, but it drops the callbacks then.
+            weakref.finalize(committed, self._roll_back, alias)
+
+    def complete_on_commit(self, attempt: Attempt, response: Any) -> bool:
+        """Returns false if there is no commit to wait for."""
+        self._open = set(filter(is_to_commit, self._open))
+        if self._open and attempt._stored is not None:
+            self._waiting = attempt, response
+            _of_thread.waiting.add(self)
+            request_finished.connect(_end_request)
+        return self._waiting is not None
+
+    def _commit(self, alias: str) -> None:
+        self._open.discard(alias)
+        if self._waiting and not self._open:
+            (attempt, response), self._waiting = self._waiting, None
+            if reply := self._key_handler.nodes.run(self._key_handler.complete(attempt)):
+                _replace(response, reply)
+
+    def _roll_back(self, alias: str) -> None:
+        if self._waiting and alias in self._open:
+            (attempt, _), self._waiting = self._waiting, None
+            self._key_handler.nodes.start(attempt._rolled_back())
+        self._open.discard(alias)
+
+
+def _end_request(**_: object) -> None:
+    """A transaction that outlasts its request is that of a test, which never commits."""
+    while _of_thread.waiting:
+        outer = _of_thread.waiting.pop()
+        for alias in list(filter(is_in_block, outer._open)):
+            outer._commit(alias)
 
 
 def _replace(response: Any, reply: Reply) -> None:

@@ -3,28 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Any
 
 from asgiref.sync import sync_to_async
+from django.core.exceptions import RequestDataTooBig
+from django.core.handlers.asgi import ASGIRequest
+from django.core.handlers.wsgi import WSGIRequest
 from django.http import HttpRequest, HttpResponse, QueryDict, RawPostDataException, StreamingHttpResponse, UnreadablePostError
 from django.utils.encoding import force_bytes
 
 from .._attempts import BODY_BYTES_MAX
 from .._calls import Steps
-from .._multipart import Body, form_parts, read_up_to
+from .._multipart import Body, form_parts
 from .._nodes import Nodes
 from .admission import Admission, WatchedBody
-from .hang_ups import with_late_cancellation
+from .hang_ups import wait_for_clean_up, with_late_cancellation
 from .messages import Reply, Request
 
 # A multipart body without a field has only its closing boundary, of up to 70 characters.
 _EMPTY_FORM_BYTES_MAX = 80
+
+
+def django_request(given: Any) -> Any:
+    """The request of REST framework wraps Django's, and has that one's methods."""
+    return given if isinstance(given, HttpRequest) else given.get_host.__self__
 
 
 def request_of(request: HttpRequest) -> Request:
@@ -41,27 +48,21 @@ def response_of(reply: Reply) -> HttpResponse:
     return response
 
 
-def body_of(given: Any, bytes_max: int) -> Body:
-    """Reads the body of Django's request or REST framework's, and leaves it readable for the view.
-
-    `request.body` would refuse an upload beyond `DATA_UPLOAD_MAX_MEMORY_SIZE`, which doesn't count files without a key.
-    """
-    request = getattr(given, "_request", given)
-    if not hasattr(request, "_read_started"):
+def body_of(given: Any) -> Body:
+    """Reads the body of Django's request or REST framework's, and leaves it readable for the view."""
+    request = django_request(given)
+    if not isinstance(request, WSGIRequest | ASGIRequest):
         # A test has built this request without a stream, as Ninja's TestClient does.
         fields_text = json.dumps([dict(request.GET), dict(request.POST)], default=str)
         files = form_parts(request.FILES.items(), lambda file: (file.name, None, file))
         return [force_bytes(getattr(request, "body", b"")), fields_text.encode(), *files]
-    if not request._read_started:
-        body = b""
-        with suppress(UnreadablePostError):
-            body = read_up_to(request, bytes_max + 1)
-        request._stream, request._read_started = io.BytesIO(body), False
-        return body
     try:
         return bytes(request.body)
-    except RawPostDataException:
-        # The check of the CSRF token, for example, has parsed the form.
+    except UnreadablePostError:
+        return b""
+    except (RawPostDataException, RequestDataTooBig):
+        # The check of the CSRF token, for example, has parsed the form. And only in a parsed form, files don't count toward
+        # DATA_UPLOAD_MAX_MEMORY_SIZE.
         if given is not request and not isinstance(given.data, QueryDict):
             return [json.dumps(given.data, default=_text_of).encode()]
         fields = [(name, value) for form in (given.POST, given.FILES) for name, values in form.lists() for value in values]
@@ -126,7 +127,7 @@ def watch(nodes: Nodes, response: Any, admission: Admission) -> None:
     if loop is not None:
         chunks = chunks if response.is_async else _in_thread(chunks)
         if admission.reserves:
-            chunks = with_late_cancellation(_closing(chunks, getattr(response, "_iterator", None)), admission)
+            chunks = with_late_cancellation(_closing(chunks, weakref.ref(response), not response.is_async, admission), admission)
         body = _WatchedAsyncBody(chunks, admission, run, abandon)
     elif response.is_async:
         body = _WatchedAsyncBody(chunks, admission, lambda steps: asyncio.to_thread(run, steps), abandon)
@@ -167,13 +168,18 @@ async def _in_thread(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def _closing(chunks: AsyncIterator[bytes], source: object) -> AsyncGenerator[bytes, None]:
+async def _closing(
+    chunks: Any, response: Callable[[], Any], is_blocking: bool, admission: Admission
+) -> AsyncGenerator[bytes, None]:
     """The view's generator may set the cost in its clean-up, and Django would close it only after the settlement."""
     try:
         async for chunk in chunks:
             yield chunk
-    finally:
-        if isinstance(source, AsyncGenerator):
-            await source.aclose()
-        elif isinstance(source, Generator):
-            await sync_to_async(source.close)()
+    except (GeneratorExit, asyncio.CancelledError):
+        admission.has_left = True
+        # The first drops an asynchronous generator, and the second closes a blocking one.
+        await chunks.aclose()
+        if is_blocking and admission.lacks_cost and (own := response()) is not None:
+            await sync_to_async(own.close)()
+        await wait_for_clean_up(admission)
+        raise

@@ -1,12 +1,9 @@
-"""Turns what a decorated view returns or raises into the response that its framework would send."""
+"""Turns what a decorated view of Django or REST framework returns or raises into the response that would be sent."""
 
 from __future__ import annotations
 
-import inspect
-import sys
 from collections.abc import Callable
-from contextlib import suppress
-from functools import partial, wraps
+from functools import partial
 from typing import Any
 
 from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
@@ -16,84 +13,60 @@ from django.db import connections, transaction
 from django.http import Http404, HttpRequest, HttpResponseBase
 
 from .._calls import Steps, Work
-from .._internals import check_internals
 from .._nodes import Nodes
+from ..receipts._django import is_only_in_receipt
+from ..receipts._django_blocks import is_to_commit
 from .admission import ATTEMPT, note_exception
-from .callers import variable_of_caller, variables_of_callers
+from .django_messages import django_request
 
-_NINJA = "ninja.operation"
-_WITHOUT_QUERIES = ("onceward_client.", "contextlib", "django.views.decorators", "django.contrib.auth.decorators")
-_HAS_RAISED = "_onceward_has_raised"
-
-
-def wrapped(view: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[..., Any]:
-    wrapper = wraps(view)(wrapper)
-    check_internals("contextlib")
-    if _NINJA in sys.modules:
-        check_internals("ninja")
-        # Ninja would look for the names in annotations in the wrapper's module.
-        with suppress(Exception):
-            vars(wrapper)["__signature__"] = inspect.signature(view, eval_str=True)
-    return wrapper
+# While a decorator runs, the request has the view's exception under this name.
+_ERROR = "_onceward_error"
+_NO_RESPONSE = (
+    "a view with Onceward's decorators must return a response, not a {}. In Django Ninja, put them right below the decorator "
+    "of the route, and import ninja before they run"
+)
 
 
-def responder() -> Callable[[Nodes, Any, Callable[[], Any]], Steps[Any]]:
-    """Returns the function for the framework that is calling the view."""
-    draft = variable_of_caller(_NINJA, "temporal_response") if _NINJA in sys.modules else None
-    return _respond if draft is None else partial(_respond_in_ninja, variable_of_caller(_NINJA, "self"), draft)
-
-
-def roll_back_decorators(request: Any) -> None:
-    """An `@atomic` above our decorator gets a response in the place of the view's exception."""
-    state = vars(getattr(request, "_request", request))
-    if state.get(_HAS_RAISED) and not getattr(state.get(ATTEMPT), "_is_kept", False):
-        is_ninja = variable_of_caller(_NINJA, "temporal_response") is not None
-
-        def within(module: str) -> bool:
-            # The queries of a decorator between the two would fail.
-            return module != _NINJA if is_ninja else module.startswith(_WITHOUT_QUERIES)
-
-        for block in variables_of_callers("contextlib", "self", within):
-            if isinstance(block, transaction.Atomic):
-                transaction.set_rollback(True, block.using)
-
-
-def _note_exception(request: Any) -> None:
-    note_exception(state := vars(getattr(request, "_request", request)))
-    state[_HAS_RAISED] = True
-
-
-def _respond_in_ninja(operation: Any, draft: HttpResponseBase, _: Nodes, request: Any, view: Callable[[], Any]) -> Steps[Any]:
-    try:
-        return operation._result_to_response(request, (yield Work(view)), draft)
-    except Exception as error:
-        _note_exception(request)
-        return operation.api.on_exception(request, error)
-
-
-def _respond(nodes: Nodes, request: Any, view: Callable[[], Any]) -> Steps[Any]:
+def respond(nodes: Nodes, request: Any, view: Callable[[], Any]) -> Steps[HttpResponseBase]:
     """The response of a view as its client would get it, also if an exception stands for it."""
     api_view = None if isinstance(request, HttpRequest) else request.parser_context.get("view")
     try:
         response = yield Work(view)
     except Exception as error:
-        _note_exception(request)
+        note_exception(state := vars(django_request(request)))
         if api_view is not None:
             response = api_view.handle_exception(error)
         elif isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation):
             response = yield Work(partial(in_mode(nodes, _error_response), request, error))
         else:
             raise
+        if not (nodes.is_async or getattr(state.get(ATTEMPT), "_is_kept", False)):
+            state[_ERROR] = error
     if api_view is not None:
         response = api_view.finalize_response(request, response)
+    if not isinstance(response, HttpResponseBase):
+        raise TypeError(_NO_RESPONSE.format(type(response).__name__))
     return response
+
+
+def has_raised(request: Any) -> bool:
+    """Whether `raise_in_block` may raise."""
+    return _ERROR in vars(django_request(request))
+
+
+def raise_in_block(request: Any) -> None:
+    """Raises the view's exception again if a transaction is open: an `@atomic` above our decorator would commit a response."""
+    if (error := vars(django_request(request)).pop(_ERROR, None)) is not None:
+        aliases = (connection.alias for connection in connections.all(initialized_only=True))
+        if any(is_to_commit(alias) and not is_only_in_receipt(alias) for alias in aliases):
+            raise error
 
 
 def _error_response(request: HttpRequest, error: Exception) -> HttpResponseBase:
     # With ATOMIC_REQUESTS, the exception would have rolled the view's changes back.
     for connection in connections.all(initialized_only=True):
-        if connection.settings_dict["ATOMIC_REQUESTS"] and connection.in_atomic_block:
-            connection.set_rollback(True)
+        if connection.settings_dict["ATOMIC_REQUESTS"] and is_to_commit(connection.alias):
+            transaction.set_rollback(True, connection.alias)
     return response_for_exception(request, error)
 
 

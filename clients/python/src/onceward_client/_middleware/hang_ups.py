@@ -7,12 +7,10 @@ missing, a stream learns of the hang-up a moment later.
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 
 from .._clock import monotonic
-from .._log import log
 from .admission import Admission
 from .asgi_messages import Message, Receive
 
@@ -45,42 +43,16 @@ def with_late_disconnect(receive: Receive, admission: Admission) -> Receive:
     return receive_late if admission.reserves else receive
 
 
-class Stream:
-    """The generator of a response of Starlette, if it has one. Its clean-up may set the cost.
+async def wait_for_clean_up(admission: Admission) -> None:
+    """For a stream that has stopped early. The clean-up of its generator may set the cost.
 
-    If a hang-up finds it at a `yield`, Starlette leaves it to the garbage collector, which comes after the settlement.
+    An asynchronous generator that Django or another generator has dropped is closed by the event loop, a moment later.
     """
-
-    def __init__(self, response: object) -> None:
-        chunks = self._chunks = getattr(response, "body_iterator", None)
-        frame = chunks.ag_frame if inspect.isasyncgen(chunks) else None
-        self._blocking = frame.f_locals.get("iterator") if frame and frame.f_code.co_name == "iterate_in_threadpool" else None
-
-    async def close(self) -> None:
-        """For when the application has returned."""
-        if not inspect.isasyncgen(self._chunks):
-            return
-        try:
-            await self._chunks.aclose()
-            if isinstance(self._blocking, Generator):
-                await asyncio.to_thread(self._blocking.close)
-        except Exception:
-            log.exception("the clean-up of a stream has failed")
-        await _pass_turns()
-
-
-async def _pass_turns() -> None:
-    for _ in range(CLOSING_TURNS):
-        await asyncio.sleep(0)
-
-
-async def wait_for_failure(message: Message) -> None:
-    """Delays the end of a stream, because FastAPI ends its server-sent events properly even if their generator has failed.
-
-    The failure cancels the response a few turns of the event loop later.
-    """
-    if message["type"] == "http.response.body" and not (message.get("body") or message.get("more_body")):
-        await _pass_turns()
+    if admission.lacks_cost:
+        for _ in range(CLOSING_TURNS):
+            await asyncio.sleep(0)
+        if admission.has_left:
+            await _wait_for_cost(admission, monotonic() + GRACE)
 
 
 async def with_late_cancellation(chunks: AsyncGenerator[bytes, None], admission: Admission) -> AsyncIterator[bytes]:

@@ -9,8 +9,7 @@ from typing import Any, Literal, TypedDict
 from .._attempts import lease_expiry
 from .._nodes import Nodes
 from .._warnings import Warnings
-from ..receipts._databases import transaction_of
-from ..receipts._versions import check_sqlalchemy
+from ..receipts._databases import check_sqlalchemy, transaction_of
 from . import cors
 from .messages import name_of
 from .options import ARGUMENTS, check_flag, check_function, check_header_name, check_statuses, is_function, is_number

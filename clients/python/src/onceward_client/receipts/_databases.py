@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from ._transaction import Transaction
-from ._versions import check_sqlalchemy
+
+
+def check_sqlalchemy() -> None:
+    """Raises `RuntimeError` if receipts don't work with its release. It does nothing unless SQLAlchemy is imported."""
+    if "sqlalchemy" in sys.modules:
+        from ._sqlalchemy.check import check_binding
+
+        check_binding()
 
 
 def transaction_of(database: Any, is_async: bool, *, is_in_request: bool = False) -> Transaction:

@@ -5,18 +5,17 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.db import connections
+from django.db import connections, transaction
 from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
-from .._internals import check_internals
-from ._django_blocks import is_own, watch_blocks
+from ._django_blocks import is_in_block
 from ._fence import check_fences
 from ._statements import is_write, may_have_written, normalized, savepoint_in
 from ._table import in_schema
@@ -24,6 +23,8 @@ from ._transaction import Rows, Transaction, state_of
 
 # The methods of a cursor that may write, and that no execute wrapper sees.
 _UNSEEN = ("callproc", "copy", "copy_expert", "copy_from")
+# A connection has the transaction whose work is running under this name.
+_AT_WORK = "_onceward_at_work"
 
 
 class DjangoTransaction(Transaction):
@@ -32,19 +33,18 @@ class DjangoTransaction(Transaction):
     def __init__(self, alias: str, is_async: bool, is_in_request: bool) -> None:
         if alias not in connections:
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
-        check_internals("contextlib")
         super().__init__(connections[alias].vendor)
         self._alias, self._is_async, self._is_in_request = alias, is_async, is_in_request
         self.database = alias
         self._block: Atomic | None = None
         self._was_used = True
-        self._has_changed_rows = self._has_commits = False
+        self._has_changed_rows = self._has_commits = self._is_undone = False
         #: Whether PostgreSQL refuses all statements, because one has failed.
         self._is_aborted = False
-        self._prepare_cursor: Any = None
+        self._watching = ExitStack()
         #: The statements that have reported no changed row, each with whether it was in a block of the work's own.
         self._unsure: list[tuple[str, bool]] = []
-        #: What was known at each savepoint of the work, by name. A rollback to the savepoint restores it.
+        #: What was known at each open savepoint of the work, by name. A rollback to the savepoint restores it.
         self._at_savepoint: dict[str, tuple[bool, bool, int]] = {}
 
     def step(self, function: Callable[[], Any]) -> Work:
@@ -53,24 +53,22 @@ class DjangoTransaction(Transaction):
 
     def begin(self) -> None:
         connection = connections[self._alias]
-        if not (connection.in_atomic_block or connection.get_autocommit()):
+        self.is_inner = is_in_block(self._alias)
+        if not (self.is_inner or connection.get_autocommit()):
             raise RuntimeError("a receipt must commit its transaction, so it needs Django's AUTOCOMMIT")
         block = atomic(self._alias, durable=self._is_async or not self._is_in_request)
         block.__enter__()
         self._block, self._connection, self._settings = block, connection, connection.settings_dict
-        self._depth = len(connection.atomic_blocks)
-        self.is_inner = self._depth > 1
 
     def start_work(self, row: Mapping[str, Any]) -> None:
         # With a single database, no query can miss the transaction.
         self._was_used = len(connections.settings) == 1
-        # Django's `execute_wrapper` removes the last of the list.
-        self._connection.execute_wrappers.insert(0, self._note_statement)
-        self._prepare_cursor, self._connection._prepare_cursor = self._connection._prepare_cursor, self._watched_cursor
-        watch_blocks(self._connection)
-        _add_fence(self._connection)
+        self._watching.enter_context(self._connection.execute_wrapper(self._note_statement))
+        self._watching.callback(setattr, self._connection, _AT_WORK, getattr(self._connection, _AT_WORK, None))
+        _watch_cursors(self._connection)
+        setattr(self._connection, _AT_WORK, self)
         # A task that outlives its request gets a new connection.
-        connection_created.connect(_add_fence)
+        connection_created.connect(_watch_connection)
 
     def _note_statement(self, execute: Callable[..., Any], statement: str, values: Any, many: bool, context: Any) -> Any:
         words = normalized(str(statement)).replace('"', "")
@@ -81,6 +79,11 @@ class DjangoTransaction(Transaction):
         elif (name := savepoint_in(words, "ROLLBACK TO")) and name in self._at_savepoint:
             self._has_changed_rows, self._has_commits, count = self._at_savepoint[name]
             del self._unsure[count:]
+        elif name:
+            # A block that began before the receipt's has taken the work with it.
+            self._is_undone = True
+        elif name := savepoint_in(words, "RELEASE"):
+            self._at_savepoint.pop(name, None)
         # SQLite counts the rows of a RETURNING only once they are fetched.
         elif is_write(words) and (cursor.rowcount != 0 or (self.dialect == "sqlite" and cursor.description)):
             self._note_write()
@@ -110,24 +113,22 @@ class DjangoTransaction(Transaction):
         self._is_aborted = False
         return result
 
-    def _watched_cursor(self, raw: Any) -> Any:
+    def watch(self, cursor: Any) -> None:
         def call(method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
             result = self._noting_errors(partial(method, *arguments, **named))
             self._note_write()
             return result
 
-        cursor = self._prepare_cursor(raw)
         vars(cursor).update({name: partial(call, getattr(cursor, name)) for name in _UNSEEN if hasattr(cursor, name)})
-        return cursor
 
     def _note_write(self) -> None:
         self._has_changed_rows = True
         self._has_commits |= self._is_in_own_block()
 
     def _is_in_own_block(self) -> bool:
-        """Whether the work is in an `atomic` block of its own that would commit."""
-        blocks = self._connection.atomic_blocks[self._depth :]
-        return bool(blocks) and is_own(blocks[0]) and not (self.is_inner and self._settings["ATOMIC_REQUESTS"])
+        """Whether the work is in an `atomic` block that would commit. Only its savepoint shows, so `get_or_create` counts."""
+        may_be_of_setting = self._settings["ATOMIC_REQUESTS"] and (self.is_inner or self.precedes_view)
+        return bool(self._at_savepoint) and not may_be_of_setting
 
     def has_commits(self) -> bool:
         own = [words for words, is_own_block in self._unsure if is_own_block]
@@ -142,13 +143,11 @@ class DjangoTransaction(Transaction):
             self._has_changed_rows = self._may_have_written(words for words, _ in self._unsure)
         # The handlers of exceptions take this transaction for that of the setting, from which the view is exempt.
         if self._settings["ATOMIC_REQUESTS"] and self._has_changed_rows and not (self.is_inner or self._is_aborted):
-            self._connection.set_rollback(False)
-        return not (self._is_aborted or self._connection.needs_rollback)
+            transaction.set_rollback(False, self._alias)
+        return not (self._is_aborted or self._is_lost())
 
-    def _stop_watching(self) -> None:
-        with suppress(ValueError):
-            self._connection.execute_wrappers.remove(self._note_statement)
-            self._connection._prepare_cursor = self._prepare_cursor
+    def _is_lost(self) -> bool:
+        return self._is_undone or (self._block is not None and transaction.get_rollback(self._alias))
 
     def was_used(self) -> bool:
         return self._was_used
@@ -159,8 +158,8 @@ class DjangoTransaction(Transaction):
             self._connection.settings_dict = self._settings | {"ATOMIC_REQUESTS": False}
 
     def prepare_commit(self) -> None:
-        self._stop_watching()
-        if self._connection.needs_rollback:
+        self._watching.close()
+        if self._is_lost():
             raise RuntimeError(
                 "the transaction of the receipt is marked for a rollback: put a statement that may fail, or set_rollback(), "
                 "into a `with transaction.atomic():` of its own"
@@ -182,7 +181,7 @@ class DjangoTransaction(Transaction):
     def _end(self, error: type[Exception] | None) -> None:
         block, self._block = self._block, None
         if block is not None:
-            self._stop_watching()
+            self._watching.close()
             self._connection.settings_dict = self._settings
             block.__exit__(error, None, None)
 
@@ -212,11 +211,28 @@ class _Sweeping(DjangoTransaction):
         return _Sweeping(self._alias, self._is_async, False)
 
 
-def _add_fence(connection: Any, **_: object) -> None:
-    if _fenced not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _fenced)
+def is_only_in_receipt(alias: str) -> bool:
+    """Whether the only open `atomic` block is that of a receipt."""
+    own: DjangoTransaction | None = getattr(connections[alias], _AT_WORK, None)
+    return own is not None and not (own.is_inner or own._at_savepoint)
 
 
-def _fenced(execute: Callable[..., Any], statement: str, values: Any, many: bool, context: Any) -> Any:
-    check_fences(context["connection"].alias)
-    return execute(statement, values, many, context)
+def _watch_connection(connection: Any, **_: object) -> None:
+    _watch_cursors(connection)
+    check_fences(connection.alias)
+
+
+def _watch_cursors(connection: Any) -> None:
+    """This lasts as long as the connection, unlike an execute wrapper."""
+    if hasattr(connection, _AT_WORK):
+        return
+    make = connection.cursor
+
+    def cursor() -> Any:
+        check_fences(connection.alias)
+        made = make()
+        if at_work := getattr(connection, _AT_WORK):
+            at_work.watch(made)
+        return made
+
+    vars(connection).update({"cursor": cursor, _AT_WORK: None})

@@ -7,6 +7,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 from .._calls import Work
+from .._libraries import is_instance
 from ._table import DIALECTS
 
 Rows = Sequence[Sequence[Any]]
@@ -28,6 +29,8 @@ class Transaction(ABC):
     schema = ""
     #: Whether the application has a transaction around it.
     is_inner = False
+    #: Whether middleware has begun it, so that the framework may yet open a transaction for the view inside it.
+    precedes_view = False
     #: Whether it was begun again during the work.
     was_interrupted = False
 
@@ -132,7 +135,7 @@ def state_of(error: BaseException | None) -> str:
     """The SQLSTATE of an error, or of the one that it wraps. It is empty if the database has not responded."""
     if error is None:
         return ""
-    if type(error).__module__ == "sqlite3":
+    if is_instance(error, "sqlite3", "Error"):
         return "55P03" if "locked" in str(error) else "HY000"
     return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or state_of(error.__cause__))
 

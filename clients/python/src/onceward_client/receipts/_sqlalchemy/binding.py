@@ -263,7 +263,8 @@ class Binding:
         if self._leftovers and self._leftovers.transaction is root:
             self._leftovers = None
         self.has_own_commits |= self.is_at_work and any(held.has_commits for held in self._held)
-        if self.on_commit and self._undo:
+        # Code that closes the session may be on its way out with an error, which must still roll the work back.
+        if self.on_commit and self._undo and not self._has_committed_for_work:
             self.on_commit()
 
     def _follow(self, _: Session, transaction: Any) -> None:

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
 
-from ..._commits import note_commit
 from ..._log import log
+from .._commits import note_commit
 
 # The others wait with `after_commit`, because they often clear what it needs.
 _EVENTS = ("after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end")
