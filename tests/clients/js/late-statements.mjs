@@ -28,9 +28,17 @@ const times = async (count, write) => {
 /** Each function gets the transaction while it is open, and returns a function that writes with it. */
 const usual = ({ insert, run }) => ({ "a model": (tx, ref) => () => insert(tx, ref), "raw SQL": (tx, ref) => () => run(tx, INSERT(ref)) });
 const nested = ({ insert }) => ({ "a nested transaction": (tx, ref) => () => tx.transaction((inner) => times(20, () => insert(inner, ref))) });
+const queued = ({ insert }) => (tx, ref) => () => Promise.allSettled(Array.from({ length: 20 }, () => insert(tx, ref))).then((all) => assert.ok(all.every(({ value }) => value)));
 const WRITERS = {
   pool: () => ({ "raw SQL": (tx, ref) => () => tx.query(INSERT(ref)) }),
   prisma: (orm) => ({
+    ...usual(orm),
+    ...nested(orm),
+    "a nested write": (tx, ref) => () => tx.orm.public.payments.create({ ref, lines: (lines) => lines.create(Array(20).fill({ ref })) }),
+    "an earlier collection": (tx, ref) => ((payments) => () => payments.create({ ref }))(tx.orm.public.payments),
+    "queued statements": queued(orm),
+  }),
+  prisma7: (orm) => ({
     ...usual(orm),
     "a nested transaction": (tx, ref) => () => tx.$transaction((inner) => times(20, () => orm.insert(inner, ref))),
     "a nested write": ({ payments }, ref) => () => payments.create({ data: { ref, lines: { connectOrCreate: Array(20).fill({ where: { id: 0 }, create: { ref } }) } } }),
@@ -39,7 +47,7 @@ const WRITERS = {
   kysely: (orm) => ({
     ...usual(orm),
     "an earlier builder": (tx, ref) => ((builder) => () => builder.execute())(tx.withoutPlugins().withSchema("public").insertInto("payments").values({ ref })),
-    "queued statements": (tx, ref) => () => Promise.allSettled(Array.from({ length: 20 }, () => orm.insert(tx, ref))).then((all) => assert.ok(all.every(({ value }) => value))),
+    "queued statements": queued(orm),
   }),
   knex: (orm) => ({ ...usual(orm), ...nested(orm) }),
   typeorm: (orm) => ({
@@ -58,7 +66,8 @@ const WRITERS = {
 const inNested = (nest) => ({ run }) => [(tx, text) => (text.includes("SAVEPOINT") ? run(tx, text) : nest(tx, (inner) => run(inner, text)))];
 /** Further ways to send raw SQL. */
 const OTHER_RUNNERS = {
-  prisma: (orm) => [(tx, text) => tx.$executeRaw(Object.assign([text], { raw: [text] })), ...inNested((tx, work) => tx.$transaction(work))(orm)],
+  prisma: inNested((tx, work) => tx.transaction(work)),
+  prisma7: (orm) => [(tx, text) => tx.$executeRaw(Object.assign([text], { raw: [text] })), ...inNested((tx, work) => tx.$transaction(work))(orm)],
   knex: inNested((tx, work) => tx.transaction(work)),
   typeorm: inNested((tx, work) => tx.transaction(work)),
   sequelize: inNested((tx, work) => tx.sequelize.transaction({ transaction: tx }, work)),
@@ -111,16 +120,16 @@ for (const [kind, writersOf] of Object.entries(WRITERS)) {
           const writtenIn = async (rows) => (await pool.query(`SELECT DISTINCT written_in FROM ${rows} = $1`, [ref])).rows;
           const [rows, receipts] = [await writtenIn("(SELECT ref, written_in FROM payments UNION SELECT ref, written_in FROM lines) AS written WHERE ref"), await writtenIn("onceward_receipts WHERE key")];
           assert.deepEqual(rows, receipts, `${caller}, after a ${fails ? "rollback" : "commit"}`);
-          // The receipt isn't committed if the task leaves a nested transaction open.
-          if (fails || !how.includes("nested transaction")) assert.equal(receipts.length, fails ? 0 : 1);
+          // The receipt isn't committed if the task leaves a nested transaction open. A nested write of Prisma 8 is one.
+          if (fails || !how.includes(kind === "prisma" ? "nested" : "nested transaction")) assert.equal(receipts.length, fails ? 0 : 1);
         }
       }
     });
   }
 }
 
-test("Prisma's extensions, fluent calls and lazy operations work in a receipt", async () => {
-  const [{ db }, ref] = [await orms.prisma(), randomUUID()];
+test("Prisma 7's extensions, fluent calls and lazy operations work in a receipt", async () => {
+  const [{ db }, ref] = [await orms.prisma7(), randomUUID()];
   const extended = db.$extends({
     client: {
       countPayments() {
@@ -151,4 +160,43 @@ test("TypeORM's subscribers may use the connection before and after the commit",
   const write = ({ manager, queryRunner }) => queryRunner === runner && queryRunner.transactionDepth < 2 && manager.query(INSERT(ref));
   await CALLERS.once(database, ref, (tx) => void (runner = tx.queryRunner).manager.connection.subscribers.push({ beforeTransactionCommit: write, afterTransactionCommit: write }));
   assert.equal((await pool.query("SELECT FROM payments WHERE ref = $1", [ref])).rowCount, 2);
+});
+
+const hide = (object, name) => Object.defineProperty(object, name, { value: undefined });
+/** Each function changes a transaction as a release of its ORM might, so that statements get past the fence. */
+const RELEASES = {
+  drizzle: {
+    "renames its session": (tx) => hide(tx, "session"),
+    "keeps its connection elsewhere": (tx) => (tx.execute = Object.getPrototypeOf(tx).execute.bind(tx)),
+  },
+  kysely: {
+    "renames its executor": (tx) => hide(tx, "getExecutor"),
+    "derives its executors otherwise": (tx) => ((derived) => (tx.withoutPlugins = () => derived))(tx.withoutPlugins()),
+  },
+  typeorm: { "keeps its connection elsewhere": ({ queryRunner }) => ((client) => (queryRunner.connect = async () => client))(queryRunner.databaseConnection) },
+  sequelize: {
+    "renames its savepoints": (tx) => hide(tx, "savepoints"),
+    "lists its savepoints elsewhere": (tx) => Object.defineProperty(tx, "savepoints", { get: () => [] }),
+  },
+};
+
+for (const [kind, releases] of Object.entries(RELEASES)) {
+  for (const [how, change] of Object.entries(releases)) {
+    test(`a release of ${kind} that ${how} is refused before the work`, async () => {
+      const { database } = await orms[kind]();
+      // A release has classes of its own.
+      const released = (work) => database((tx, sql) => (change(Object.setPrototypeOf(tx, Object.create(Object.getPrototypeOf(tx)))), work(tx, sql)));
+      await assert.rejects(CALLERS.once(released, randomUUID(), () => assert.fail("the work has run")), /a version of \w+ that the manual lists/);
+    });
+  }
+}
+
+test("Drizzle's relational queries work in a receipt, and not after it", async () => {
+  const [{ drizzle }, { pgTable, text }, { sql }] = [await import("drizzle-orm/node-postgres"), await import("drizzle-orm/pg-core"), await import("drizzle-orm/sql")];
+  const orm = drizzle(newPool(), { schema: { payments: pgTable("payments", { ref: text() }) } });
+  // With a prototype of its own, the transaction is probed again.
+  const database = (work) => orm.transaction((tx) => work(Object.setPrototypeOf(tx, Object.create(Object.getPrototypeOf(tx))), async (...query) => (await tx.execute(sql(...query))).rows));
+  let payments;
+  assert.deepEqual(await CALLERS.once(database, randomUUID(), (tx) => (payments = tx.query.payments).findMany({ limit: 0 })), []);
+  await assert.rejects(async () => payments.findMany(), (error) => /has ended/.test(error.cause));
 });

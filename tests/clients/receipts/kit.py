@@ -19,8 +19,8 @@ import psycopg
 from onceward_client import Onceward
 
 HERE, JAVASCRIPT = Path(__file__).parent, os.environ["JAVASCRIPT_PROJECT"]
-HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM", "Sequelize"]
-ORMS = [heading.lower() for heading in HEADINGS]
+HEADINGS = ["Prisma", "Prisma 7", "Drizzle", "Kysely", "Knex", "TypeORM", "Sequelize"]
+ORMS = [heading.lower().replace(" ", "") for heading in HEADINGS]
 IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
 PROGRAMS = {kind: ["node", script] for kind, script in IN_NODE.items()}
 IN_GO = ["golang", "gin-pgx", "echo-pgx"]
@@ -125,7 +125,7 @@ class Database:
     def options(self, kind, **more):
         """The options of a process that uses this database."""
         path = f"{os.environ['PYTHONPATH']}:{HERE}/apps"
-        lines = {heading.lower(): recipe(heading, "receipts") for heading in ("JavaScript", *HEADINGS)}
+        lines = {heading.lower().replace(" ", ""): recipe(heading, "receipts") for heading in ("JavaScript", *HEADINGS)}
         more |= {"LINES": json.dumps(lines), "DATABASE_URL": self.url}
         return {"cwd": JAVASCRIPT, "env": os.environ | {"DATABASE": self.url, "KIND": kind, "PYTHONPATH": path} | more}
 

@@ -60,16 +60,19 @@ def test_an_app_outlasts_a_full_pool_and_the_loss_of_all_connections(kind, postg
     assert_paid_once(app, ref)
 
 
-PRISMA_CONFIG = "export default { datasource: { url: process.env.DATABASE_URL } };"
+PRISMA_7_CONFIG = "export default { datasource: { url: process.env.DATABASE_URL } };"
 DRIZZLE_CONFIG = """export default { dialect: "postgresql", schema: "schema.ts", dbCredentials: { url: process.env.DATABASE_URL },
     tablesFilter: process.env.FILTER?.split(",") };"""
 DRIZZLE_SCHEMA = """import { sql } from "drizzle-orm";
     import { bigint, index, pgTable, primaryKey, text } from "drizzle-orm/pg-core";
     export const shop = pgTable("shop", { id: text() });"""
-PRISMA_SCHEMA = 'datasource db {\nprovider = "postgresql"\n}\nmodel shop {\nid Int @id\n}\n'
+PRISMA_7_SCHEMA = 'datasource db {\nprovider = "postgresql"\n}\nmodel shop {\nid Int @id\n}\n'
+PRISMA_SCHEMA = "// use prisma-8\ncapabilities {\n+postgres15\n+postgresDriver\n}\nmodel shop {\nid Int @id\n}\n"
 SCHEMAS = {
-    "prisma.config.ts": PRISMA_CONFIG,
-    "prisma/schema.prisma": PRISMA_SCHEMA + recipe("Prisma's schema", "receipts", "prisma"),
+    "eight/prisma.config.ts": Path(JAVASCRIPT, "apps/prisma/prisma.config.ts").read_text(),
+    "eight/contract.prisma": PRISMA_SCHEMA + recipe("Prisma's schema", "receipts", "prisma"),
+    "prisma.config.ts": PRISMA_7_CONFIG,
+    "prisma/schema.prisma": PRISMA_7_SCHEMA + recipe("Prisma 7's schema", "receipts", "prisma"),
     "prisma/migrations/0_baseline/migration.sql": "",
     "prisma/migrations/1_shop/migration.sql": "CREATE TABLE shop (id int PRIMARY KEY)",
     "drizzle.config.ts": DRIZZLE_CONFIG,
@@ -84,32 +87,50 @@ TOOLS = {
         {recipe("Drizzle's schema", "receipts", "bash")} drizzle-kit migrate""",
         ["payments"],
     ),
-    "prisma push": ("prisma db push --accept-data-loss", []),
-    "prisma migrate": (
-        f"""prisma migrate resolve --applied 0_baseline
-        {recipe("Prisma's schema", "receipts", "bash")} prisma migrate deploy""",
+    "prisma update": ("cd eight; prisma contract emit; prisma db update; prisma db verify --strict", []),
+    "prisma migrate": ("cd eight; prisma contract emit; prisma migration plan --name shop; prisma db migrate", ["payments"]),
+    "prisma7 push": ("prisma7 db push --accept-data-loss", []),
+    "prisma7 migrate": (
+        f"""prisma7 migrate resolve --applied 0_baseline
+        {recipe("Prisma 7's schema", "receipts", "bash")} prisma7 migrate deploy""",
         ["_prisma_migrations", "payments"],
     ),
 }
 
 
+def run_in_a_project(database, commands):
+    project = Path(JAVASCRIPT, name())
+    for file, text in SCHEMAS.items():
+        (project / file).parent.mkdir(parents=True, exist_ok=True)
+        (project / file).write_text(text)
+    offline = {"DO_NOT_TRACK": "1", "CHECKPOINT_DISABLE": "1"}
+    offline["PRISMA_SCHEMA_ENGINE_BINARY"] = f"{JAVASCRIPT}/apps/schema-engine.mjs"
+    path = f"{Path(JAVASCRIPT).parent}/node_modules/.bin:{os.environ['PATH']}"
+    subprocess.check_call(["sh", "-ec", commands], **database.options("express", PATH=path, **offline) | {"cwd": project})
+
+
 @pytest.mark.parametrize("tool", TOOLS)
 def test_a_migration_tool_leaves_the_receipts_alone(tool, postgres):
-    database, project, (commands, others) = postgres("express"), Path(JAVASCRIPT, name()), TOOLS[tool]
+    database, (commands, others) = postgres("express"), TOOLS[tool]
     database.rows("INSERT INTO onceward_receipts VALUES ('', 'ann', 'k', '', '{}', '[]', 1)")
     if not others:
         database.rows("DROP TABLE payments")
     indexes = "SELECT indexdef FROM pg_indexes WHERE tablename = 'onceward_receipts' ORDER BY 1"
     before = database.rows("TABLE onceward_receipts"), database.rows(indexes)
-    for file, text in SCHEMAS.items():
-        (project / file).parent.mkdir(parents=True, exist_ok=True)
-        (project / file).write_text(text)
-    offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": f"{JAVASCRIPT}/apps/schema-engine.mjs"}
-    path = f"{Path(JAVASCRIPT).parent}/node_modules/.bin:{os.environ['PATH']}"
-    subprocess.check_call(["sh", "-ec", commands], **database.options("express", PATH=path, **offline) | {"cwd": project})
+    run_in_a_project(database, commands)
     tables = database.rows("SELECT tablename FROM pg_tables WHERE schemaname = 'public'")
     assert {table for (table,) in tables} == {"shop", "onceward_receipts", *others}
     assert (database.rows("TABLE onceward_receipts"), database.rows(indexes)) == before
+
+
+def test_prisma_creates_the_table_of_the_migration(postgres):
+    database = postgres("express")
+    shape = """SELECT indexdef FROM pg_indexes WHERE tablename = 'onceward_receipts' UNION SELECT concat_ws(' ', column_name,
+        data_type, is_nullable) FROM information_schema.columns WHERE table_name = 'onceward_receipts' ORDER BY 1"""
+    before = database.rows(shape)
+    database.rows("DROP TABLE onceward_receipts")
+    run_in_a_project(database, TOOLS["prisma migrate"][0])
+    assert database.rows(shape) == before
 
 
 def test_migrations_marks_and_wrong_functions(postgres):

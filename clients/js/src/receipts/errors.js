@@ -9,7 +9,7 @@ const OF_PRISMA = new Map([["P2034", "40001"], ["TransactionWriteConflict", "400
  */
 export function stateOf(error, depth = 5) {
   if (!error || depth === 0) return undefined;
-  for (const code of [error.originalCode, error.code, error.errno, error.kind]) {
+  for (const code of [error.sqlState, error.originalCode, error.code, error.errno, error.kind]) {
     if (typeof code === "string" && /^(\d[\dA-Z]|P0|XX)[\dA-Z]{3}$/.test(code)) return code;
     if (OF_PRISMA.has(code)) return OF_PRISMA.get(code);
   }

@@ -2,91 +2,125 @@
 //
 // In `Promise.all([book(), check()])`, `book` runs on after `check` has thrown. A statement that follows the ROLLBACK
 // commits by itself, or lands in the transaction of the connection's next user. Each ORM leaves another gap for that,
-// except Knex. The pool of node-pg has its fence in pool.js.
+// except Knex and Prisma 8. The pool of node-pg has its fence in pool.js, and Prisma in prisma.js.
+//
+// An ORM is recognized by its documented members only. But Drizzle, Kysely, TypeORM and Sequelize document no way to stop
+// a statement just before it is sent, so their fences depend on internals. Each fence therefore has a probe: a harmless
+// statement that it must refuse. If a release of the ORM gets that past the fence, its transactions are refused.
 
 import { AsyncLocalStorage } from "#runtime";
 import { checkOpen, checkStatement, checkWithin } from "./pool.js";
+import { fencePrisma7, fencePrisma8 } from "./prisma.js";
 
-/** @typedef {{ isOpen: boolean, rollback(): unknown }} State */
+/** @typedef {{ isOpen: boolean, rollback(): unknown, rows(statement: string): Promise<unknown> }} State */
+/** @typedef {(columns: string[] | undefined, ...query: Parameters<import("../../index.js").Sql>) => PromiseLike<unknown>} Send */
 
 /**
- * `binding` is what the work gets. The transaction must not end before `drain` is done.
- * @typedef {{ binding: any, drain?: () => Promise<unknown> }} Fenced
+ * @typedef {object} Fence
+ * @property {any} binding What the work gets.
+ * @property {() => Promise<unknown>} [drain] The transaction must not end before this is done.
+ * @property {() => Promise<void>} [probe] Throws unless the fence works. The receipt's `sql` must be known to use the transaction.
+ * @property {Send} [send] Runs the receipt's statements, for an ORM that has no template tag for that.
  */
+
+/** Inside a transaction, PostgreSQL only warns of this statement. An ORM may log its refusal. */
+const PROBE = "BEGIN /* onceward checks once that this is refused */";
+/** @type {WeakSet<object>} The prototypes of the transactions that have passed their probe. */
+const probed = new WeakSet();
+
+/** @type {(orm: string, cause?: unknown) => Error} */
+const unsupported = (orm, cause) => new TypeError(`receipts can't keep this ${orm} from writing after its transaction: use node-pg, and a version of ${orm} that the manual lists`, { cause });
+
+/** @type {(object: any, ...names: string[]) => boolean} */
+const hasMethods = (object, ...names) => names.every((name) => typeof object?.[name] === "function");
 
 /**
  * @param {any} tx The ORM's transaction.
  * @param {State} state
- * @returns {Fenced}
+ * @returns {Fence}
  */
 export function fence(tx, state) {
-  if (typeof tx?.$queryRaw === "function") return fencePrisma(tx, state);
-  if (typeof tx?.session?.client?.query === "function") return { binding: fenceDrizzle(tx, state) };
-  if (typeof tx?.getExecutor === "function") fenceKysely(tx, state);
-  else if (tx?.queryRunner?.databaseConnection) fenceTypeOrm(tx.queryRunner, state);
-  else if (Array.isArray(tx?.savepoints)) fenceSequelize(tx, state);
-  // Knex reports a statement just before it sends it. Its own COMMIT and ROLLBACK have no method.
-  else if (tx?.isTransaction) tx.client?.on("query", (/** @type {{ method?: string, sql: string }} */ { method, sql }) => method && checkWithin(sql));
+  if (hasMethods(tx, "$queryRaw")) return fencePrisma7(tx, state);
+  if (hasMethods(tx, "toSql", "query", "execute") && hasMethods(tx.raw, "sql")) return fencePrisma8(tx);
+
+  const raw = () => state.rows(PROBE);
+  /** @type {(orm: string, install: () => unknown, ...attempts: (() => unknown)[]) => Fence} `install` may return a binding. */
+  const probing = (orm, install, ...attempts) => {
+    const probe = async () => {
+      if (probed.has(Object.getPrototypeOf(tx))) return;
+      for (const attempt of attempts) if (!(await isRefused(attempt))) throw unsupported(orm);
+      probed.add(Object.getPrototypeOf(tx));
+    };
+    try {
+      return { binding: install() ?? tx, probe };
+    } catch (error) {
+      throw unsupported(orm, error);
+    }
+  };
+  if (hasMethods(tx, "setTransaction", "$with")) {
+    const fenced = probing("Drizzle", () => fenceDrizzle(tx, state), ...probesOfDrizzle(tx));
+    claimConnection(tx.session.client, state);
+    return fenced;
+  }
+  if (hasMethods(tx, "selectFrom", "withoutPlugins")) return probing("Kysely", () => fenceKysely(tx, state), raw);
+  if (hasMethods(tx, "getRepository") && tx.queryRunner) return probing("TypeORM", () => fenceTypeOrm(tx.queryRunner, state), raw);
+  if (hasMethods(tx, "afterCommit") && tx.LOCK) return probing("Sequelize", () => fenceSequelize(tx, state), raw, () => probeSavepoints(tx));
+  if (hasMethods(tx, "savepoint", "raw", "on")) return probing("Knex", () => fenceKnex(tx), raw);
   return { binding: tx };
 }
 
 /**
- * Prisma checks its transaction only at the start of an operation, and a nested write has several statements. So the
- * transaction's end waits for the operations that have started.
- * @param {any} tx
- * @param {State} state
- * @returns {Fenced}
+ * Returns whether a fence refuses the attempt. Other errors are passed on.
+ * @param {() => unknown} attempt
+ * @returns {Promise<boolean>}
  */
-function fencePrisma(tx, state) {
-  /** @type {Set<Promise<unknown>>} */
-  const running = new Set();
-  /** @type {(operation: PromiseLike<unknown>) => Promise<unknown>} An operation starts when it is awaited. */
-  const start = async (operation) => {
-    checkOpen(state.isOpen);
-    const started = Promise.resolve(operation);
-    running.add(started);
-    return await started.finally(() => running.delete(started));
-  };
-  /** @type {(value: any) => boolean} */
-  const isOperation = (value) => value?.[Symbol.toStringTag] === "PrismaPromise";
-  /** @type {(object: any) => any} It takes the client, a model or an operation. */
-  const watched = (object) => new Proxy(object, {
-    get(_, name) {
-      const value = object[name];
-      if (typeof value !== "function" || name === "constructor") return typeof value?.findMany === "function" ? watched(value) : value;
-      return (/** @type {any[]} */ ...args) => {
-        if (isOperation(object) && ["then", "catch", "finally"].includes(String(name))) return /** @type {any} */ (start(object))[name](...args);
-        const [first] = args;
-        if (/^\$(query|execute)Raw/.test(String(name))) checkWithin(Array.isArray(first) ? first[0] : first);
-        if (name === "$transaction" && typeof first === "function") args[0] = (/** @type {object} */ inner) => first(watched(inner));
-        // The methods of an extension reach the client through `this`.
-        const result = value.apply(isOperation(object) ? object : watched(object), args);
-        return isOperation(result) ? watched(result) : result;
-      };
-    },
-  });
-  return { binding: watched(tx), drain: () => Promise.allSettled(running) };
+async function isRefused(attempt) {
+  try {
+    await attempt();
+    return false;
+  } catch (/** @type {any} */ error) {
+    // Each ORM wraps the error in its own way, but keeps the message.
+    if (`${error} ${error?.cause}`.includes("onceward: ")) return true;
+    throw error;
+  }
+}
+
+/**
+ * Knex reports a statement just before it sends it. Its own COMMIT and ROLLBACK have no method.
+ * @param {any} tx
+ */
+function fenceKnex(tx) {
+  tx.on("query", (/** @type {{ method?: string, sql: string }} */ { method, sql }) => method && checkWithin(sql));
 }
 
 /** @type {WeakMap<object, State>} The last transaction on each of Drizzle's connections. */
 const users = new WeakMap();
 
-/** @type {(original: object, changes: object) => any} */
-const derived = (original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes);
-
 /**
- * Drizzle never checks its transaction, and lets transactions share a connection. This returns a copy of `tx` that does.
- * @param {any} tx
+ * Drizzle lets transactions share a connection. Neither of them can go on then.
+ * @param {object} client
  * @param {State} state
- * @returns {object}
  */
-function fenceDrizzle(tx, state) {
-  const { client } = tx.session;
+function claimConnection(client, state) {
   if (users.get(client)?.isOpen) {
     users.get(client)?.rollback();
     throw new TypeError("two transactions share one connection: give Drizzle a Pool");
   }
   users.set(client, state);
+}
+
+/** @type {(original: object, changes: object) => any} */
+const derived = (original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes);
+
+/**
+ * Drizzle never checks its transaction. This returns a copy of `tx` that does.
+ * @param {any} tx
+ * @param {{ isOpen: boolean }} state
+ * @returns {object}
+ */
+function fenceDrizzle(tx, state) {
+  const { client } = tx.session;
+  if (typeof client.query !== "function") throw new TypeError("the driver is not node-pg");
   /** @type {(statement: any, ...more: unknown[]) => Promise<unknown>} */
   const query = async (statement, ...more) => {
     checkStatement(statement, state.isOpen);
@@ -95,6 +129,14 @@ function fenceDrizzle(tx, state) {
   const session = derived(tx.session, { client: { query } });
   const relational = Object.entries(tx.query ?? {}).map(([table, builder]) => [table, derived(builder, { session })]);
   return derived(tx, { session, query: Object.fromEntries(relational) });
+}
+
+/** @type {(tx: any) => (() => unknown)[]} Statements, nested transactions and relational queries each have their way to the connection. */
+function probesOfDrizzle(tx) {
+  /** @type {() => any} */
+  const ended = () => fenceDrizzle(tx, { isOpen: false });
+  const relational = Object.keys(tx.query ?? {}).slice(0, 1).map((table) => () => ended().query[table].findMany({ limit: 0 }));
+  return [() => ended().execute(PROBE), () => ended().transaction(async () => {}), ...relational];
 }
 
 /**
@@ -199,4 +241,21 @@ function fenceSavepoints(tx) {
     return Array.prototype.push.call(tx.savepoints, nested);
   };
   Object.defineProperty(tx.savepoints, "push", { configurable: true, value: push });
+}
+
+/**
+ * Sends a statement in a nested transaction whose parent seems to be finished.
+ * @param {any} tx
+ */
+async function probeSavepoints(tx) {
+  const nested = await tx.sequelize.transaction({ transaction: tx });
+  tx.finished = "commit";
+  try {
+    await tx.sequelize.query("SELECT 1", { transaction: nested, logging: false });
+  } catch {
+    // Sequelize has refused it. If the connection is lost instead, the receipt's next statement fails.
+    checkOpen(false);
+  } finally {
+    tx.finished = undefined;
+  }
 }

@@ -5,7 +5,7 @@ export function checkDatabase(database) {
   if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
   // Knex and Postgres.js are functions, too.
   if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
-  const given = typeof database === "function" ? "client" : (database?.constructor?.name ?? database);
+  const given = typeof database === "function" ? "client" : typeof database?.connect === "function" ? "Client" : typeof database;
   throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
 

@@ -1,10 +1,8 @@
 // Transactions on a pool of node-pg, in the form in which ORMs offer theirs.
 
 import { isConflict } from "./errors.js";
-import { pipeline } from "./pipeline.js";
 
 /** @import { Database, Sql, Transact, Transaction } from "../../index.js" */
-/** @import { Statement } from "./pipeline.js" */
 
 const OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
 /** Without a listener, a connection that breaks would end the process. The next query reports it. */
@@ -34,8 +32,6 @@ export class Pooled {
   hasConflict = false;
   isUsed = false;
   isBound = true;
-  /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
-  defersStatements = false;
   #pool;
 
   /** @param {Database} pool */
@@ -46,17 +42,13 @@ export class Pooled {
   /** @param {Parameters<Transact<Transaction>>[0]} work */
   transact = async (work) => {
     const client = (await this.#pool.connect()).on("error", ignore);
-    /** @type {Statement[]} */
-    const held = [{ text: "BEGIN" }];
-    /** @type {(...query: Parameters<Sql>) => Promise<unknown>} */
-    const sql = async (parts, ...values) => {
-      held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values });
-      return this.defersStatements ? [] : await pipeline(client, held.splice(0));
-    };
+    /** @type {Sql} */
+    const sql = async (parts, ...values) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values)).rows;
     let isReusable = true;
     try {
+      await client.query("BEGIN");
       await work(this.#bind(client), sql);
-      await pipeline(client, [...held, { text: "COMMIT" }]);
+      await client.query("COMMIT");
     } catch (error) {
       await client.query("ROLLBACK").catch(() => (isReusable = false));
       throw error;

@@ -41,4 +41,14 @@ export const MARK_SENT = `UPDATE onceward_receipts SET unsent = free.rest FROM (
 export const UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
 export const DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING 1)
-  SELECT 1 AS one FROM deleted`;
+  SELECT 'deleted' AS status FROM deleted`;
+
+/** The columns of each statement that returns rows. All of them are text. */
+export const COLUMNS = new Map([
+  [TAKE, ["id", "location"]],
+  [LOCATE, ["location"]],
+  [READ, ["fingerprint", "response", "unsent"]],
+  [OUTCOME, ["status"]],
+  [UNSENT, ["scope", "account", "key", "unsent"]],
+  [DELETE, ["status"]],
+]);

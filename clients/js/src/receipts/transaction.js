@@ -3,8 +3,10 @@
 import { stateOf } from "./errors.js";
 import { fence } from "./fences.js";
 import { Pooled } from "./pool.js";
+import { COLUMNS } from "./table.js";
 
-/** @import { Database, Sql, Transact } from "../../index.js" */
+/** @import { Database, Transact } from "../../index.js" */
+/** @import { Fence, Send } from "./fences.js" */
 
 /** @typedef {Database | Transact<any>} Source */
 
@@ -17,15 +19,17 @@ export class OpenTransaction {
   binding;
   /** @type {Pooled | undefined} */
   pooled;
-  /** @type {Sql | undefined} It is missing unless the transaction is open. */
-  #sql;
+  /** @type {Send | undefined} It is missing unless the transaction is open. */
+  #send;
+  /** @type {Fence["probe"]} */
+  #probe;
   /** @type {(commits: boolean) => void} */
   #end = () => {};
   /** @type {Promise<unknown> | undefined} */
   #ended;
 
   get isOpen() {
-    return this.#sql !== undefined;
+    return this.#send !== undefined;
   }
 
   /**
@@ -39,9 +43,12 @@ export class OpenTransaction {
       /** @type {Parameters<Transact<any>>[0]} */
       const work = async (tx, sql) => {
         // The handler can't run again for an ORM that retries.
-        if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE);
-        const { binding, drain } = fence(tx, this);
-        [isSpent, this.binding, this.#sql] = [true, binding, sql];
+        if (isSpent) throw new TypeError(ADVICE);
+        const { binding, drain, probe, send } = fence(tx, this);
+        if (typeof sql === "function") this.#send = (_, ...query) => sql(...query);
+        else if (send) this.#send = send;
+        else throw new TypeError(ADVICE);
+        [isSpent, this.binding, this.#probe] = [true, binding, probe];
         begun();
         const commits = await new Promise((end) => (this.#end = end));
         await drain?.();
@@ -61,11 +68,15 @@ export class OpenTransaction {
    * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values = []) {
-    if (this.#sql === undefined) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE}`);
-    const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
-    const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values[Number(number) - 1]?.toString() ?? null);
-    const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
-    if (!/^(SELECT|WITH)/.test(statement)) return [];
+    if (this.#send === undefined) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE}`);
+    /** @type {(number: string) => string | undefined} */
+    const valueOf = (number) => values[Number(number) - 1]?.toString();
+    // Prisma 8 takes no null as a parameter.
+    const text = statement.replace(/\$(\d)/g, (name, number) => `${valueOf(number) === undefined ? "NULL" : name}::text`);
+    const [parts, columns] = [text.split(/\$\d/), COLUMNS.get(statement)];
+    const used = [...text.matchAll(/\$(\d)/g)].map(([, number]) => valueOf(number));
+    const rows = await this.#send(columns, Object.assign(parts, { raw: [...parts] }), ...used);
+    if (!columns) return [];
     if (!Array.isArray(rows)) throw new TypeError(ADVICE);
     return rows;
   }
@@ -73,11 +84,12 @@ export class OpenTransaction {
   /** Until `unbind`, nobody can commit. */
   async guard() {
     if (!this.pooled) await this.rows(GUARD);
+    await this.#probe?.();
   }
 
-  /** With a pool, the statements that follow are sent together with the COMMIT. */
+  /** Lets the receipt commit. */
   async unbind() {
-    if (this.pooled) [this.pooled.isBound, this.pooled.defersStatements] = [false, true];
+    if (this.pooled) this.pooled.isBound = false;
     else await this.rows("CLOSE onceward");
   }
 
@@ -95,7 +107,7 @@ export class OpenTransaction {
   /** @param {boolean} commits */
   #close(commits) {
     if (this.pooled) this.pooled.isBound = false;
-    this.#sql = undefined;
+    this.#send = undefined;
     this.#end(commits);
   }
 }

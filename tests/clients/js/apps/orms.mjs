@@ -1,15 +1,25 @@
 // Each ORM's usual client `db`, the manual's `database`, and how it inserts a payment and runs a statement.
 
 import { execFileSync } from "node:child_process";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { databaseOf, newPool } from "./manual.mjs";
 
+// With these variables, Prisma neither downloads nor reports anything.
+const env = { ...process.env, DO_NOT_TRACK: "1", CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true" };
+
 export async function prisma(pool) {
-  // With these variables, Prisma neither downloads nor reports anything.
-  const env = { ...process.env, CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true" };
-  if (!existsSync("apps/generated")) execFileSync("../node_modules/.bin/prisma", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
+  if (!existsSync("apps/prisma/contract.json")) execFileSync("../../../node_modules/.bin/prisma", ["contract", "emit"], { env, cwd: "apps/prisma" });
+  const [{ default: postgres }, { contractFromJson }] = [await import("@prisma/orm-postgres/runtime"), await import("@prisma/orm-postgres/static")];
+  const contract = contractFromJson(JSON.parse(readFileSync("apps/prisma/contract.json")));
+  const [db, database] = [postgres({ contract, pg: newPool() }), await databaseOf("prisma", { postgres, contract }, pool)];
+  const run = (tx, text) => tx.execute(tx.raw.sql([text]).affectedCount().build());
+  return { db, database, insert: (tx, ref) => tx.orm.public.payments.create({ ref }), run };
+}
+
+export async function prisma7(pool) {
+  if (!existsSync("apps/generated")) execFileSync("../node_modules/.bin/prisma7", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
   const [{ PrismaClient }, { PrismaPg }] = [await import("./generated/client.mts"), await import("@prisma/adapter-pg")];
-  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), await databaseOf("prisma", { PrismaClient, PrismaPg }, pool)];
+  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), await databaseOf("prisma7", { PrismaClient, PrismaPg }, pool)];
   return { db, database, insert: (tx, ref) => tx.payments.create({ data: { ref } }), run: (tx, text) => tx.$executeRawUnsafe(text) };
 }
 

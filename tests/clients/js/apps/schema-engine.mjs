@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// Stands in for the program schema-engine, which Prisma's CLI would download from outside the npm registry. It passes
+// Stands in for the program schema-engine, which Prisma 7's CLI would download from outside the npm registry. It passes
 // the CLI's JSON-RPC calls to the WebAssembly build of that engine, whose version must be that of @prisma/engines-version.
 
 import { readFileSync } from "node:fs";

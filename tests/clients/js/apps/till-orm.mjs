@@ -8,7 +8,7 @@ const { KIND, ONCEWARD_NODES } = process.env;
 const { db, database, insert, run } = await orms[KIND]();
 if (process.argv[2] === "migrate") await run(db, RECEIPTS_MIGRATION).then(() => process.exit());
 
-const adapter = { prisma: "fastify", drizzle: "hono", kysely: "fetch", knex: "express", typeorm: "express", sequelize: "express" }[KIND];
+const adapter = { prisma: "fastify", prisma7: "fastify", drizzle: "hono", kysely: "fetch", knex: "express", typeorm: "express", sequelize: "express" }[KIND];
 const { attemptOf, idempotency } = await import(`onceward-client/${adapter}`);
 const onceward = new Onceward(ONCEWARD_NODES.split(" "));
 const header = (request, name) => new Headers((request.req?.raw ?? request).headers).get(`x-${name}`);
