@@ -12,7 +12,7 @@ const thrownBy = (promise) => promise.then(() => assert.fail("it has succeeded")
 
 test("each error has the name of its class, and is an OncewardError", () => {
   const classes = Object.entries(client).filter(([, value]) => value.prototype instanceof Error);
-  assert.equal(classes.length, 7);
+  assert.equal(classes.length, 8);
   for (const [name, Class] of classes) {
     const error = new Class({ status: 400 });
     assert.deepEqual([error.name, error.stack.split(":")[0], error instanceof client.OncewardError, "cause" in error], [name, name, true, false]);
@@ -55,7 +55,7 @@ for (const [name, stack] of Object.entries(STACKS)) {
     const onceward = new Onceward(DEAD, { onFailOpen: (...given) => calls.push(given) });
     t.after(() => onceward.close());
     const options = { key: header("x-user"), ...PATIENT };
-    const layers = ({ rateLimit }) => [rateLimit(onceward, "200 per day; 5/s", options), rateLimit(onceward, "api", { ...options, slots: "slots" })];
+    const layers = ({ rateLimit }) => [rateLimit(onceward, "200 per day; 5/s", options), rateLimit(onceward, "api", { ...options, slots: "slots", failOpen: true })];
     const url = await listen(t, await stack(layers, () => ({})));
     assert.equal((await fetch(url)).status, 200);
     assert.deepEqual(calls, [[["200 per day", "5/s"]], [["api", "slots"]]]);
@@ -80,7 +80,7 @@ test("onFailOpen is not called for a 503, a node's local share, or a request tha
 
 test("a request neither waits for onFailOpen nor fails with it", async (t) => {
   const lines = logged(t);
-  const status = (onFailOpen) => limited(new Onceward(DEAD, { onFailOpen }), PATIENT)();
+  const status = (onFailOpen) => limited(new Onceward(DEAD, { onFailOpen }), PATIENT, "3/hour")();
   assert.deepEqual([await status(() => NEVER), await status(() => assert.fail("thrown")), await status(async () => assert.fail("rejected"))], [200, 200, 200]);
   await waitUntil(() => /onFailOpen.*thrown.*onFailOpen.*rejected/.test(lines.join()));
   assert.throws(() => new Onceward(DEAD, { onFailOpen: true }), /onFailOpen must be a function/);

@@ -48,7 +48,8 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
     const resetting = await mockNode(t, null, (_, response) => response.destroy());
     const onceward = new Onceward([DEAD, proxy.url, resetting.url], options);
     const request = limited(onceward, PATIENT);
-    for (let round = 0; round < 2; round++) assert.deepEqual(await tally(1_500, request), { 200: 1_500 });
+    // The fallback lets each key pass once.
+    for (const status of [200, 429]) assert.deepEqual(await tally(1_500, request), { [status]: 1_500 });
     assert.equal(lines.length, 1);
     assert.match(lines[0], /no node answers.*127\.0\.0\.1:2: .*ECONNREFUSED.*status 502/);
     assert.equal(await limited(onceward, { ...PATIENT, failOpen: false })(), 503);
@@ -91,7 +92,7 @@ test("the first request after an outage is checked", async (t) => {
   logged(t);
   const { url, server } = await mockNode(t, () => refused());
   await once(server.close(), "close");
-  const request = limited(new Onceward(url), PATIENT);
+  const request = limited(new Onceward(url), { ...PATIENT, failOpen: true });
   assert.deepEqual([await request(), await request()], [200, 200]);
   await listen(t, server, new URL(url).port);
   assert.equal(await request(), 429);
@@ -102,7 +103,7 @@ test("frozen nodes let the queue pass, get only probes, and are heard when they 
   let thaw;
   const thawed = new Promise((resolve) => (thaw = resolve));
   const frozen = await Promise.all([1, 2, 3].map(() => mockNode(t, () => thawed)));
-  const request = limited(new Onceward(frozen.map(({ url }) => url)), { timeoutMs: 200 });
+  const request = limited(new Onceward(frozen.map(({ url }) => url)), { timeoutMs: 200, failOpen: true });
   assert.deepEqual(await tally(3_000, request), { 200: 3_000 });
   assert.deepEqual(await tally(100, () => request("later")), { 200: 100 });
   assert.ok(!frozen.some((node) => node.checks().includes("later")));
