@@ -4,59 +4,80 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 )
 
-// unknownAddress is the key that all clients without an address share, as on a Unix socket.
-const unknownAddress = "unknown"
+// noAddress is the key that all clients without an address share, as on a Unix socket.
+const noAddress = "unknown"
+
+// UnknownAddress is what [Client.ClientAddress] returns if it can't tell a client from its proxies.
+const UnknownAddress = "\x00unknown address"
 
 // sharedRange is private in effect, because clouds use it for pods and load balancers.
 var sharedRange = netip.MustParsePrefix("100.64.0.0/10")
 
 // AddressKey returns the key of a client with this IP address. It drops a port, and takes an IPv6 /64 for one client.
-// Behind a proxy, pass it the address that the proxy reports.
 func AddressKey(address string) string {
+	if ip := ipOf(address); ip.IsValid() {
+		return keyOf(ip)
+	} else if address = withoutPort(address); address == "" || address == "@" {
+		return noAddress
+	}
+	return address
+}
+
+// ClientAddress returns the key of the client's address, as a limit without a Key would use it. It is for a Key that
+// combines the address with something else, such as a user's name. Pass it the request that Key gets.
+//
+// If the request's proxies don't match [Config.Proxies], it returns [UnknownAddress], and the limit whose Key has called it
+// responds with 503.
+func (c *Client) ClientAddress(r *http.Request) string {
+	if key, isKnown := c.proxies.clientKey(r); isKnown {
+		return key
+	} else if hasFailed, ok := runningKeys.Load(r); ok {
+		hasFailed.(*atomic.Bool).Store(true)
+	}
+	return UnknownAddress
+}
+
+// runningKeys has an *atomic.Bool for each *http.Request whose Key is running. A context can't carry it, because Key must
+// get the request itself: a form that it parsed in a copy would be lost.
+var runningKeys sync.Map
+
+// callKey fails if the function has used an unknown address, even if its result doesn't show that, as after hashing.
+func callKey(function func(*http.Request) string, r *http.Request) (string, error) {
+	var hasFailed atomic.Bool
+	runningKeys.Store(r, &hasFailed)
+	defer runningKeys.Delete(r)
+	if key := function(r); !hasFailed.Load() && !strings.Contains(key, UnknownAddress) {
+		return key, nil
+	}
+	return "", errUnknownAddress
+}
+
+func withoutPort(address string) string {
 	address = strings.TrimSpace(address)
 	if host, _, err := net.SplitHostPort(address); err == nil {
-		address = host
+		return host
 	}
-	ip, err := netip.ParseAddr(strings.Trim(address, "[]"))
-	switch ip = ip.Unmap(); {
-	case address == "" || address == "@":
-		return unknownAddress
-	case err != nil:
-		return address
-	case ip.Is4():
+	return address
+}
+
+// ipOf returns the zero value if the text is no IP address, with or without a port.
+func ipOf(address string) netip.Addr {
+	ip, _ := netip.ParseAddr(strings.Trim(withoutPort(address), "[]"))
+	return ip.Unmap().WithZone("")
+}
+
+func keyOf(ip netip.Addr) string {
+	if ip.Is4() {
 		return ip.String()
 	}
 	return netip.PrefixFrom(ip, 64).Masked().String()
 }
 
-// isUntrustedProxy reports whether the key of a request's address is that of its proxy, which all of the proxy's clients
-// would share. A router that trusts a proxy takes the address from one of these headers. All loopback addresses count as one,
-// and so does a Unix socket.
-func isUntrustedProxy(key string, header http.Header) bool {
-	values := slices.Concat(header["X-Forwarded-For"], header["Forwarded"], header["X-Real-Ip"])
-	if len(values) == 0 {
-		return false
-	}
-	if key == unknownAddress {
-		key = "127.0.0.1"
-	}
-	ip, _ := netip.ParseAddr(strings.TrimSuffix(key, "/64"))
-	if !isLoopback(key) && !ip.IsPrivate() && !ip.IsLinkLocalUnicast() && !sharedRange.Contains(ip) {
-		return false
-	}
-	for _, part := range strings.FieldsFunc(strings.ToLower(strings.Join(values, ",")), func(c rune) bool { return c == ',' || c == ';' }) {
-		other := AddressKey(strings.Trim(strings.TrimPrefix(strings.TrimSpace(part), "for="), `"`))
-		if other == key || (isLoopback(key) && isLoopback(other)) {
-			return false
-		}
-	}
-	return true
-}
-
-func isLoopback(key string) bool {
-	return strings.HasPrefix(key, "127.") || key == "::/64"
+func isPrivate(ip netip.Addr) bool {
+	return ip.IsLoopback() || ip.IsPrivate() || ip.IsLinkLocalUnicast() || sharedRange.Contains(ip)
 }

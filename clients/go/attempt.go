@@ -22,6 +22,8 @@ type Attempt struct {
 	// header and path are those of the request, which an inner layer recognises by them.
 	header http.Header
 	path   string
+	// body is that of the request, on which an inner layer compares its Fingerprint.
+	body []byte
 
 	mu sync.Mutex
 	directives

@@ -230,9 +230,10 @@ func TestInAnOutageALimitFollowsTheLastResultOfItsPolicyUnlessAnOptionIsSet(t *t
 		{onceward.RateLimitOptions{Limits: []string{usedUp}}, "503 unavailable", usedUp},
 		{onceward.RateLimitOptions{Limits: []string{"1/s", eased}, Reserve: estimating(quota, 1)}, "503 unavailable", quota},
 		{onceward.RateLimitOptions{Limits: []string{quota}, FailOpen: true}, "200 1", "pass unchecked"},
-		{onceward.RateLimitOptions{Limits: []string{eased}}, "200 1", "pass unchecked"},
+		{onceward.RateLimitOptions{Limits: []string{eased}}, "200 1", "limited by each process"},
 		{onceward.RateLimitOptions{Limits: []string{eased}, FailClosed: true}, "503 unavailable", "FailClosed"},
 		{onceward.RateLimitOptions{Limits: []string{"unheard"}}, "200 1", "pass unchecked"},
+		{onceward.RateLimitOptions{Slots: []string{"unheard"}}, "503 unavailable", "no result yet"},
 	} {
 		log := &logs{}
 		client := must(onceward.New(onceward.Config{Nodes: []string{proxy.URL}, Logger: slog.New(slog.NewTextHandler(log, nil))}))

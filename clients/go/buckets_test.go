@@ -57,12 +57,13 @@ func TestASecondClientForTheSameNodesIsNeverRefused(t *testing.T) {
 	newClient().RateLimit(onceward.RateLimitOptions{Limits: []string{"5/15min"}})
 }
 
-func TestAnAppCanBeBuiltAgainWithTheSameClient(t *testing.T) {
-	client, user := newClient(), newUser()
-	first := newLimitedApp(client, user)
-	second := newLimitedApp(client, user)
-	same(t, []any{"200 1", "200 1"}, told(post(serve(t, first), "")), told(post(serve(t, second), "")))
-	same(t, []any{"429 rate_limited"}, told(post(serve(t, reloadApp(client, user)), "")))
+func TestAnAppThatHasServedCanBeBuiltAgainWithTheSameClient(t *testing.T) {
+	client, log := loggingClient()
+	user := newUser()
+	for _, want := range []string{"200 1", "200 1", "429 rate_limited"} {
+		same(t, []any{want}, told(post(serve(t, newLimitedApp(client, user)), "")))
+	}
+	same(t, []any{1}, log.count("shares the buckets"))
 }
 
 func TestHeadersShowTheNearestOrTheRefusingLimitAndListAllPolicies(t *testing.T) {
@@ -85,15 +86,8 @@ func TestHeadersShowTheNearestOrTheRefusingLimitAndListAllPolicies(t *testing.T)
 	}
 }
 
-// The client tells an app's files from its tests by their names, so the following functions get another one.
-
-//line app.go:1
 func newLimitedApp(client *onceward.Client, user func(*http.Request) string) http.Handler {
 	return client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/hour"}, Key: user, Timeout: 30 * time.Second})(counting())
-}
-
-func reloadApp(client *onceward.Client, user func(*http.Request) string) http.Handler {
-	return newLimitedApp(client, user)
 }
 
 func newAppWithTwoLimiters(client *onceward.Client) http.Handler {

@@ -20,7 +20,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"onceward/internal/transport"
 )
@@ -29,19 +28,30 @@ import (
 type Config struct {
 	// Nodes are URLs like "http://localhost:4001", or that of a load balancer. The default scheme is http.
 	Nodes []string
-	// Token is the API token, if the cluster has any.
+	// Token is the API token, if the cluster has any. For a token that changes, set TokenFile or TokenFunc instead.
 	Token string
+	// TokenFile is the path of a file with the token. It is read again after a second, so a rotation needs no restart.
+	TokenFile string
+	// TokenFunc returns the token for each HTTP call, so it should be fast. While it fails, calls fail and no limit fails open.
+	TokenFunc func(context.Context) (string, error)
+	// CA is the path of a PEM file with the CAs that this client trusts for its nodes, instead of the system's.
+	CA string
+	// Proxies is the number of proxies in front of the app, like "2", or their addresses and ranges, like
+	// "10.0.0.0/8, 192.0.2.1". Limits then take the client's address from X-Forwarded-For. The default is the environment
+	// variable ONCEWARD_PROXIES, and without that the setting of Gin or Echo.
+	Proxies string
 	// Deadline is how long a call is retried, unless its context ends first. The default is 5 s.
 	Deadline time.Duration
 	// Logger gets warnings and the errors that no caller sees. The default is [slog.Default].
 	Logger *slog.Logger
-	// TLSConfig is for a private CA or a client certificate.
+	// TLSConfig is for further settings, such as a client certificate.
 	TLSConfig *tls.Config
-	// HTTPClient replaces the client's own connections, for a proxy or for tracing. It excludes TLSConfig, and must
-	// have no Timeout.
+	// HTTPClient replaces the client's own connections, for a proxy or for tracing. It excludes CA and TLSConfig,
+	// and must have no Timeout.
 	HTTPClient *http.Client
-	// OnFailOpen is for your metrics. A limiter calls it for each request that passes policies or rates unchecked, with
-	// their names: while all nodes are down, or by on_unavailable: allow. The request waits for it. A panic is only logged.
+	// OnFailOpen is for your metrics. A limiter calls it for each request that passes policies or rates without a node's
+	// check, with their names: while all nodes are down, or by on_unavailable: allow. The request waits for it. A panic is
+	// only logged.
 	OnFailOpen func(policies []string)
 }
 
@@ -51,6 +61,7 @@ type Client struct {
 	deadline   time.Duration
 	logger     *slog.Logger
 	onFailOpen func(policies []string)
+	proxies    proxies
 	// mayTrace is true if the HTTP client may add the trace of a call's context.
 	mayTrace   bool
 	background tasks
@@ -72,34 +83,40 @@ type Client struct {
 
 // New checks the configuration, and makes no call.
 func New(config Config) (*Client, error) {
-	token := strings.TrimSpace(config.Token)
 	switch {
 	case len(config.Nodes) == 0:
 		return nil, errors.New("onceward: Nodes must have at least one URL, like http://localhost:4001")
 	case config.Deadline < 0 || (config.Deadline > 0 && config.Deadline < time.Millisecond):
 		return nil, errors.New("onceward: Deadline must be at least a millisecond, like 5 * time.Second")
-	case strings.ContainsFunc(token, unicode.IsControl):
-		return nil, errors.New("onceward: Token must be one line without control characters")
-	case config.HTTPClient != nil && config.TLSConfig != nil:
-		return nil, errors.New("onceward: with HTTPClient, set TLSConfig in its Transport")
+	case config.HTTPClient != nil && (config.TLSConfig != nil || config.CA != ""):
+		return nil, errors.New("onceward: with HTTPClient, leave out CA and TLSConfig, and set TLSClientConfig in its Transport")
+	case config.CA != "" && config.TLSConfig != nil && (config.TLSConfig.RootCAs != nil || config.TLSConfig.InsecureSkipVerify):
+		return nil, errors.New("onceward: with CA, TLSConfig must have neither RootCAs nor InsecureSkipVerify")
 	case config.HTTPClient != nil && config.HTTPClient.Timeout != 0:
 		return nil, errors.New("onceward: HTTPClient must have no Timeout; set Deadline instead")
 	}
-	nodes, err := transport.New(config.Nodes, token, config.HTTPClient, config.TLSConfig)
-	if err != nil {
-		return nil, err
-	}
-	return &Client{
-		transport:  nodes,
+	client := &Client{
 		deadline:   cmp.Or(config.Deadline, 5*time.Second),
 		logger:     config.Logger,
 		onFailOpen: config.OnFailOpen,
 		mayTrace:   config.HTTPClient != nil,
-		policies:   knownPolicies{nodes.Cluster()},
 
 		unconfirmedQueued:  make(chan struct{}, unconfirmedQueuedMax),
 		unconfirmedRunning: make(chan struct{}, unconfirmedRunningMax),
-	}, nil
+	}
+	token, err := client.tokenSource(config)
+	if err != nil {
+		return nil, err
+	}
+	if client.proxies, err = parseProxies(config.Proxies); err != nil {
+		return nil, err
+	}
+	options := transport.Options{Token: token, HTTPClient: config.HTTPClient, TLSConfig: config.TLSConfig, CA: config.CA}
+	if client.transport, err = transport.New(config.Nodes, options); err != nil {
+		return nil, err
+	}
+	client.policies = knownPolicies{client.transport.Cluster()}
+	return client, nil
 }
 
 // Shutdown ends the background sweeps, waits for the completions, settlements and refunds that are still being retried, and closes

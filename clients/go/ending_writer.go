@@ -20,8 +20,6 @@ type endingWriter struct {
 	request *http.Request
 	// beforeEnd is called once.
 	beforeEnd func()
-	// With doubtsEngine, a status that may hide a panic counts as unseen.
-	doubtsEngine bool
 
 	status int
 	// remaining is the number of bytes after which the client has the whole response, or negative if only its end tells.
@@ -37,7 +35,7 @@ type endingWriter struct {
 // serveAndSettle runs a handler, and calls settle even if it panics. The status is 0 if it is unknown.
 func (l *limiter) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, hasFailedBeforeBody bool)) {
 	hasFailed := false
-	ending := &endingWriter{ResponseWriter: w, request: r, doubtsEngine: l.Resets != nil}
+	ending := &endingWriter{ResponseWriter: w, request: r}
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
@@ -96,7 +94,7 @@ func (w *endingWriter) noteStatus(status int) {
 }
 
 func (w *endingWriter) WriteHeader(status int) {
-	if !isInterim(status) && !(w.doubtsEngine && status == http.StatusOK && isCalledByGinsEngine()) {
+	if !isInterim(status) {
 		w.noteStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)

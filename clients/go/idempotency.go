@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 )
 
@@ -25,6 +26,7 @@ func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http
 		c.keepSwept(k.shared.database)
 	}
 	return func(next http.Handler) http.Handler {
+		refuseWholeEngine(next, "Idempotency")
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { k.serve(w, r, next) })
 	}
 }
@@ -50,7 +52,7 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 	original := r
 	r = r.WithContext(r.Context())
 	defer func() { removeUploads(r, original) }()
-	attempt, instead := k.begin(r)
+	attempt, instead := k.begin(w, r)
 	if attempt == nil {
 		waive(r.Context())
 		instead.send(w)
@@ -93,7 +95,7 @@ func (k *keyLayer) serveInside(outer *Attempt, w http.ResponseWriter, r *http.Re
 		next.ServeHTTP(w, r)
 		return
 	}
-	differences := k.differencesFrom(outer.layer.IdempotencyOptions)
+	differences := k.differencesFrom(outer.layer.IdempotencyOptions, r, outer.body)
 	if account, err := k.accountOf(r); err != nil {
 		keepFromHandler(outer, r)
 		k.notBegun(r.Context(), err).reply().send(w)
@@ -138,8 +140,11 @@ func keepFromHandler(outer *Attempt, r *http.Request) {
 }
 
 // begin returns either an attempt, or the reply that the request gets instead of its handler's.
-func (k *keyLayer) begin(r *http.Request) (*Attempt, reply) {
-	claim, wrong := k.claim(r)
+func (k *keyLayer) begin(w http.ResponseWriter, r *http.Request) (*Attempt, reply) {
+	if k.shared.database != nil && isGinWithoutAdapter(w) {
+		return nil, k.notBegun(r.Context(), errGinWithoutAdapter).reply()
+	}
+	claim, body, wrong := k.claim(r)
 	if wrong != nil {
 		return nil, wrong.reply()
 	}
@@ -153,16 +158,16 @@ func (k *keyLayer) begin(r *http.Request) (*Attempt, reply) {
 		const detail = "the first request with this %s was answered, and its answer could not be kept"
 		return nil, problemOf(http.StatusConflict, "answer_not_kept", detail, k.KeyHeader).reply()
 	}
-	return &Attempt{layer: k, held: held, stopRenewing: held.renew(renewMax)}, reply{}
+	return &Attempt{layer: k, held: held, body: body, stopRenewing: held.renew(renewMax)}, reply{}
 }
 
-func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
-	refuse := func(wrong problem) (claim, *problem) { return claim{}, &wrong }
+func (k *keyLayer) claim(r *http.Request) (_ claim, body []byte, _ *problem) {
+	refuse := func(wrong problem) (claim, []byte, *problem) { return claim{}, nil, &wrong }
 	keys := r.Header.Values(k.KeyHeader)
 	if len(keys) == 0 {
 		return refuse(invalid("%s is missing: send one that is new for each operation, and the same again with each retry", k.KeyHeader))
-	} else if len(keys) > 1 {
-		return refuse(invalid("%s must be sent once", k.KeyHeader))
+	} else if len(keys) > 1 || isJoinedTwice(keys[0]) {
+		return refuse(invalid("the request has more than one %s", k.KeyHeader))
 	} else if strings.HasPrefix(r.Header.Get("Accept"), "text/event-stream") {
 		return refuse(invalid("%s can't be used with event streams", k.KeyHeader))
 	}
@@ -193,7 +198,13 @@ func (k *keyLayer) claim(r *http.Request) (claim, *problem) {
 	} else if k.Fingerprint != nil {
 		own = k.Fingerprint(parsedCopy(r, body), body)
 	}
-	return claim{k.shared, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, nil
+	return claim{k.shared, k.Scope, account, keys[0], fingerprintOf(r, k.Scope, body, own), k.Wait}, body, nil
+}
+
+// isJoinedTwice returns whether a value is what a proxy makes of equal lines of a header, like "k, k".
+func isJoinedTwice(value string) bool {
+	parts := strings.Split(value, ",")
+	return len(parts) > 1 && !slices.ContainsFunc(parts, func(part string) bool { return strings.TrimSpace(part) != strings.TrimSpace(parts[0]) })
 }
 
 func (k *keyLayer) notBegun(ctx context.Context, err error) problem {

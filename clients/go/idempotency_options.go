@@ -1,14 +1,15 @@
 package onceward
 
 import (
+	"bytes"
 	"cmp"
 	"database/sql"
 	"fmt"
 	"net/http"
+	"reflect"
 	"regexp"
 	"slices"
 	"time"
-	"unsafe"
 )
 
 // IdempotencyOptions are the options of [Client.Idempotency]. Only Account or LookupAccount is required.
@@ -85,11 +86,12 @@ func (o IdempotencyOptions) accountOf(r *http.Request) (string, error) {
 	return account, nil
 }
 
-// differencesFrom names the options that would give an outer layer another attempt. Both have their defaults.
-func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions) (names []string) {
+// differencesFrom names the options that would give an outer layer another attempt for this request and body.
+// Both have their defaults.
+func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions, r *http.Request, body []byte) (names []string) {
 	for name, differs := range map[string]bool{
 		"KeyHeader":     http.CanonicalHeaderKey(o.KeyHeader) != http.CanonicalHeaderKey(outer.KeyHeader),
-		"Fingerprint":   identityOf(o.Fingerprint) != identityOf(outer.Fingerprint),
+		"Fingerprint":   !isSameFingerprint(o.Fingerprint, outer.Fingerprint, r, body),
 		"Scope":         o.Scope != outer.Scope,
 		"Wait":          o.Wait != outer.Wait,
 		"Lease":         o.Lease != outer.Lease,
@@ -108,10 +110,10 @@ func (o IdempotencyOptions) differencesFrom(outer IdempotencyOptions) (names []s
 	return names
 }
 
-// identityOf returns the address of a function's closure. Package reflect gives only that of its code, which closures with
-// different variables share.
-func identityOf(function func(*http.Request, []byte) []byte) unsafe.Pointer {
-	return *(*unsafe.Pointer)(unsafe.Pointer(&function))
+// isSameFingerprint also compares the results, because closures with different variables can share their code.
+func isSameFingerprint(a, b func(*http.Request, []byte) []byte, r *http.Request, body []byte) bool {
+	return reflect.ValueOf(a).Pointer() == reflect.ValueOf(b).Pointer() &&
+		(a == nil || bytes.Equal(a(parsedCopy(r, body), body), b(parsedCopy(r, body), body)))
 }
 
 func containsAll(statuses, others []int) bool {

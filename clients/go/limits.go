@@ -41,9 +41,10 @@ type Result struct {
 	ResetAfter time.Duration `json:"-"`
 	// Reason says what has run out: "rate", "quota", "slots", "no_plan" or "banned".
 	Reason string `json:"reason"`
-	// Degraded is "local", "allowed" or "denied" if the policy's on_unavailable has decided.
+	// Degraded is "local", "allowed" or "denied" if the policy's on_unavailable has decided. It is also "local" if a
+	// limiter has decided by itself, because all nodes are down.
 	Degraded string `json:"degraded"`
-	// OnUnavailable is "deny" if the policy fails closed.
+	// OnUnavailable is "deny" if the policy fails closed, and "allow" if it lets everything pass in an outage.
 	OnUnavailable string `json:"on_unavailable"`
 
 	// These are set for plans, quotas and reservations.
@@ -185,10 +186,11 @@ func (c *Client) decisionOf(response *transport.Response, items []item) (Decisio
 		}
 		if index < len(items) && items[index].Policy != "" {
 			c.policies.record(items[index].Policy, result)
+			c.policies.learnNumbers(items[index], result, response.Header.Get("Ratelimit-Policy"), response.Status == http.StatusOK)
 		}
 		decision.Results = append(decision.Results, result)
 	}
-	decision.Result = slices.MinFunc(decision.Results, func(a, b Result) int { return cmp.Compare(a.rank(), b.rank()) })
+	decision.Result = nearestOf(decision.Results)
 	decision.WouldRefuse = slices.ContainsFunc(decision.Results, func(result Result) bool { return result.WouldRefuse })
 	for name, values := range response.Header {
 		if strings.HasPrefix(name, "Ratelimit") || name == "Retry-After" {
@@ -196,6 +198,10 @@ func (c *Client) decisionOf(response *transport.Response, items []item) (Decisio
 		}
 	}
 	return decision, nil
+}
+
+func nearestOf(results []Result) Result {
+	return slices.MinFunc(results, func(a, b Result) int { return cmp.Compare(a.rank(), b.rank()) })
 }
 
 // rank puts the limit that refuses longest first, and then the one with the smallest share left. Shadows come last.

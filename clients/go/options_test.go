@@ -1,6 +1,7 @@
 package onceward_test
 
 import (
+	"context"
 	"crypto/tls"
 	"database/sql"
 	"fmt"
@@ -81,6 +82,17 @@ func TestAWrongConfigurationIsAnError(t *testing.T) {
 	configs := []onceward.Config{
 		{}, {Nodes: nodes, Deadline: 5}, {Nodes: nodes, Token: "a\nb"},
 		{Nodes: nodes, HTTPClient: &http.Client{Timeout: time.Second}}, {Nodes: nodes, HTTPClient: &http.Client{}, TLSConfig: &tls.Config{}},
+	}
+	token, blank, function := fileWith(t, "token"), fileWith(t, " \r\n"), func(context.Context) (string, error) { return "token", nil }
+	for _, config := range []onceward.Config{
+		{Token: "token", TokenFile: token}, {Token: "token", TokenFunc: function}, {TokenFile: token, TokenFunc: function},
+		{TokenFile: blank}, {TokenFile: token + ".missing"}, {CA: token}, {CA: token + ".missing"},
+	} {
+		config.Nodes = nodes
+		configs = append(configs, config)
+	}
+	for _, proxies := range []string{"true", "*", "-1", "17", "1.5", "proxy", "0.0.0.0/0", "::/0", "::ffff:0:0/96", "10.0.0.0/33", "10.0.0.1,", "1, 10.0.0.1"} {
+		configs = append(configs, onceward.Config{Nodes: nodes, Proxies: proxies})
 	}
 	for _, node := range []string{"", "4001", "ftp://a", "http:/a", "a:1,b:2", "a:1 b:2", "http://a?b"} {
 		configs = append(configs, onceward.Config{Nodes: []string{node}})

@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"onceward/internal/router"
+	"onceward/internal/fallback"
 	"onceward/internal/transport"
 )
 
@@ -20,18 +20,21 @@ import (
 const keyBytesMax = 512
 
 // RateLimit returns middleware that checks limits before a request reaches its handler. Responses get the RateLimit
-// headers, and a request over a limit gets 429. It panics if an option is wrong, or if another limiter of this client has an
-// equal rate and neither has a Scope.
+// headers, and a request over a limit gets 429. It panics if an option is wrong, or if, before the first request, another
+// limiter of this client has an equal rate and neither has a Scope.
 func (c *Client) RateLimit(options RateLimitOptions) func(http.Handler) http.Handler {
 	l := &limiter{client: c}
 	l.RateLimitOptions, l.reserves = options.checked()
 	if names := slices.Concat(l.Limits, l.Slots, l.reserves); l.Scope == "" {
-		c.rates.claim(names, originOfLimiter())
+		c.rates.claim(names, c.log())
 	} else if l.Key == nil && slices.ContainsFunc(names, isStoredPolicy) {
 		c.log().Warn("onceward: with Scope, the keys of a limit are no addresses, so no exempt address or range matches. "+
 			"Leave out Scope, and use a policy for each purpose", "scope", l.Scope)
 	}
 	return func(next http.Handler) http.Handler {
+		if l.Resets != nil {
+			refuseWholeEngine(next, "a limit with Resets")
+		}
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { l.serve(w, r, next) })
 	}
 }
@@ -54,6 +57,9 @@ type admission struct {
 	// charges is nil if there is nothing to settle or refund, and costs without the option Reserve.
 	charges *charges
 	costs   *costs
+	// isInOutage is true if no node has decided, and counted has what the process has then counted by itself.
+	isInOutage bool
+	counted    []fallback.Verdict
 	// outer is the nearest admission further outside that has charges.
 	outer *admission
 	// isWaived is true if later middleware has kept the request from its handler.
@@ -97,7 +103,10 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 	if err == nil {
 		decision, err = a.check(items)
 	}
-	if !decision.Allowed && !(errors.Is(err, transport.ErrOutage) && a.failsOpen(items, err)) {
+	if errors.Is(err, transport.ErrOutage) {
+		decision, err = a.fallBack(items, err)
+	}
+	if !decision.Allowed {
 		a.charges.giveBack()
 		waive(r.Context())
 		if attempt := requestAttemptOf(r.Context()); attempt != nil {
@@ -114,30 +123,11 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		a.request = a.request.WithContext(context.WithValue(a.request.Context(), admissionKey{}, a))
 		defer a.settle(0)
 	}
-	if (a.charges != nil && l.hasLease()) || (l.Resets != nil && err == nil) {
+	if (a.charges != nil && l.hasLease()) || (a.counted != nil && l.Counts != nil) || l.Resets != nil {
 		l.serveAndSettle(w, a.request, next, a.end)
 	} else {
 		next.ServeHTTP(w, a.request)
 	}
-}
-
-// failsOpen decides and logs whether a request passes in an outage.
-func (a *admission) failsOpen(items []item, outage error) bool {
-	closed := slices.IndexFunc(items, func(i item) bool { return a.client.policies.get(i.Policy).failsClosed })
-	failsOpen := a.FailOpen || (!a.FailClosed && closed < 0)
-	if a.logged.outage.isDue(logEvery) {
-		effect := "pass unchecked"
-		if a.FailClosed {
-			effect = "get 503, because FailClosed is set"
-		} else if !failsOpen {
-			effect = "get 503, because the policy " + items[closed].Policy + " has on_unavailable: deny"
-		}
-		a.client.log().WarnContext(a.request.Context(), "onceward: no node responds, so this limit's requests "+effect, "error", outage)
-	}
-	if failsOpen {
-		a.reportFailOpen(items)
-	}
-	return failsOpen
 }
 
 // uncheckedItems returns the items that a node has let pass because of on_unavailable: allow.
@@ -212,18 +202,17 @@ func (a *admission) items() (items []item, err error) {
 	return items, nil
 }
 
-var errUntrustedProxy = errors.New("a proxy has forwarded this request, and all of its clients would share one limit: " +
-	"configure the framework's trusted proxies, or let the option Key return the client's address")
-
-func (a *admission) chooseKey() error {
+func (a *admission) chooseKey() (err error) {
 	if a.Key != nil {
-		a.key = a.Key(a.request)
+		if a.key, err = callKey(a.Key, a.request); err != nil {
+			return err
+		}
 	}
 	if a.isOwnKey = a.key != ""; !a.isOwnKey {
-		if a.key = AddressKey(router.Address(a.request)); isUntrustedProxy(a.key, a.request.Header) {
-			return errUntrustedProxy
+		if a.key = a.client.ClientAddress(a.request); a.key == UnknownAddress {
+			return errUnknownAddress
 		}
-		if a.key == unknownAddress && a.logged.noAddress.isDue(logEvery) {
+		if a.key == noAddress && a.logged.noAddress.isDue(logEvery) {
 			a.client.log().WarnContext(a.request.Context(), "onceward: a request has neither a Key nor an address, and all such requests share one bucket")
 		}
 	}
@@ -278,7 +267,7 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 		refusal.send(w)
 	case errors.Is(err, errDeniedWithoutShard):
 		unavailable(err.Error()).reply().send(w)
-	case errors.Is(err, errUntrustedProxy):
+	case errors.Is(err, errUnknownAddress):
 		if l.logged.mistake.isDue(logEvery) {
 			l.client.log().ErrorContext(ctx, "onceward: a limit can't be checked", "error", err)
 		}
@@ -304,6 +293,8 @@ func (a *admission) end(status int, hasFailedBeforeBody bool) {
 	a.hasFailedBeforeBody.Store(hasFailedBeforeBody)
 	if slices.Contains(a.Resets, status) {
 		a.reset()
+	} else if a.counted != nil && !a.isCounted(status) {
+		memoryOfProcess.GiveBack(a.counted)
 	}
 	if a.charges != nil {
 		a.settle(status)
@@ -317,11 +308,14 @@ func (a *admission) settle(status int) {
 	})
 }
 
+// isCounted is true without a status. Otherwise a client could guess for free by hanging up.
+func (a *admission) isCounted(status int) bool {
+	return a.Counts == nil || status == 0 || slices.Contains(a.Counts, status)
+}
+
 // costOf returns what the request pays for a leased item.
 func (a *admission) costOf(estimate item, status int) int64 {
-	// Without a status, the request counts. Otherwise a client could guess for free by hanging up.
-	isCounted := a.Counts == nil || status == 0 || slices.Contains(a.Counts, status)
-	if !isCounted || slices.Contains(a.Slots, estimate.name()) {
+	if !a.isCounted(status) || slices.Contains(a.Slots, estimate.name()) {
 		return 0
 	} else if !slices.Contains(a.reserves, estimate.name()) {
 		return *estimate.Cost
@@ -351,7 +345,12 @@ func (a *admission) reset() {
 		return
 	}
 	for _, policy := range a.Limits {
-		call := post(transport.Other, "/v1/limits/reset", "", itemOf(policy, a.key, 0, "").bucket())
+		bucket := itemOf(policy, a.key, 0, "").bucket()
+		// The count of an earlier outage may still be running.
+		if memoryOfProcess.Reset(a.client.policies.bucketOf(bucket)); a.isInOutage {
+			continue
+		}
+		call := post(transport.Other, "/v1/limits/reset", "", bucket)
 		if err := a.client.expect(ctx, call, a.Timeout, nil); err != nil {
 			a.client.log().WarnContext(ctx, "onceward: a limit was not reset", "policy", policy, "error", err)
 		}

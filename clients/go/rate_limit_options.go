@@ -16,8 +16,8 @@ const checksMax = 16
 type RateLimitOptions struct {
 	// Limits are names of policies, rates like "100/minute", or lists like "200 per day; 50 per hour".
 	Limits []string
-	// Key names the request's bucket. The default is [AddressKey] of RemoteAddr, also if Key returns "". With the
-	// default, a request from a proxy gets 503, unless Gin or Echo is set to trust that proxy.
+	// Key names the request's bucket. The default is [Client.ClientAddress], also if Key returns "". With the default, a
+	// request from a proxy gets 503, unless [Config.Proxies], Gin or Echo is set to trust that proxy.
 	Key func(*http.Request) string
 	// Cost returns the tokens that a request takes from Limits. 0 skips them. The default is 1.
 	Cost func(*http.Request) int64
@@ -28,8 +28,9 @@ type RateLimitOptions struct {
 	Scope string
 	// Refusal writes the body of a 429, and may add headers. The status, Retry-After and the RateLimit headers stay.
 	Refusal func(http.ResponseWriter, *http.Request, Decision)
-	// While all nodes are down, FailOpen lets requests pass, and FailClosed gives them 503. By default, they get 503 if the
-	// last result that this process has received for one of the policies had on_unavailable "deny". Overload never lets them pass.
+	// While all nodes are down, FailOpen lets all requests pass, and FailClosed gives them 503. By default, each process then
+	// enforces the limits by itself, a stored policy as its last result stated it. Requests get 503 if that result had
+	// on_unavailable "deny", or if a policy in Slots or Reserve has had no result. Overload never lets them pass.
 	FailOpen, FailClosed bool
 	// Timeout is the wait for each node, and for a settlement. The default is 1 s.
 	Timeout time.Duration

@@ -40,8 +40,8 @@ type recorder struct {
 	// isUnkept is true if body doesn't have the whole response.
 	isUnkept                            bool
 	isStreaming, isReplaced, isHijacked bool
-	// isStatusOfEngine is true if a router has added the status after the handler, so that it may hide a panic.
-	isStatusOfEngine bool
+	// hasInterim is true after a status like 103.
+	hasInterim bool
 	// mustAbort is true if a stream has begun that must not pass for a whole response.
 	mustAbort bool
 	// isBypassed lets writes pass after a handler has ended without a response. A router may keep this writer for its
@@ -53,6 +53,7 @@ type recorder struct {
 func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, attempt *Attempt) {
 	rec := &recorder{ResponseWriter: w, attempt: attempt, earlier: w.Header().Clone()}
 	rec.stream = endingWriter{ResponseWriter: w, request: r, beforeEnd: rec.endStream}
+	rec.guardEcho()
 	hasReturned := false
 	defer func() {
 		if !hasReturned {
@@ -65,7 +66,7 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 	next.ServeHTTP(rec, r)
 	hasReturned = true
 
-	if (rec.status == 0 && !rec.isHijacked) || rec.isStatusOfEngine {
+	if rec.status == 0 && !rec.isHijacked {
 		rec.endWithoutStatus()
 		return
 	}
@@ -81,12 +82,10 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 
 func (r *recorder) WriteHeader(status int) {
 	if isInterim(status) || r.isBypassed {
+		r.hasInterim = r.hasInterim || isInterim(status)
 		r.ResponseWriter.WriteHeader(status)
 	} else if r.status == 0 {
 		r.status, r.head = status, r.Header().Clone()
-		// A handler may set another success before it fails. That is doubted only if its work can be rolled back.
-		isDoubted := status == http.StatusOK || (status < http.StatusMultipleChoices && r.attempt.hasOpenReceipt())
-		r.isStatusOfEngine = isDoubted && isCalledByGinsEngine()
 	}
 }
 

@@ -57,16 +57,17 @@ func restore(r *http.Request) { r.Body = io.NopCloser(bytes.NewReader(must(io.Re
 func TestWhatIsLeftOfABodyIsNoFingerprint(t *testing.T) {
 	const payment = `{"amount": 5, "to": "ann"}` + "\n"
 	read := func(r *http.Request, count int) { must(io.ReadFull(r.Body, make([]byte, count))) }
-	// A request is refused if its body was certainly read. Otherwise it runs, and is never replayed.
+	// A request is refused if its body is certainly gone. Otherwise it runs, and is never replayed.
 	refused, doubted := []any{503, 503}, []any{200, 422}
 	for name, each := range map[string]struct {
 		earlier                   func(*http.Request)
 		withLength, withoutLength []any
 	}{
-		"read":    {drain, refused, refused},
-		"decoded": {func(r *http.Request) { must(0, json.NewDecoder(r.Body).Decode(new(any))) }, refused, refused},
-		"begun":   {func(r *http.Request) { r.Body = http.MaxBytesReader(nil, r.Body, 100); read(r, 12) }, refused, refused},
-		"wrapped": {func(r *http.Request) { r.Body = io.NopCloser(r.Body); read(r, len(payment)-1) }, refused, refused},
+		"read":    {drain, refused, doubted},
+		"decoded": {func(r *http.Request) { must(0, json.NewDecoder(r.Body).Decode(new(any))) }, refused, doubted},
+		"begun":   {func(r *http.Request) { r.Body = http.MaxBytesReader(nil, r.Body, 100); read(r, 12) }, doubted, doubted},
+		"encoded": {func(r *http.Request) { r.Header.Del("Content-Length"); read(r, 12) }, doubted, doubted},
+		"wrapped": {func(r *http.Request) { r.Body = io.NopCloser(r.Body); read(r, len(payment)-1) }, refused, doubted},
 		"hidden":  {func(r *http.Request) { wrap(r); read(r, len(payment)-1) }, refused, doubted},
 		"closed":  {func(r *http.Request) { wrap(r); drain(r); r.Body.Close() }, refused, doubted},
 		"removed": {func(r *http.Request) { r.Body = nil }, refused, doubted},
@@ -77,7 +78,7 @@ func TestWhatIsLeftOfABodyIsNoFingerprint(t *testing.T) {
 				if way.isChunked {
 					want = each.withoutLength
 				}
-				same(t, want, send(payment), send(payment))
+				same(t, want, send(payment, "Content-Type", "application/json"), send(payment, "Content-Type", "application/json"))
 			})
 		}
 	}
@@ -88,7 +89,7 @@ func TestAnEmptyBodyIsNeverRefused(t *testing.T) {
 		for _, way := range transfers {
 			t.Run(fmt.Sprintf("%s %+v", name, way), func(t *testing.T) {
 				plain, typed, retry := way.behind(t, earlier), way.behind(t, earlier), 200
-				if way.isChunked && (name == "hidden" || name == "restored") {
+				if way.isChunked {
 					retry = 422
 				}
 				same(t, []any{200, retry}, plain(""), plain(""))
@@ -109,13 +110,17 @@ func TestABodyThatIsShorterThanItsHeaderSaysRunsButIsNotReplayed(t *testing.T) {
 	same(t, []any{"200 1", "422 fingerprint_mismatch", 1}, told(post(url, "15")), told(post(url, "25")), log.count("its retries get 422"))
 }
 
-func TestAParsedFormCountsAndAParsedUploadIsRefused(t *testing.T) {
+func TestAParsedFormCountsAndAParsedUploadIsNotReplayed(t *testing.T) {
 	const upload = "--b\r\nContent-Disposition: form-data; name=amount\r\n\r\n5\r\n--b--\r\n"
 	for _, way := range transfers {
 		send := way.behind(t, func(r *http.Request) { r.FormValue("csrf") })
 		form := func(body string) int { return send(body, "Content-Type", "application/x-www-form-urlencoded") }
 		same(t, []any{200, 200, 422}, form("amount=5"), form("amount=5"), form("amount=500"))
-		same(t, []any{503}, send(upload+strings.Repeat("epilogue", 1000), "Content-Type", "multipart/form-data; boundary=b"))
+		send = way.behind(t, func(r *http.Request) { r.FormValue("csrf") })
+		parts := func() int {
+			return send(upload+strings.Repeat("epilogue", 1000), "Content-Type", "multipart/form-data; boundary=b")
+		}
+		same(t, []any{200, 422}, parts(), parts())
 	}
 }
 
@@ -139,7 +144,9 @@ func TestABodyThatIsUnreadRestoredOrDecompressedCounts(t *testing.T) {
 			},
 		} {
 			send := way.behind(t, earlier)
-			pay := func(amount string) int { return send(zipped(amount), "Content-Encoding", "gzip") }
+			pay := func(amount string) int {
+				return send(zipped(amount), "Content-Encoding", "gzip", "Content-Type", "application/json")
+			}
 			same(t, []any{200, 200, 422}, pay("5"), pay("5"), pay("500"))
 		}
 	}

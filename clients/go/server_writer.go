@@ -11,8 +11,8 @@ func serverWriter(w http.ResponseWriter) http.ResponseWriter {
 	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
 		return serverWriter(wrapper.Unwrap())
 	}
-	wrapper := structIn(reflect.ValueOf(w))
-	for index := 0; wrapper.IsValid() && index < wrapper.NumField(); index++ {
+	wrapper := reflect.Indirect(reflect.ValueOf(w))
+	for index := 0; wrapper.Kind() == reflect.Struct && index < wrapper.NumField(); index++ {
 		if field := wrapper.Field(index); field.Kind() == reflect.Interface && field.CanInterface() {
 			if inner, ok := field.Interface().(http.ResponseWriter); ok {
 				return serverWriter(inner)
@@ -20,21 +20,6 @@ func serverWriter(w http.ResponseWriter) http.ResponseWriter {
 		}
 	}
 	return w
-}
-
-// hasWrittenHead returns whether it may be too late for another status. It looks into net/http's writers, because no
-// method tells.
-func hasWrittenHead(w http.ResponseWriter) bool {
-	state := structIn(reflect.ValueOf(serverWriter(w)))
-	// HTTP/2 keeps the state in a struct of its own.
-	if state.IsValid() && state.FieldByName("rws").IsValid() {
-		state = structIn(state.FieldByName("rws"))
-	}
-	if !state.IsValid() {
-		return true
-	}
-	flag := state.FieldByName("wroteHeader")
-	return flag.Kind() != reflect.Bool || flag.Bool()
 }
 
 // abortResponse breaks a response off, so that no client takes it for a whole one.

@@ -4,29 +4,13 @@ package onceward
 // its router's own writer, returned an error that the router writes later, or given up at its deadline. The middleware can't
 // tell these apart, so it takes none of them for a success.
 
-import (
-	"net/http"
-	"runtime"
-	"strings"
-)
+import "net/http"
 
 func (c *Client) logUnseenStatus(r *http.Request, effect string) {
 	if c.loggedUnwritten.isDue(logEvery) {
 		c.log().ErrorContext(r.Context(), "onceward: the middleware has seen no status of a handler, so "+effect+". Write a status or a body "+
 			"in each handler. In Gin and Echo, use the adapter that the client's README names", "method", r.Method, "path", r.URL.Path)
 	}
-}
-
-// hasHandlerError returns whether an adapter knows that the handler has failed with an error whose response is written
-// later. It says so with a method of the writer that it passes to the middleware.
-func hasHandlerError(w http.ResponseWriter) bool {
-	switch w := w.(type) {
-	case interface{ HasHandlerError() bool }:
-		return w.HasHandlerError()
-	case interface{ Unwrap() http.ResponseWriter }:
-		return hasHandlerError(w.Unwrap())
-	}
-	return false
 }
 
 // endWithoutStatus ends the attempt of a handler that has returned without a status.
@@ -40,8 +24,8 @@ func (r *recorder) endWithoutStatus() {
 		// The reason is known, and the client gets a 500 or the problem of its failure.
 	case attempt.held.tx != nil:
 		attempt.held.client.logUnseenStatus(request, "its receipt is rolled back")
-		if hasWrittenHead(w) {
-			// The handler may have told its client of a success.
+		if routerWriter(w) == nil {
+			// The handler may have told its client of a success, through a writer that the middleware doesn't know.
 			defer abortResponse(w)
 		}
 	default:
@@ -58,21 +42,4 @@ func (r *recorder) endWithoutStatus() {
 	}
 	r.finish()
 	r.release()
-}
-
-// isCalledByGinsEngine returns whether the status that is being written is the one that Gin adds after its last handler.
-// That reaches the middleware if it wraps a whole engine, even after a panic that Gin's Recovery has taken for a broken
-// connection.
-func isCalledByGinsEngine() bool {
-	var counters [16]uintptr
-	frames := runtime.CallersFrames(counters[:runtime.Callers(3, counters[:])])
-	for callee, hasMore := "", true; hasMore; {
-		var frame runtime.Frame
-		frame, hasMore = frames.Next()
-		if strings.HasSuffix(callee, ".WriteHeaderNow") && strings.HasSuffix(frame.Function, "gin.(*Engine).handleHTTPRequest") {
-			return true
-		}
-		callee = frame.Function
-	}
-	return false
 }

@@ -4,6 +4,7 @@ package oncewardgin
 import (
 	"cmp"
 	"context"
+	"net"
 	"net/http"
 
 	"github.com/gin-gonic/gin"
@@ -60,13 +61,19 @@ func Wrap(middleware func(http.Handler) http.Handler) gin.HandlerFunc {
 const stranger = "192.0.2.1"
 
 // clientAddress returns Gin's ClientIP, or "" if anybody can forge that, as they can without SetTrustedProxies. Gin doesn't
-// reveal its trusted proxies, so this asks whether it would believe the same headers from a stranger.
+// reveal its settings, so this asks what ClientIP would be if the same headers came from other peers.
 func clientAddress(r *http.Request) string {
-	c, forged := Context(r), *r
-	forged.RemoteAddr = stranger + ":1"
-	probe := c.Copy()
-	probe.Request = &forged
-	if address := c.ClientIP(); address != stranger && probe.ClientIP() == stranger {
+	probe := Context(r).Copy()
+	from := func(ctx context.Context, peer string) string {
+		probe.Request = r.WithContext(ctx)
+		probe.Request.RemoteAddr = peer
+		return probe.ClientIP()
+	}
+	// Only the header of the app's TrustedPlatform counts without any connection.
+	if address := from(context.Background(), ""); net.ParseIP(address) != nil {
+		return address
+	}
+	if address := from(r.Context(), r.RemoteAddr); address != stranger && from(r.Context(), stranger+":1") == stranger {
 		return address
 	}
 	return ""

@@ -107,19 +107,18 @@ def test_once_commits_with_its_receipt_or_not_at_all(kind, postgres, started):
 def test_a_handler_without_a_status_commits_nothing_and_reports_no_success(kind, postgres, started, tmp_path):
     app = started(App(kind, postgres(kind), (tmp_path / "log").open("a")))
     for path, orders, status in [
-        ("pay", {"then": "say nothing"}, 500),
+        ("pay", {"then": "say nothing"}, None if kind == "golang" else 500),
         ("pay", {"then": "reset"}, None if kind == "golang" else 500),
-        ("whole-gin", {"then": "reset"}, 500),
         ("echo-with-own-adapter", {"then": "say nothing"}, 500),
-        ("gin-with-own-writer", {"status": 402}, None),
-        ("gin-with-own-writer", {"status": 201}, None),
+        ("echo-with-own-writer", {"then": "declare a length"}, 500),
+        ("gin-with-own-writer", {"then": "declare a length"}, 503),
     ]:
         answer = app.pay(ref := name(), path=path, **orders)
         assert (answer and answer.status_code) == status, (path, orders)
         assert_unpaid(app, ref)
         assert_paid_once(app, ref)
-    app.retry(ref := name(), path="whole-gin", status=200)
-    assert_paid_once(app, ref, path="whole-gin", status=200)
+    assert_paid_once(app, name(), path="echo-with-own-adapter")
+    assert "oncewardgin.Wrap" in (tmp_path / "log").read_text()
     assert "seen no status" in (tmp_path / "log").read_text()
 
 

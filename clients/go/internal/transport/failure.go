@@ -28,6 +28,8 @@ const (
 	// own: this process lacks something or is set up wrongly, which says nothing about the node.
 	own
 	queueFull
+	// noToken: the user's function for the token has failed.
+	noToken
 	// abandoned: the caller's context has ended.
 	abandoned
 )

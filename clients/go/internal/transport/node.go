@@ -33,13 +33,15 @@ type requestOptions struct {
 	timeout time.Duration
 }
 
-// shared has a *node for each URL that a client of this process has used.
+// shared has a *node for each URL and set of CAs that a client of this process has used.
 var shared sync.Map
 
-func sharedNode(url *url.URL) *node {
-	known, ok := shared.Load(url.String())
+// sharedNode takes a configuration of TLS that depends only on the certificates.
+func sharedNode(url *url.URL, certificates string, tlsConfig *tls.Config) *node {
+	name := [2]string{url.String(), certificates}
+	known, ok := shared.Load(name)
 	if !ok {
-		known, _ = shared.LoadOrStore(url.String(), newNode(url, nil, nil))
+		known, _ = shared.LoadOrStore(name, newNode(url, nil, tlsConfig))
 	}
 	return known.(*node)
 }

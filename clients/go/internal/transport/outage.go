@@ -53,7 +53,7 @@ func (t *Transport) Decide(ctx context.Context, call *Call, timeout time.Duratio
 				denial = response
 			case failed == nil:
 				isBusy, reason = true, failureOfStatus(response).reason
-			case failed.cause == queueFull || failed.cause == abandoned:
+			case failed.cause == queueFull || failed.cause == noToken || failed.cause == abandoned:
 				return nil, errors.New(failed.reason)
 			case !isBusy:
 				isPauseAsked, reason = isPauseAsked || failed.retryAfter > 0, failed.reason

@@ -1,10 +1,14 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"sync"
 	"time"
 )
@@ -40,6 +44,22 @@ func newPool(host string, custom *http.Client, tlsConfig *tls.Config) *pool {
 	p := &pool{addresses: &addresses{host: host}, tlsConfig: withoutALPN(tlsConfig)}
 	p.forProbes, p.current = p.newClient(true), p.newClient(false)
 	return p
+}
+
+// withCA returns a configuration that trusts only the CAs in a file, and the file's content. Without a path, it returns config.
+func withCA(config *tls.Config, path string) (_ *tls.Config, certificates string, err error) {
+	if path == "" {
+		return config, "", nil
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil, "", fmt.Errorf("onceward: CA must be the path of a PEM file: %w", err)
+	}
+	config = cmp.Or(config.Clone(), &tls.Config{})
+	if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(content) {
+		return nil, "", fmt.Errorf("onceward: CA must be the path of a PEM file, but %s has no certificate", path)
+	}
+	return config, string(content), nil
 }
 
 // withoutALPN returns a copy that offers no protocol, so the server speaks HTTP/1.1. Another HTTP client adds h2 to a

@@ -89,23 +89,39 @@ type Response struct {
 // A Transport is safe for concurrent use.
 type Transport struct {
 	nodes   []*node
-	token   string
+	token   TokenSource
 	leaders *leaders
 }
 
-// New returns a transport for these URLs. Without custom and tlsConfig, it shares its connections with the others of
-// the process.
-func New(urls []string, token string, custom *http.Client, tlsConfig *tls.Config) (*Transport, error) {
-	t := &Transport{token: token, leaders: newLeaders(len(urls))}
+// A TokenSource returns the API token for one try within the timeout, or "" if there is none.
+type TokenSource func(ctx context.Context, timeout time.Duration) (string, error)
+
+// Options say how to connect to the nodes. Only Token is required.
+type Options struct {
+	Token      TokenSource
+	HTTPClient *http.Client
+	TLSConfig  *tls.Config
+	// CA is the path of a PEM file that replaces the roots of the system.
+	CA string
+}
+
+// New returns a transport for these URLs. Without an HTTPClient and a TLSConfig, it shares its connections with the
+// others of the process that trust the same CAs.
+func New(urls []string, options Options) (*Transport, error) {
+	t := &Transport{token: options.Token, leaders: newLeaders(len(urls))}
+	tlsConfig, certificates, err := withCA(options.TLSConfig, options.CA)
+	if err != nil {
+		return nil, err
+	}
 	for _, text := range urls {
 		url, err := parseURL(text)
 		if err != nil {
 			return nil, err
 		}
-		if custom == nil && tlsConfig == nil {
-			t.nodes = append(t.nodes, sharedNode(url))
+		if options.HTTPClient == nil && options.TLSConfig == nil {
+			t.nodes = append(t.nodes, sharedNode(url, certificates, tlsConfig))
 		} else {
-			t.nodes = append(t.nodes, newNode(url, custom, tlsConfig))
+			t.nodes = append(t.nodes, newNode(url, options.HTTPClient, tlsConfig))
 		}
 	}
 	return t, nil
@@ -151,7 +167,8 @@ func (t *Transport) Do(ctx context.Context, call *Call, deadline time.Duration) 
 			pause = call.pauseAfter(failed, backoff)
 			backoff = min(2*backoff, backoffMax)
 		}
-		if failed.cause == queueFull || pause >= time.Until(end) || !Sleep(limited, pause) {
+		isHopeless := failed.cause == queueFull || (failed.cause == noToken && !call.outlastsShedding())
+		if isHopeless || pause >= time.Until(end) || !Sleep(limited, pause) {
 			if err := ctx.Err(); err != nil {
 				return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 			}
@@ -178,7 +195,11 @@ func (t *Transport) firstNode(call *Call) int {
 
 // try sends the call once. It returns either a response or a failure.
 func (t *Transport) try(ctx context.Context, call *Call, index int, timeout time.Duration) (*Response, *failure) {
-	queue, options := t.nodes[index].queues[call.Kind], requestOptions{t.token, timeout}
+	token, err := t.token(ctx, timeout)
+	if err != nil {
+		return nil, &failure{cause: noToken, reason: err.Error()}
+	}
+	queue, options := t.nodes[index].queues[call.Kind], requestOptions{token, timeout}
 	response, failed := queue.send(ctx, call, options, false)
 	if failed == nil && call.Kind == Begin && response.Status == http.StatusRequestEntityTooLarge {
 		// A line of a batch has no room for a large replay.

@@ -97,16 +97,12 @@ func TestAnAdapterThatKeepsGinsWriterNeverMakesASuccessOfAnError(t *testing.T) {
 	expect(t, app, "/resets", "401", "401", "429")
 }
 
-func TestAWholeEngineStreamsBehindBoth(t *testing.T) {
-	with, engine, runs := newLayers(t, io.Discard), gin.New(), 0
-	engine.POST("/chat", func(c *gin.Context) {
-		runs++
-		c.Stream(func(w io.Writer) bool { fmt.Fprint(w, "run ", runs); return false })
-	})
-	expect(t, with.keyed(engine), "/chat", "200 run 1", "again 200 run 1")
+func TestAWholeEngineStreamsBehindALimit(t *testing.T) {
+	with, engine := newLayers(t, io.Discard), gin.New()
+	engine.POST("/chat", func(c *gin.Context) { c.Stream(func(w io.Writer) bool { fmt.Fprint(w, "run"); return false }) })
 	user := func(*http.Request) string { return with.user }
 	counted := onceward.RateLimitOptions{Limits: []string{"1/day"}, Key: user, Counts: []int{200}, Timeout: 30 * time.Second}
-	expect(t, with.client.RateLimit(counted)(engine), "/chat", "200 run 2", "429")
+	expect(t, with.client.RateLimit(counted)(engine), "/chat", "200 run", "429")
 }
 
 func publish(c *gin.Context) {
@@ -176,14 +172,16 @@ func TestAPlainLimitLeavesGinsRequestAsItsHandlersHaveSetIt(t *testing.T) {
 	expect(t, engine, "/", "200 replaced")
 }
 
-func TestAPanicThatAWholeEngineHidesIsNoSuccess(t *testing.T) {
-	with, engine := newLayers(t, io.Discard), gin.New()
-	reset := func(*gin.Context) { panic(&net.OpError{Err: os.NewSyscallError("read", syscall.ECONNRESET)}) }
-	engine.Use(gin.RecoveryWithWriter(io.Discard))
-	engine.POST("/plain", reset)
-	engine.POST("/empty", func(c *gin.Context) { c.Status(204) })
-	expect(t, with.keyed(engine), "/empty", "204", "again 204")
-	expect(t, with.keyed(engine), "/plain", "200", "409")
-	engine.POST("/login", reset)
-	expect(t, with.resets(engine), "/login", "200", "200", "429")
+func TestAWholeEngineIsRefusedWhereAHiddenPanicWouldBeASuccess(t *testing.T) {
+	with := newLayers(t, io.Discard)
+	for _, middleware := range []routers.Middleware{with.keyed, with.resets} {
+		func() {
+			defer func() {
+				if refusal := fmt.Sprint(recover()); !strings.Contains(refusal, "oncewardgin.Wrap") {
+					t.Errorf("the panic is %s", refusal)
+				}
+			}()
+			middleware(gin.New())
+		}()
+	}
 }

@@ -16,7 +16,7 @@ import (
 // These routers don't use the client's adapters.
 const (
 	GinWithOwnWriter   = "gin-with-own-writer"
-	WholeGin           = "whole-gin"
+	EchoWithOwnWriter  = "echo-with-own-writer"
 	EchoWithOwnAdapter = "echo-with-own-adapter"
 )
 
@@ -34,12 +34,12 @@ func New(name string, handler http.Handler, layers ...Middleware) http.Handler {
 		return inGin(handler, layers, oncewardgin.Wrap)
 	case GinWithOwnWriter:
 		return inGin(handler, layers, KeepingGinsWriter)
-	case WholeGin:
-		return New("", inGin(handler, nil, nil), layers...)
 	case "echo":
 		return inEcho(handler, layers, oncewardecho.Wrap)
 	case EchoWithOwnAdapter:
 		return inEcho(handler, layers, echo.WrapMiddleware)
+	case EchoWithOwnWriter:
+		return inEcho(handler, layers, keepingEchosWriter)
 	}
 	for index := len(layers) - 1; index >= 0; index-- {
 		handler = layers[index](handler)
@@ -55,6 +55,18 @@ func KeepingGinsWriter(layer Middleware) gin.HandlerFunc {
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
 		c.Abort()
+	}
+}
+
+func keepingEchosWriter(layer Middleware) echo.MiddlewareFunc {
+	return func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) (err error) {
+			layer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				c.SetRequest(r)
+				err = next(c)
+			})).ServeHTTP(c.Response(), c.Request())
+			return err
+		}
 	}
 }
 

@@ -41,7 +41,7 @@ func main() {
 	mux.Handle("POST /pay", keyed(0))
 	mux.Handle("POST /brief", keyed(time.Second))
 	receipts := client.Idempotency(onceward.IdempotencyOptions{Account: user, Database: database})
-	for _, mistake := range []string{routers.GinWithOwnWriter, routers.WholeGin, routers.EchoWithOwnAdapter} {
+	for _, mistake := range []string{routers.GinWithOwnWriter, routers.EchoWithOwnWriter, routers.EchoWithOwnAdapter} {
 		mux.Handle("POST /"+mistake, routers.New(mistake, http.HandlerFunc(pay), receipts))
 	}
 	mux.HandleFunc("POST /late", func(w http.ResponseWriter, r *http.Request) {
@@ -157,6 +157,11 @@ func pay(w http.ResponseWriter, r *http.Request) {
 			must(0, json.NewEncoder(w).Encode(made))
 		}
 		return
+	case "declare a length":
+		w.Header().Set("Content-Length", "100000")
+		w.WriteHeader(status)
+		must(w.Write(bytes.Repeat([]byte(" "), 100_000)))
+		return
 	case "hijack":
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err == nil {
@@ -170,10 +175,8 @@ func pay(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 	}
 	respond(w, status, made, nil)
-	// No client may see the status before the commit. The middleware can't hold back a flush that bypasses it.
-	if r.URL.Path != "/"+routers.GinWithOwnWriter {
-		must(0, http.NewResponseController(w).Flush())
-	}
+	// No client may see the status before the commit.
+	must(0, http.NewResponseController(w).Flush())
 }
 
 func respond(w http.ResponseWriter, status int, body any, err error) {

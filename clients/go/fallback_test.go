@@ -1,0 +1,64 @@
+package onceward_test
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"testing"
+	"time"
+
+	"onceward"
+)
+
+// beforeOutage returns a client, and the function that takes its only node down.
+func beforeOutage(t *testing.T) (*onceward.Client, *logs, func()) {
+	proxy, log := httptest.NewServer(httputil.NewSingleHostReverseProxy(must(url.Parse(nodes[0])))), &logs{}
+	t.Cleanup(proxy.Close)
+	return must(onceward.New(onceward.Config{Nodes: []string{proxy.URL}, Deadline: time.Minute, Logger: slog.New(slog.NewTextHandler(log, nil))})), log, proxy.Close
+}
+
+// admitted returns how many of ten requests pass a limit.
+func admitted(client *onceward.Client, options onceward.RateLimitOptions, key, plan string) (count int) {
+	options.Key, options.Plan = func(*http.Request) string { return key }, func(*http.Request) string { return plan }
+	app := client.RateLimit(options)(counting())
+	for range 10 {
+		response := httptest.NewRecorder()
+		if app.ServeHTTP(response, post("/", "")); response.Code == http.StatusOK {
+			count++
+		}
+	}
+	return count
+}
+
+func TestInAnOutageEachKeyKeepsTheNumbersOfItsPlanOrOverride(t *testing.T) {
+	client, log, cutOff := beforeOutage(t)
+	policy := newName()
+	must(0, client.PutPolicy(ctx, policy, spec{
+		"rate": "2/day", "plans": spec{"pro": spec{"rate": "5/day"}}, "exempt": []string{"own"}, "overrides": spec{"bad": "deny", "big": spec{"rate": "7/day"}},
+	}))
+	for _, limit := range []onceward.Limit{{Key: "big"}, {Key: "ann"}, {Key: "bob", Plan: "pro"}, {Key: "own"}, {Key: "bad"}} {
+		limit.Policy = policy
+		must(client.CheckAll(ctx, "", limit))
+	}
+	cutOff()
+	for _, story := range []struct {
+		key, plan string
+		want      int
+	}{{"ann", "", 2}, {"big", "", 7}, {"own", "", 10}, {"bad", "", 0}, {"new", "", 2}, {"new pro", "pro", 5}} {
+		same(t, []any{story.key, story.want}, story.key, admitted(client, onceward.RateLimitOptions{Limits: []string{policy}}, story.key, story.plan))
+	}
+	same(t, []any{5, 1}, log.count("limited by each process"), log.count("pass unchecked"))
+}
+
+func TestInAnOutageARefusalOfYourOwnGetsADegradedDecision(t *testing.T) {
+	client, _, cutOff := beforeOutage(t)
+	cutOff()
+	refusal := func(w http.ResponseWriter, _ *http.Request, decision onceward.Decision) {
+		fmt.Fprint(w, decision.Policy, " ", decision.Reason, " ", decision.Degraded, " ", decision.RetryAfter > 23*time.Hour)
+	}
+	url := serve(t, client.RateLimit(onceward.RateLimitOptions{Limits: []string{"9/s; 1/day"}, Key: newUser(), Refusal: refusal})(counting()))
+	same(t, []any{"200 1", "429 1/day rate local true"}, told(post(url, "")), told(post(url, "")))
+}
