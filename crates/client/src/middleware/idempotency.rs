@@ -286,7 +286,7 @@ impl Idempotency {
         let outer = request_admissions(&head.extensions);
         let refuse = |problem: Problem| {
             waive_charges(&outer);
-            problem.into_response()
+            self.error_response(problem)
         };
         let (account, key) = match self.account_and_key(&mut head) {
             Ok(Some(names)) => names,
@@ -300,9 +300,16 @@ impl Idempotency {
         // The server drops this future if the client disconnects. The task continues, and keeps its slots.
         let onceward = self.onceward.clone();
         let request = Request::from_parts(head, body.into());
-        let task =
-            async move { self.run_once(&account, &key, &fingerprint, request, next, &outer).await.into_response() };
+        let task = async move {
+            let outcome = self.clone().run_once(&account, &key, &fingerprint, request, next, &outer).await;
+            outcome.unwrap_or_else(|problem| self.error_response(problem))
+        };
         onceward.run_uncancellable(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
+    }
+
+    /// Builds the response for an error. Its text says `{key_header}` for the header's name.
+    fn error_response(&self, problem: Problem) -> Response {
+        Problem { detail: problem.detail.replace("{key_header}", &self.key_header), ..problem }.into_response()
     }
 
     /// Returns the account and the key of a request, or `None` if the layer should just pass it on.
@@ -326,11 +333,13 @@ impl Idempotency {
                 )));
             }
             [] => return Ok(None),
-            [key] => str::from_utf8(key.as_bytes()).map_err(|_| Problem::invalid(format!("{name} must be UTF-8")))?,
+            [key] if !is_repeated(key) => {
+                str::from_utf8(key.as_bytes()).map_err(|_| Problem::invalid(format!("{name} must be UTF-8")))?
+            }
             _ => return Err(Problem::invalid(format!("the request has more than one {name}"))),
         };
         if head.headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream")) {
-            return Err(Problem::invalid("an Idempotency-Key can't be used with event streams"));
+            return Err(Problem::invalid("an {key_header} can't be used with event streams"));
         }
         let account = (self.account)(head).filter(|account| !account.is_empty());
         let nobody = || Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", "the request doesn't say who calls");
@@ -352,11 +361,11 @@ impl Idempotency {
                 }
                 BodyState::Gone => {
                     error!(path, "the body of the request is gone: {ADVICE}");
-                    Err(Problem::unavailable("the Idempotency-Key can't be checked now"))
+                    Err(Problem::unavailable("the {key_header} can't be checked now"))
                 }
             },
             Err(error) if error.is::<LengthLimitError>() => {
-                let detail = format!("with an Idempotency-Key, the body may have {} bytes", self.max_body_bytes);
+                let detail = format!("with an {{key_header}}, the body may have {} bytes", self.max_body_bytes);
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
             }
             // An outer layer has a lower limit.
@@ -465,16 +474,22 @@ impl Idempotency {
             Err(error) => {
                 warn!(%error, "the response of an idempotency key is not stored yet");
                 let detail = "the request was handled, but its answer is not stored yet: send it again with the same \
-                              Idempotency-Key";
+                              {key_header}";
                 Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", detail))
             }
         }
     }
 }
 
+/// Returns whether a value is like `k, k`, into which a proxy joins two equal lines of a header.
+fn is_repeated(value: &HeaderValue) -> bool {
+    let parts: Vec<_> = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).collect();
+    parts.len() > 1 && parts.iter().all(|part| *part == parts[0])
+}
+
 fn begin_error_to_problem(error: Error) -> Problem {
     error!(%error, "an idempotency key can't be checked");
-    Problem::unavailable("the Idempotency-Key can't be checked now")
+    Problem::unavailable("the {key_header} can't be checked now")
 }
 
 /// Converts the response to a `begin` that didn't acquire the key into an error response for the client.
@@ -485,16 +500,16 @@ fn begin_refusal_to_problem(answer: &Answer) -> Problem {
         "indeterminate" => Problem::new(
             StatusCode::CONFLICT,
             "indeterminate",
-            "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, and a \
+            "an earlier request with this {key_header} ended without an answer: it may or may not have been done, and a \
              person must decide",
         ),
         "fingerprint_mismatch" => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "fingerprint_mismatch",
-            "Idempotency-Key is already used: it belongs to a request with another method, path or body",
+            "{key_header} is already used: it belongs to a request with another method, path or body",
         ),
         _ if refusal.errors.iter().any(|error| matches!(error.field.as_str(), "key" | "account")) => {
-            Problem::invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters")
+            Problem::invalid("{key_header} and account must each be 1 to 255 bytes without control characters")
         }
         _ => begin_error_to_problem(answer.to_error()),
     }

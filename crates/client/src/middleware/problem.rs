@@ -48,7 +48,7 @@ impl Problem {
     }
 
     pub(super) fn in_progress() -> Problem {
-        let detail = "a request is outstanding for this Idempotency-Key: send yours again to get its answer";
+        let detail = "a request is outstanding for this {key_header}: send yours again to get its answer";
         Problem { retry_after_ms: Some(1_000), ..Problem::new(StatusCode::CONFLICT, "in_progress", detail) }
     }
 

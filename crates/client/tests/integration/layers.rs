@@ -232,10 +232,12 @@ async fn idempotency_layer_supports_a_custom_key_header_and_fingerprint() {
         ("x-request-key", "k", "POST", "/pay?trace=1", r#"{"amount": 1, "trace": 1}"#, 200, "0"),
         ("x-request-key", "k", "POST", "/pay?trace=2", r#"{"amount": 1, "trace": 2}"#, 200, "0"),
         ("x-request-key", "k", "POST", "/pay", r#"{"amount": 2}"#, 422, "fingerprint_mismatch"),
-        ("x-request-key", "k", "POST", "/refund", r#"{"amount": 1}"#, 422, "fingerprint_mismatch"),
+        ("x-request-key", "k", "POST", "/refund", r#"{"amount": 1}"#, 422, "X-Request-Key is already used"),
         ("x-request-key", "k", "PUT", "/pay", r#"{"amount": 1}"#, 422, "fingerprint_mismatch"),
         ("x-request-key", "text", "POST", "/pay", "a", 200, "1"),
         ("x-request-key", "text", "POST", "/pay", "b", 422, "fingerprint_mismatch"),
+        ("x-request-key", "k, k", "POST", "/pay", "", 400, "more than one X-Request-Key"),
+        ("x-request-key", "1,2", "POST", "/pay", "", 200, "2"),
         ("idempotency-key", "k", "POST", "/pay", "", 400, "X-Request-Key is missing"),
     ] {
         let request = Request::builder().method(method).uri(target).header(header, key).body(Body::from(body));
