@@ -297,8 +297,8 @@ pub async fn check(
 pub(super) struct DecidedCheck<'c> {
     items: &'c [CheckItem],
     answer: CheckDecision,
-    /// For each item, whether its policy denies while its shard is unavailable.
-    fails_closed: [bool; CHECKS_MAX],
+    /// For each item, `deny` or `allow` if its policy fails closed or open.
+    on_unavailable: [Option<&'static str>; CHECKS_MAX],
     /// The error response if the check is denied, or `None` for a 200.
     pub refusal: Option<Problem>,
     reset_format: ResetFormat,
@@ -316,10 +316,9 @@ impl<'c> DecidedCheck<'c> {
         services.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != CheckMode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
-        let fails_closed =
-            array::from_fn(|at| check.items.get(at).is_some_and(|item| services.fails_closed(&item.policy)));
+        let on_unavailable = array::from_fn(|at| services.fixed_outcome_if_unavailable(&check.items.get(at)?.policy));
         let reset_format = services.frontend.settings.reset_format;
-        Ok(DecidedCheck { items: &check.items, answer, fails_closed, refusal, reset_format })
+        Ok(DecidedCheck { items: &check.items, answer, on_unavailable, refusal, reset_format })
     }
 
     pub fn is_allowed(&self) -> bool {
@@ -329,9 +328,9 @@ impl<'c> DecidedCheck<'c> {
     pub fn results(&self) -> Vec<CheckResultBody<'_>> {
         let results = self.items.iter().zip(&self.answer.decision.results).zip(&self.answer.degraded);
         results
-            .zip(self.fails_closed)
-            .map(|(((item, result), degraded), fails_closed)| {
-                CheckResultBody::new(&item.policy, &item.key, result, *degraded).failing_closed_if(fails_closed)
+            .zip(self.on_unavailable)
+            .map(|(((item, result), degraded), on_unavailable)| {
+                CheckResultBody::new(&item.policy, &item.key, result, *degraded).with_on_unavailable(on_unavailable)
             })
             .collect()
     }

@@ -58,8 +58,8 @@ pub struct CheckResultBody<'a> {
     /// The verdict of a shadow. Omitted if it has not come in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     would_refuse: Option<bool>,
-    /// In a check, `deny` if the policy fails closed, so that a client can do the same when it reaches no node. Omitted
-    /// otherwise.
+    /// In a check, `deny` or `allow` if the policy fails closed or open, so that a client can do the same when it reaches
+    /// no node. Omitted otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     on_unavailable: Option<&'static str>,
 }
@@ -95,7 +95,7 @@ impl<'a> CheckResultBody<'a> {
         }
     }
 
-    pub(super) fn failing_closed_if(self, fails_closed: bool) -> Self {
-        CheckResultBody { on_unavailable: fails_closed.then_some("deny"), ..self }
+    pub(super) fn with_on_unavailable(self, on_unavailable: Option<&'static str>) -> Self {
+        CheckResultBody { on_unavailable, ..self }
     }
 }

@@ -33,10 +33,13 @@ impl Services {
             && self.node.test_policy(policy, |spec| spec.kind.calendar().is_some()) != Some(false)
     }
 
-    /// Returns whether the named policy refuses requests while its shard is unavailable.
-    pub fn fails_closed(&self, policy: &str) -> bool {
-        self.node.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Deny && !spec.is_shadow)
-            == Some(true)
+    /// Returns `deny` or `allow` if the named policy fails closed or open. It is `None` for `local` and for a shadow.
+    pub fn fixed_outcome_if_unavailable(&self, policy: &str) -> Option<&'static str> {
+        if self.node.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Local || spec.is_shadow)? {
+            return None;
+        }
+        let denies = self.node.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Deny)?;
+        Some(if denies { "deny" } else { "allow" })
     }
 }
 

@@ -172,6 +172,7 @@ async fn retry_id_counts_only_under_a_quota(site: &GateCluster) {
     for (name, policy, remaining, on_unavailable) in [
         ("retried-quota", quota("10/month"), 9, json!("deny")),
         ("retried-rate", json!({"rate": "10/day"}), 8, Value::Null),
+        ("retried-open", json!({"rate": "10/day", "on_unavailable": "allow"}), 8, json!("allow")),
     ] {
         site.cluster.api(1).put_policy_until_in_force(name, policy).await;
         let check = json!({"checks": [{"policy": name, "key": "ann"}], "retry_id": "r1"});
