@@ -1,7 +1,10 @@
 //! Finds the client address of a request: the other end of its connection or, behind a trusted proxy, the address that
 //! the proxy reports.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::{
+    iter::Peekable,
+    net::{IpAddr, Ipv6Addr},
+};
 
 use axum::http::{HeaderMap, HeaderName, header::FORWARDED};
 use onceward_dispatch::Cidr;
@@ -22,9 +25,12 @@ pub fn is_trusted_proxy(trusted: &[Cidr], address: IpAddr) -> bool {
 /// only the one that the settings name counts.
 pub fn client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let (peer, trusted) = (peer.to_canonical(), settings.trusted_proxies());
-    if !is_trusted_proxy(trusted, peer) {
-        return peer;
-    }
+    nearest_untrusted_address(trusted, peer, &mut callers(settings, headers).peekable())
+}
+
+/// Returns the addresses in the header that the settings name, from the nearest to the farthest. `None` is an entry that
+/// could not be parsed.
+fn callers(settings: &HttpSettings, headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     let read = match settings.forwarded_header {
         ForwardedHeader::XForwardedFor => parse_address,
         ForwardedHeader::Forwarded => parse_forwarded_for,
@@ -32,7 +38,7 @@ pub fn client_address(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap
     let values = headers.get_all(believed_header(settings)).into_iter().rev();
     let elements = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
     let elements = elements.map(|element| element.trim_ascii()).filter(|element| !element.is_empty());
-    nearest_untrusted_address(trusted, peer, elements.map(|element| read(std::str::from_utf8(element).ok()?)))
+    elements.map(move |element| Some(read(std::str::from_utf8(element).ok()?)?.to_canonical()))
 }
 
 /// Returns why [`client_address`] is probably the address of a proxy, which all of its clients would share.
@@ -45,9 +51,26 @@ pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers
         Some(trusted) if is_trusted_proxy(&trusted.0, peer) && !headers.contains_key(believed_header(settings)) => {
             "let its proxy write the header in the node's http.forwarded_header, which is X-Forwarded-For by default"
         }
+        Some(trusted) if !trusted.0.is_empty() => doubt_behind_trusted_proxies(settings, peer, headers)?,
         _ => return None,
     };
     [X_FORWARDED_FOR, FORWARDED, X_REAL_IP].iter().any(|name| headers.contains_key(name)).then_some(why)
+}
+
+/// Returns the doubt if the search for the client ends at a trusted proxy, or at a private address that forwards for
+/// somebody else.
+fn doubt_behind_trusted_proxies(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> Option<&'static str> {
+    let (trusted, mut callers) = (settings.trusted_proxies(), callers(settings, headers).peekable());
+    let client = nearest_untrusted_address(trusted, peer.to_canonical(), &mut callers);
+    // A developer's own proxies all have loopback addresses.
+    let is_local = |caller: Option<IpAddr>| client.is_loopback() && caller.is_some_and(|caller| caller.is_loopback());
+    if callers.all(is_local) {
+        None
+    } else if is_trusted_proxy(trusted, client) {
+        Some("let its proxy write an IP address into the header in the node's http.forwarded_header")
+    } else {
+        is_private(client).then_some("one of its proxies is missing from the node's http.trusted_proxies")
+    }
 }
 
 fn believed_header(settings: &HttpSettings) -> HeaderName {
@@ -67,15 +90,18 @@ fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Returns the nearest address that is not a trusted proxy. `callers` are ordered from the nearest to the farthest, and
-/// each was reported by the one before. `None` is an entry that could not be parsed.
-fn nearest_untrusted_address(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = Option<IpAddr>>) -> IpAddr {
+/// Returns the nearest address that is not a trusted proxy, and leaves the callers beyond it. Each caller was reported by
+/// the one before.
+fn nearest_untrusted_address(
+    trusted: &[Cidr],
+    peer: IpAddr,
+    callers: &mut Peekable<impl Iterator<Item = Option<IpAddr>>>,
+) -> IpAddr {
     let mut client = peer;
-    for caller in callers {
-        match caller {
-            Some(caller) if is_trusted_proxy(trusted, client) => client = caller.to_canonical(),
-            _ => break,
-        }
+    while is_trusted_proxy(trusted, client)
+        && let Some(Some(caller)) = callers.next_if(Option::is_some)
+    {
+        client = caller;
     }
     client
 }

@@ -18,10 +18,17 @@ pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Op
             ));
         }
         (None, _) => return Ok(None),
-        (Some(_), Some(_)) => return Err(Problem::invalid("the request has more than one Idempotency-Key")),
-        (Some(value), None) => str::from_utf8(value.as_bytes()).unwrap_or("\u{0}"),
+        (Some(value), None) if !is_joined(value.as_bytes()) => str::from_utf8(value.as_bytes()).unwrap_or("\u{0}"),
+        _ => return Err(Problem::invalid("the request has more than one Idempotency-Key")),
     };
     Key::parse(value).map(Some).map_err(|error| Problem::invalid(format!("Idempotency-Key {error}")))
+}
+
+/// Returns whether a value is one key several times, as proxies join equal lines of a header.
+fn is_joined(value: &[u8]) -> bool {
+    let mut parts = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    let first = parts.next();
+    value.contains(&b',') && parts.all(|part| Some(part) == first)
 }
 
 /// Replaces `Idempotency-Key` in an error message with the header name that this gate uses.

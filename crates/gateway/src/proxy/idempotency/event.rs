@@ -28,6 +28,10 @@ impl IdempotentRequest {
     ) -> Result<NewMessage, String> {
         let listed = self.spec.events.iter().find(|listed| listed.as_str() == event_type);
         let event_type = listed.ok_or("the route doesn't list this type in idempotency.events")?.clone();
+        // A handler may have set the header before it failed.
+        if response.status.is_server_error() {
+            return Err("the response is a server error".to_owned());
+        }
         let body = response.complete_body().ok_or("the answer is too large")?;
         let event_id = match response.headers.get(EVENT_ID) {
             Some(id) => Name::parse(&String::from_utf8_lossy(id.as_bytes()))

@@ -219,7 +219,8 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
         false => HeaderValue::from_bytes(text.as_bytes()).ok(),
     };
     let headers = response.headers_mut();
-    for (name, values) in &stored.headers {
+    // The upstream's rate-limit headers are out of date.
+    for (name, values) in stored.headers.iter().filter(|(name, _)| !name.starts_with("ratelimit")) {
         // An operator may have settled the key with a response whose headers are not valid HTTP.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
         for value in values.as_slice().iter().filter_map(to_value) {
