@@ -1,7 +1,7 @@
 // Decides whether a request with an `Idempotency-Key` reaches its handler. This file knows no framework.
 
 import { acquire, HeldKey } from "../attempts.js";
-import { fromLatin1, textOf } from "../bytes.js";
+import { fromLatin1, textOf, utf8 } from "../bytes.js";
 import { rareLog } from "../log.js";
 import { refusal } from "../nodes.js";
 import { withDefaults } from "../options.js";
@@ -24,7 +24,8 @@ import { replay } from "./stored.js";
  * @typedef {object} Incoming
  * @property {string} method
  * @property {string} target The path and the query.
- * @property {(name: string) => string | undefined} header
+ * @property {(name: string) => string | undefined} header The lines of a header are joined with commas.
+ * @property {(name: string) => boolean} [isRepeated] Whether a header has several lines, if the server tells.
  * @property {(bytesMax: number) => Promise<Uint8Array | Reply>} body
  * @property {(onRead: () => void) => () => void} watchUnparsed Until its result is called, it reports each read of
  * something that only a later parser fills in.
@@ -121,8 +122,9 @@ export class KeyHandler {
     this.#hasSeenRequest = true;
     const begun = this.#begin(request, incoming).then(
       async (outcome) => {
-        if (outcome instanceof Reply) await waive(request);
-        return outcome;
+        if (!(outcome instanceof Reply)) return outcome;
+        await waive(request);
+        return naming(this.#options.keyHeader, outcome);
       },
       (error) => waive(request).then(() => Promise.reject(error)),
     );
@@ -200,12 +202,13 @@ export class KeyHandler {
    * @param {Incoming} incoming
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }) {
-    const { account: accountOf, keyHeader } = this.#options;
+  async #names(request, { header, isRepeated }) {
+    const { account: accountOf } = this.#options;
     const given = header(this.keyHeader);
-    if (given === undefined) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
+    if (given === undefined) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    if (isRepeated?.(this.keyHeader) || isJoined(given)) return invalid("the request has more than one Idempotency-Key");
     const key = textOf(fromLatin1(given));
-    if (key === undefined) return invalid(`${keyHeader} must be UTF-8`);
+    if (key === undefined) return invalid("Idempotency-Key must be UTF-8");
     if (header("accept")?.startsWith("text/event-stream")) return invalid("an Idempotency-Key can't be used with event streams");
     const account = nameOf(await accountOf(request), "account");
     return account === undefined ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };
@@ -219,6 +222,26 @@ export class KeyHandler {
     this.#log(`an idempotency key can't be checked: ${error}`);
     return unavailable("the Idempotency-Key can't be checked now");
   }
+}
+
+/**
+ * Returns whether a value is one key several times, as servers and proxies join equal lines of a header.
+ * @param {string} value
+ * @returns {boolean}
+ */
+function isJoined(value) {
+  return value.includes(",") && new Set(value.split(",").map((part) => part.trim())).size === 1;
+}
+
+/**
+ * Returns the reply with the app's name for the key's header. A replay stays as it is.
+ * @param {string} keyHeader
+ * @param {Reply} reply
+ * @returns {Reply}
+ */
+function naming(keyHeader, reply) {
+  if (reply.headers.some(([name]) => name === "idempotent-replayed")) return reply;
+  return new Reply(reply.status, reply.headers, utf8(String(textOf(reply.body)).replaceAll("Idempotency-Key", keyHeader)));
 }
 
 /**

@@ -29,6 +29,8 @@ export async function begin(keyHandler, request, raw) {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: (name) => raw.headers[name]?.toString(),
+    // The requests that tools for tests and serverless hosts make may lack the raw headers.
+    isRepeated: (name) => raw.rawHeaders?.filter((text, at) => at % 2 === 0 && text.toLowerCase() === name).length > 1,
     async body(bytesMax) {
       // A listener of earlier middleware may have taken the data while the options' functions ran.
       isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -87,13 +87,13 @@ class KeyHandler(KeySettings):
         claim = yield from self._claim(request)
         if claim is None:
             waive(request, False)
-        return (yield from cors.readable(claim, request, self.layer)) if isinstance(claim, Reply) else claim
+        return (yield from self._for_client(claim, request)) if isinstance(claim, Reply) else claim
 
     def begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         """`body` may be cut off once it is larger than `max_body_bytes`."""
         attempt = yield from self._begin(claim, body)
         if isinstance(attempt, Reply):
-            return (yield from cors.readable(attempt, claim.request, self.layer))
+            return (yield from self._for_client(attempt, claim.request))
         waive(claim.request, False)
         return attempt
 
@@ -111,12 +111,13 @@ class KeyHandler(KeySettings):
         if key is None and not self.required:
             return None
         if key is None:
-            advice = "send one that is new for each operation, and the same again with each retry"
-            return invalid(f"{self.key_header} is missing: {advice}")
+            return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry")
+        if _is_repeated(request, self.key_header.lower()):
+            return invalid("the request has more than one Idempotency-Key")
         try:
             key = key.encode("latin-1").decode()
         except UnicodeError:
-            return invalid(f"{self.key_header} must be UTF-8")
+            return invalid("Idempotency-Key must be UTF-8")
         if request.headers.get("accept", "").startswith("text/event-stream"):
             return invalid("an Idempotency-Key can't be used with event streams")
         account = name_of((yield Work(partial(self.account, request))), "account")
@@ -211,10 +212,26 @@ class KeyHandler(KeySettings):
 
     def _readable(self, attempt: Attempt, steps: Steps[Reply | None]) -> Steps[Reply | None]:
         reply = yield from steps
-        return (yield from cors.readable(reply, attempt._request, self.layer)) if reply else None
+        return (yield from self._for_client(reply, attempt._request)) if reply else None
+
+    def _for_client(self, reply: Reply, request: Request) -> Steps[Reply]:
+        """Adds the CORS headers, and gives an error the app's name for the key's header."""
+        if ("idempotent-replayed", "true") not in reply.headers:
+            reply = replace(reply, body=reply.body.replace(b"Idempotency-Key", self.key_header.encode()))
+        return cors.readable(reply, request, self.layer)
 
     def _too_large(self) -> Reply:
         return problem(413, "too_large", f"with an Idempotency-Key, the body may have {self.max_body_bytes} bytes")
+
+
+def _is_repeated(request: Request, name: str) -> bool:
+    """Only ASGI shows the lines of a header. Other servers, and proxies, join them with commas."""
+    parts = [part.strip() for part in request.headers[name].split(",")]
+    if len(parts) == 1:
+        return False
+    scope = getattr(request.raw, "scope", request.raw)
+    lines = scope.get("headers", ()) if isinstance(scope, dict) else ()
+    return len(set(parts)) == 1 or sum(line[0].lower() == name.encode() for line in lines) > 1
 
 
 def _has_key_of(outer: Attempt, request: Request) -> bool:
