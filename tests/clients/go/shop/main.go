@@ -88,9 +88,6 @@ func pay(w http.ResponseWriter, r *http.Request) {
 	if attempt != nil {
 		receipt["token"] = attempt.Token()
 	}
-	if query.Has("event") {
-		must(0, attempt.Publish(query.Get("event"), receipt))
-	}
 	if query.Has("cost") {
 		must(0, onceward.SetCost(r.Context(), must(strconv.ParseInt(query.Get("cost"), 10, 64))))
 	}

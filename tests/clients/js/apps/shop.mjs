@@ -45,7 +45,6 @@ async function* streamed(rest, cost) {
 export async function pay(query, amount, attempt, cost, signal) {
   const charge = await (await fetch(`${process.env.BANK}/${query.order}`, { signal })).json();
   const json = { charge, amount, token: attempt?.token ?? null };
-  if (query.event) attempt.publish(query.event, json);
   if (query.cost) cost.set(Number(query.cost));
   if (query.crash) throw new Error("the handler crashes");
   const chunks = query.rest ? streamed(query.rest, cost) : query.size && Array(2).fill(Buffer.alloc(query.size / 2, 255));

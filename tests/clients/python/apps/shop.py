@@ -62,8 +62,6 @@ def streamed(rest, cost):
 def receipt(query, number, amount, attempt, cost):
     """Returns the status, the body as a dictionary or an iterator of chunks, and the headers."""
     body = {"charge": number, "amount": amount, "token": attempt and attempt.token}
-    if "event" in query:
-        attempt.publish(query["event"], body)
     if "cost" in query:
         cost.set(int(query["cost"]))
     if "crash" in query:

@@ -117,7 +117,12 @@ impl App {
     }
 
     pub fn request(&self, method: Method, target: &str) -> RequestBuilder {
-        self.http.request(method, format!("http://127.0.0.1:{}{target}", self.port))
+        self.request_to(self.port, method, target)
+    }
+
+    /// Builds a request to a proxy in front of the application.
+    pub fn request_to(&self, port: u16, method: Method, target: &str) -> RequestBuilder {
+        self.http.request(method, format!("http://127.0.0.1:{port}{target}"))
     }
 
     /// Builds a request to which the application applies the limit named `limit`.
@@ -129,9 +134,8 @@ impl App {
         self.post_to(self.port, target)
     }
 
-    /// Builds a request to a proxy in front of the application.
     pub fn post_to(&self, port: u16, target: &str) -> RequestBuilder {
-        self.http.post(format!("http://127.0.0.1:{port}{target}")).header("content-type", "application/json")
+        self.request_to(port, Method::POST, target).header("content-type", "application/json")
     }
 
     /// Builds a payment request for the account that has the application's name. `order` is also its idempotency key.

@@ -96,9 +96,6 @@ async fn pay(
     let charge = bank.get(&format!("/{}", query["order"])).await.json();
     let receipt =
         json!({ "charge": charge, "amount": amount, "token": attempt.as_ref().map(|attempt| attempt.token()) });
-    if let Some(event_type) = query.get("event") {
-        attempt.unwrap().publish(event_type, &receipt).unwrap();
-    }
     if let Some(amount) = query.get("cost") {
         cost.set(amount.parse().unwrap()).unwrap();
     }

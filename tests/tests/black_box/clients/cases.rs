@@ -1,4 +1,5 @@
-//! The table of cases that the application of every framework must pass while all nodes are up.
+//! The cases that the application of every framework must pass while all nodes are up. Unlike the rules in
+//! `conformance`, they involve its parsers, its other middleware, or the timing of a connection.
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_tests::client::ApiClient;
@@ -11,8 +12,7 @@ use super::{
 };
 
 pub async fn run_all(app: &App, node: ApiClient) {
-    burst_gets_429_with_retry_after(app).await;
-    unusual_client_keys_cannot_bypass_a_limit(app).await;
+    burst_gets_429(app).await;
     untrusted_proxy_is_refused_only_by_a_limit_on_addresses(app).await;
     a_payment_posted_twice_is_made_once(app).await;
     idempotency_key_is_bound_to_one_request_and_one_account(app).await;
@@ -20,48 +20,17 @@ pub async fn run_all(app: &App, node: ApiClient) {
     retry_after_a_disconnect_gets_the_stored_response(app, &node).await;
     aborted_upload_does_not_take_the_key(app).await;
     retried_upload_may_have_a_new_multipart_boundary(app).await;
-    failures_are_replayed_unless_nothing_was_done(app).await;
-    a_redirect_that_keeps_the_method_frees_its_key(app).await;
     streamed_responses_are_replayed_if_small_enough_to_store(app).await;
-    an_event_is_published_once_with_the_completion(app, &node).await;
-    bad_requests_never_reach_the_handler(app).await;
 }
 
-async fn burst_gets_429_with_retry_after(app: &App) {
+async fn burst_gets_429(app: &App) {
     for remaining in ["2", "1", "0"] {
         let reply = send(app.ping("user").header("x-user", app.name)).await;
         app.expect(&reply, 200, "");
         assert_eq!(reply.header("ratelimit-remaining"), Some(remaining), "{}", app.name);
     }
-    let refused = send(app.ping("user").header("x-user", app.name)).await;
-    app.expect(&refused, 429, "rate_limited");
-    assert_eq!(refused.json()["reason"], "rate", "{}", app.name);
-    let detail = refused.json()["detail"].as_str().unwrap().to_owned();
-    assert!(detail.starts_with("the rate limit of 3 is used up; ask again in "), "{}: {detail}", app.name);
-    let wait_s = refused.json()["retry_after_ms"].as_u64().unwrap().div_ceil(1_000).to_string();
-    let expected = [
-        ("content-type", "application/problem+json"),
-        ("retry-after", &wait_s),
-        ("ratelimit-limit", "3"),
-        ("ratelimit-remaining", "0"),
-        ("ratelimit-policy", r#""=3/h";q=3;w=3600, "=100/d";q=100;w=86400"#),
-    ];
-    for (name, value) in expected {
-        assert_eq!(refused.headers.get_all(name).iter().collect::<Vec<_>>(), [value], "{}: {name}", app.name);
-    }
-    assert!(refused.header("ratelimit-reset").and(refused.header("ratelimit")).is_some(), "{}", app.name);
+    app.expect(&send(app.ping("user").header("x-user", app.name)).await, 429, "rate_limited");
     app.expect(&send(app.ping("none")).await, 200, "");
-}
-
-async fn unusual_client_keys_cannot_bypass_a_limit(app: &App) {
-    let long = app.name.repeat(300);
-    for status in [200, 200, 200, 429] {
-        assert_eq!(send(app.ping("user").header("x-user", &long)).await.status, status, "{}", app.name);
-    }
-    for status in [200, 200, 429] {
-        assert_eq!(send(app.ping("address")).await.status, status, "{}", app.name);
-    }
-    app.expect(&send(app.ping("missing")).await, 503, "unavailable");
 }
 
 async fn untrusted_proxy_is_refused_only_by_a_limit_on_addresses(app: &App) {
@@ -179,30 +148,6 @@ async fn retried_upload_may_have_a_new_multipart_boundary(app: &App) {
     app.expect_charges("upload", 1);
 }
 
-async fn failures_are_replayed_unless_nothing_was_done(app: &App) {
-    for (order, query, status, charges) in
-        [("failed", "&status=500", 500, 1), ("crashed", "&crash=1", 500, 1), ("later", "&status=429", 429, 2)]
-    {
-        let (first, retry) = (app.pay(order, query).await, app.pay(order, query).await);
-        assert_eq!((first.status, retry.status), (status, status), "{}: {order}", app.name);
-        assert_eq!(retry.header("idempotent-replayed").is_some(), charges == 1, "{}: {order}", app.name);
-        app.expect_charges(order, charges);
-    }
-    // A refusal by an inner rate limit is not stored, whatever its status.
-    app.expect(&send(app.payment("limited", "").header("x-limit", "missing")).await, 503, "unavailable");
-    app.expect(&send(app.payment("limited", "")).await, 201, "");
-}
-
-async fn a_redirect_that_keeps_the_method_frees_its_key(app: &App) {
-    for status in [307, 308] {
-        let order = format!("redirected-{status}");
-        app.expect(&app.pay(&order, &format!("&status={status}")).await, status, "");
-        // The client follows with the same key to another target, which is another fingerprint.
-        app.expect(&app.pay(&order, "").await, 201, "");
-        app.expect_charges(&order, 2);
-    }
-}
-
 async fn streamed_responses_are_replayed_if_small_enough_to_store(app: &App) {
     for _ in 0..2 {
         let reply = app.pay("stream", "&size=262144").await;
@@ -213,35 +158,6 @@ async fn streamed_responses_are_replayed_if_small_enough_to_store(app: &App) {
     app.expect(&app.pay("large", "&size=600000").await, 409, "answer_not_kept");
     app.expect_charges("stream", 1);
     app.expect_charges("large", 1);
-}
-
-async fn an_event_is_published_once_with_the_completion(app: &App, node: &ApiClient) {
-    let paid = app.pay("event", "&event=order.paid").await;
-    app.pay("event", "&event=order.paid").await;
-    app.pay("crashed-event", "&event=order.paid&crash=1").await;
-    // The cluster would refuse this type, so `publish` fails in the handler, and no success lacks its event.
-    for _ in 0..2 {
-        assert_eq!(app.pay("bad-event", "&event=no*type").await.status, 500, "{}", app.name);
-    }
-    app.expect_charges("bad-event", 1);
-    let messages = node.get(&format!("/api/v1/app/{}/msg", app.name)).await.expect_status(200).json();
-    let payloads: Vec<_> = messages["data"].as_array().unwrap().iter().map(|message| &message["payload"]).collect();
-    assert_eq!(payloads, [&paid.json()], "{}", app.name);
-}
-
-async fn bad_requests_never_reach_the_handler(app: &App) {
-    let with_key = |key: &str| app.post("/payments?order=bad").header("idempotency-key", key).body(r#"{"amount": 1}"#);
-    let too_large = json!({ "amount": 1, "note": "x".repeat(10_000) }).to_string();
-    for (request, status, code) in [
-        (with_key("k"), 401, "unauthorized"),
-        (with_key("").header("x-user", app.name), 400, "invalid_request"),
-        (with_key(&"k".repeat(256)).header("x-user", app.name), 400, "invalid_request"),
-        (app.payment("bad", "").header("accept", "text/event-stream"), 400, "invalid_request"),
-        (app.payment("bad", "").body(too_large), 413, "too_large"),
-    ] {
-        app.expect(&app.until_final(request).await, status, code);
-    }
-    app.expect_charges("bad", 0);
 }
 
 /// Next.js bundles the package separately for the proxy and for the route.

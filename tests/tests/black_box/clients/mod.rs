@@ -7,6 +7,7 @@ mod balancer;
 mod bank;
 mod bills;
 mod cases;
+mod conformance;
 mod floods;
 mod go;
 mod kills;

@@ -43,7 +43,7 @@ async fn in_javascript(scheme: &str) {
 
 async fn in_rust(scheme: &str) {
     // Build the test too, so that the libraries have the same features in each build.
-    succeeds(cargo("test").args(["--test", "layers", "--no-run"])).await;
+    succeeds(cargo("test").args(["--test", "*", "--no-run"])).await;
     succeeds(&mut scenarios(scheme, format!("{RUST_TARGET}/debug/driver"))).await;
 }
 
@@ -75,7 +75,7 @@ async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
     require!(PYTHON);
     // Simulate an image without CA certificates.
     let runner = "target.'cfg(all())'.runner = 'env SSL_CERT_FILE=/dev/null SSL_CERT_DIR='";
-    succeeds(cargo("test").args(["--test", "layers", "--config", runner])).await;
+    succeeds(cargo("test").args(["--test", "*", "--config", runner])).await;
     in_rust("http").await;
 }
 
