@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts of scripts/test --all. Each is a set of tests in nextest's notation, or a function part_NAME.
 
-PARTS=(lint quick releases clients sample crates simulation recovery partition apps black-box packages)
+PARTS=(lint quick releases clients sample crates simulation recovery partition apps black-box packages latest)
 # The exit status of a part that this machine can't run.
 SKIPPED=77
 
@@ -24,7 +24,7 @@ declare -A TESTS=(
   # .config/nextest.toml has this set.
   [quick]='default()'
   [releases]='binary(black_box) & test(/^(interfaces|upgrades)::/)'
-  [clients]='binary(black_box) & test(/^clients::(the_client_for|the_fakes|go|rust)/)'
+  [clients]='binary(black_box) & test(/^clients::(the_client_for|the_fakes|conformance|go|rust)/)'
   [sample]="binary(black_box) - ($NEEDS_RELEASE) - ($SLOW)"
   [simulation]='binary(simulation)'
   [recovery]='binary(partition) & test(the_times_of_g10)'
@@ -50,6 +50,13 @@ part_packages() {
   scripts/package test
 }
 
+# Users get the newest release of each library, whatever tests/sdk pins.
+part_latest() {
+  scripts/setup latest
+  ONCEWARD_SDK_PYTHON="$LATEST/python/bin/python" ONCEWARD_SDK_JAVASCRIPT="$LATEST/javascript" run_tests \
+    "test(/^clients::(the_client_for_(python|javascript)|conformance|receipts)/) - ($NEEDS_RELEASE)"
+}
+
 # tests_of PART: prints its set, without those of earlier parts.
 tests_of() {
   local earlier set="(${TESTS[$1]})"
@@ -62,7 +69,7 @@ tests_of() {
 
 run_part() {
   case $1 in
-    lint | crates | packages) "part_$1" ;;
+    lint | crates | packages | latest) "part_$1" ;;
     apps | black-box) BUILD=release run_tests "$(tests_of "$1")" ;;
     *) run_tests "$(tests_of "$1")" ;;
   esac

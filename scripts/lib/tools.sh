@@ -9,6 +9,8 @@ CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/onceward"
 GO_PACKAGES=(golang-github-{gin-gonic-gin,labstack-echo,jackc-pgx-v5,jmoiron-sqlx,lib-pq}-dev golang-gorm-{gorm,driver-postgres}-dev)
 # shellcheck disable=SC2034 # The scripts use it.
 GO_LIBRARIES="$CACHE/go-$GO_VERSION-libraries-$(cksum <<<"${GO_PACKAGES[*]}" | cut -d ' ' -f 1)"
+# shellcheck disable=SC2034 # The scripts use it.
+LATEST="$CACHE/latest"
 
 # pinned FILE: prints the directory for the packages that this file pins. Checkouts with other pins get another one.
 pinned() { say "$CACHE/pinned/$(sha256sum <"$ROOT/$1" | cut -c -16)"; }
