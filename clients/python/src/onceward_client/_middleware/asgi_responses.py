@@ -76,9 +76,9 @@ async def leased(nodes: Nodes, admission: Admission, scope: Scope, send: Send) -
             has_bytes |= bool(body := message.get("body", b""))
             is_last = admission.is_completed_by(body)
             if not (is_last or message.get("more_body")):
-                # Middleware and FastAPI's server-sent events end a stream properly before they raise its error.
-                is_empty = not has_bytes and (admission.lacks_cost or not admission.slots)
-                is_last = not is_empty
+                # Middleware and FastAPI's server-sent events also end a stream properly if it has failed or lost its client.
+                is_empty = not (has_bytes or admission.has_left) and (admission.lacks_cost or not admission.slots)
+                is_last = not (is_empty or (admission.has_left and admission.lacks_cost))
         elif kind == "websocket.close":
             is_last = True
             if not has_head:
