@@ -17,6 +17,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.http.request import HttpHeaders
 from django.utils import translation
 from django.utils.module_loading import import_string
 
@@ -28,7 +29,7 @@ from ._middleware.attempt import ReceiptedAttempt
 from ._middleware.buckets import buckets_of, check_resets, check_route, keep_apart, stacked
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import OuterTransactions
-from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
+from ._middleware.django_messages import body_of, capture, capture_async, django_request, request_of, response_of, watch
 from ._middleware.django_ninja import Operation, pause
 from ._middleware.django_views import has_raised, in_mode, raise_in_block, respond
 from ._middleware.idempotency import Claim, KeyHandler
@@ -263,6 +264,7 @@ def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner)
         attempt._receipt.transaction.precedes_view = getattr(request, "resolver_match", None) is None
     # A retry may come from a client that reads no compressed responses.
     request.META["HTTP_ACCEPT_ENCODING"] = "identity"
+    django_request(request).headers = HttpHeaders(request.META)
     with attempt:
         try:
             response: Any = yield from inner()

@@ -118,6 +118,8 @@ def idempotent(
         if isinstance(attempt, Reply):
             return response_of(attempt)
         expose(environ, ATTEMPT, attempt)
+        # A retry may come from a client that reads no compressed responses.
+        environ["HTTP_ACCEPT_ENCODING"] = "identity"
         with ExitStack() as renewing:
             renewing.enter_context(attempt)
             try:

@@ -31,8 +31,6 @@ class Handling:
 
     #: Whether middleware keeps the request from its handler.
     is_waived: bool = False
-    #: Whether the response has failed before its body, which middleware in between may hide.
-    has_failed: bool = False
     #: The task of a handler that goes on although its request is cancelled.
     task: asyncio.Future[Any] | None = None
 
@@ -59,7 +57,7 @@ def waive(request: Request, is_waived: bool = True) -> None:
 def handling_of(request: Request) -> Handling:
     """For a request that a limit has just admitted. A sub-request finds the object of its parent."""
     handling: Handling = _shared_by_layers(request).setdefault(HANDLING, Handling())
-    handling.is_waived = handling.has_failed = False
+    handling.is_waived = False
     return handling
 
 
@@ -131,8 +129,6 @@ class Admission:
 
     def end(self) -> Steps[None]:
         """Settles or refunds the charge, and clears the key. Only the first call has an effect."""
-        if self.handling is not None and self.handling.has_failed:
-            self._note_failure()
         passed, self.passed = self.passed, None
         if passed is not None and self._is_free:
             passed.give_back()

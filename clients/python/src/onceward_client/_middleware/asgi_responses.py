@@ -128,7 +128,9 @@ async def attempted(
     scope[ATTEMPT] = own_state(scope)[ATTEMPT] = attempt
     # A retry may come from a client that reads no compressed responses.
     others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
-    scope["headers"] = [*others, (b"accept-encoding", b"identity")]
+    # Starlette's request may have this list already.
+    headers = scope["headers"] = scope["headers"] if isinstance(scope["headers"], list) else []
+    headers[:] = [*others, (b"accept-encoding", b"identity")]
     remove_bypasses(scope)
     with attempt:
         held = HeldResponse(key_handler, attempt, body, receive, send)
