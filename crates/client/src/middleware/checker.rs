@@ -44,6 +44,7 @@ pub(super) struct LimitChecker {
 }
 
 /// What a check means for its request, unless that gets 503.
+#[allow(clippy::large_enum_variant, reason = "it is never stored, and the large variant is the usual one")]
 pub(super) enum Verdict {
     Refused(Decision),
     Admitted(Admitted),
