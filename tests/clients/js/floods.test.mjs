@@ -9,7 +9,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Onceward } from "onceward-client";
-import { BUSY, DEAD, limited, listen, logged, mockNode, NEVER, nodes, PATIENT, refused, tally, waitUntil } from "./kit.mjs";
+import { BUSY, DEAD, limited, listen, logged, loggedRarely, mockNode, NEVER, nodes, PATIENT, refused, tally, waitUntil } from "./kit.mjs";
 
 const TRANSPORTS = { "node:http": {}, "a given fetch": { fetch: (...request) => fetch(...request) } };
 const stall = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -43,7 +43,7 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
   });
 
   test(`dead nodes and a proxy's 502 are an outage, which is logged once, with ${transport}`, async (t) => {
-    const lines = logged(t);
+    const lines = loggedRarely(t);
     const proxy = await mockNode(t, null, (_, response) => (response.removeHeader("onceward-node"), response.writeHead(502).end()));
     const resetting = await mockNode(t, null, (_, response) => response.destroy());
     const onceward = new Onceward([DEAD, proxy.url, resetting.url], options);
