@@ -1431,6 +1431,7 @@ var memory = shared("memory", new Memory());
 // src/checks/fallback.js
 var EXEMPT = "exempt";
 var BLOCKED = "blocked";
+var BANNED = /^banned (\S+) /;
 var HEADERS_MAX = 1e4;
 var Fallback = class {
   static {
@@ -1451,6 +1452,7 @@ var Fallback = class {
       if (!result || isRate(policy) || result.degraded || result.shadow) return;
       const name = this.#nameOf(policy, key);
       if (result.reason === "no_plan") return memory.remember(name, BLOCKED);
+      if (result.reason === "banned") return memory.remember(name, `banned ${import_node_perf_hooks.performance.now() + result.retry_after_ms} ${header}`);
       if (result.allowed && result.remaining >= result.limit && !result.period) {
         if (status === 200) memory.remember(name, EXEMPT);
       } else if (header !== void 0) {
@@ -1472,9 +1474,11 @@ var Fallback = class {
       const name = this.#nameOf(policy, key);
       const header = isRate(policy) ? void 0 : memory.recall(name) ?? this.#headers.get(`${policy} ${plan ?? ""}`) ?? this.#headers.get(policy);
       if (header === BLOCKED) return { allowed: false, limit: 0, remaining: 0, retry_after_ms: null, reset_after_ms: 0, reason: "no_plan", degraded: "local" };
-      const numbers = numbersOf(policy, header);
+      const numbers = numbersOf(policy, header?.replace(BANNED, ""));
       if (numbers === void 0) return void 0;
       const { limit, windowMs } = numbers;
+      const banMs = Math.ceil(Number(BANNED.exec(header ?? "")?.[1]) - now);
+      if (banMs > 0) return { allowed: false, limit, remaining: 0, retry_after_ms: banMs, reset_after_ms: banMs, reason: "banned", degraded: "local" };
       const count = memory.count(name, windowMs, now);
       const [allowed, leftMs] = [count.used + cost <= limit, Math.ceil(count.endsAt - now)];
       if (allowed) {
@@ -3865,7 +3869,11 @@ function partsOf2(value) {
 }
 __name(partsOf2, "partsOf");
 var isMissing = /* @__PURE__ */ __name((part) => part === void 0 || Number.isNaN(part instanceof Date ? part.getTime() : part), "isMissing");
-var isPlain = /* @__PURE__ */ __name((value) => [void 0, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name), "isPlain");
+function isPlain(value) {
+  const prototype = Object.getPrototypeOf(value)?.constructor?.prototype;
+  return !prototype || Object.getPrototypeOf(prototype) === null;
+}
+__name(isPlain, "isPlain");
 
 // src/middleware/options.js
 function nodesOf(onceward) {
@@ -4183,12 +4191,12 @@ function delayLastBytes(response, admission) {
 __name(delayLastBytes, "delayLastBytes");
 
 // src/middleware/uploads.js
-function bytesOfUpload(body) {
+async function bytesOfUpload(body) {
   const chunks = [];
   for (const [name, parts] of Object.entries(body)) {
     for (const part of [parts].flat()) {
       const isPart = part?.fields === body;
-      const value = isPart ? part._buf ?? part.value : part;
+      const value = isPart ? await fileOf(part) ?? part.value : part;
       if (value === void 0) return void 0;
       const content = value instanceof Uint8Array ? value : utf8(JSON.stringify(value));
       chunks.push(utf8(JSON.stringify([name, content.length, ...isPart ? [part.filename, part.mimetype] : []])), content);
@@ -4197,6 +4205,11 @@ function bytesOfUpload(body) {
   return concat(chunks);
 }
 __name(bytesOfUpload, "bytesOfUpload");
+async function fileOf(part) {
+  const content = part.file && await part.toBuffer().catch(() => void 0);
+  return content?.length === part.file?.bytesRead ? content : void 0;
+}
+__name(fileOf, "fileOf");
 
 // src/middleware/node-request.js
 var PARSED = ["body", "rawBody", "fields", "file", "files"];
@@ -4211,7 +4224,7 @@ async function begin(keyHandler, request, raw) {
     isRepeated: /* @__PURE__ */ __name((name) => raw.rawHeaders?.filter((text, at) => at % 2 === 0 && text.toLowerCase() === name).length > 1, "isRepeated"),
     async body(bytesMax) {
       isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
-      return isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0);
+      return isUnread ? await peek(raw, bytesMax) : hasBody ? await parsed(request, raw) : Buffer.alloc(0);
     },
     watchUnparsed: /* @__PURE__ */ __name((onRead) => watchReads(request, isUnread ? PARSED : [], onRead), "watchUnparsed")
   });
@@ -4234,11 +4247,11 @@ function isPlaceholder({ body, _body: isParsed, param }, raw) {
   return typeof param === "function" && !isParsed && JSON.stringify(body) === "{}" && raw.headers["content-length"] !== "2";
 }
 __name(isPlaceholder, "isPlaceholder");
-function parsed(request, raw) {
+async function parsed(request, raw) {
   const { body } = request;
   if (body instanceof Uint8Array) return body;
   const isAttached = body && request.isMultipart?.();
-  const upload = isAttached ? bytesOfUpload(body) : void 0;
+  const upload = isAttached ? await bytesOfUpload(body) : void 0;
   if (upload) return Buffer.from(upload);
   if (isAttached || raw.readableDidRead && (body === void 0 || isPlaceholder(request, raw) || boundaryOf(raw.headers["content-type"] ?? "") !== void 0)) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");

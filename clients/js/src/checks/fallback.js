@@ -15,6 +15,8 @@ import { memory } from "./memory.js";
 /** These two stand in the place of a key's header. */
 const EXEMPT = "exempt";
 const BLOCKED = "blocked";
+/** The header of a banned key follows this word and the time at which the ban ends. */
+const BANNED = /^banned (\S+) /;
 /** How many headers of policies and their plans are kept. With more, all are forgotten. */
 const HEADERS_MAX = 10_000;
 
@@ -35,6 +37,7 @@ export class Fallback {
       if (!result || isRate(policy) || result.degraded || result.shadow) return;
       const name = this.#nameOf(policy, key);
       if (result.reason === "no_plan") return memory.remember(name, BLOCKED);
+      if (result.reason === "banned") return memory.remember(name, `banned ${performance.now() + result.retry_after_ms} ${header}`);
       if (result.allowed && result.remaining >= result.limit && !result.period) {
         // A check that another limit refuses takes nothing from anybody.
         if (status === 200) memory.remember(name, EXEMPT);
@@ -59,9 +62,11 @@ export class Fallback {
       const name = this.#nameOf(policy, key);
       const header = isRate(policy) ? undefined : (memory.recall(name) ?? this.#headers.get(`${policy} ${plan ?? ""}`) ?? this.#headers.get(policy));
       if (header === BLOCKED) return { allowed: false, limit: 0, remaining: 0, retry_after_ms: null, reset_after_ms: 0, reason: "no_plan", degraded: "local" };
-      const numbers = numbersOf(policy, header);
+      const numbers = numbersOf(policy, header?.replace(BANNED, ""));
       if (numbers === undefined) return undefined;
       const { limit, windowMs } = numbers;
+      const banMs = Math.ceil(Number(BANNED.exec(header ?? "")?.[1]) - now);
+      if (banMs > 0) return { allowed: false, limit, remaining: 0, retry_after_ms: banMs, reset_after_ms: banMs, reason: "banned", degraded: "local" };
       const count = memory.count(name, windowMs, now);
       const [allowed, leftMs] = [count.used + cost <= limit, Math.ceil(count.endsAt - now)];
       if (allowed) {

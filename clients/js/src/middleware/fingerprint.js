@@ -157,5 +157,13 @@ function partsOf(value) {
 /** @type {(part: unknown) => boolean} Whether it is what a function gets from a field that it doesn't find. */
 const isMissing = (part) => part === undefined || Number.isNaN(part instanceof Date ? part.getTime() : part);
 
-/** @type {(value: object) => boolean} Parsers of forms and queries make objects without a class. */
-const isPlain = (value) => [undefined, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name);
+/**
+ * Returns whether an object has no class. Parsers of forms and queries make objects without a constructor, and each realm
+ * has an `Object` of its own.
+ * @param {object} value
+ * @returns {boolean}
+ */
+function isPlain(value) {
+  const prototype = Object.getPrototypeOf(value)?.constructor?.prototype;
+  return !prototype || Object.getPrototypeOf(prototype) === null;
+}

@@ -34,7 +34,7 @@ export async function begin(keyHandler, request, raw) {
     async body(bytesMax) {
       // A listener of earlier middleware may have taken the data while the options' functions ran.
       isUnread = hasBody && !raw.readableDidRead && !raw.readableEnded && !isParsedElsewhere(request, raw);
-      return isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0);
+      return isUnread ? await peek(raw, bytesMax) : hasBody ? await parsed(request, raw) : Buffer.alloc(0);
     },
     watchUnparsed: (onRead) => watchReads(request, isUnread ? PARSED : [], onRead),
   });
@@ -64,6 +64,7 @@ function isParsedElsewhere({ body }, raw) {
 
 /**
  * Whether the body is the empty object that Express 4 sets if its parsers skip a request. Only that version has `param`.
+ * Its parsers mark a parsed request with `_body`. Without that mark, an empty object is refused, which is safe.
  * @param {{ body?: unknown, _body?: boolean, param?: unknown }} request
  * @param {IncomingMessage} raw
  * @returns {boolean}
@@ -76,13 +77,13 @@ function isPlaceholder({ body, _body: isParsed, param }, raw) {
  * The bytes that stand for a body which a parser has read already.
  * @param {{ body?: unknown, isMultipart?: () => boolean }} request
  * @param {IncomingMessage} raw
- * @returns {Uint8Array}
+ * @returns {Promise<Uint8Array>}
  */
-function parsed(request, raw) {
+async function parsed(request, raw) {
   const { body } = request;
   if (body instanceof Uint8Array) return body;
   const isAttached = body && request.isMultipart?.();
-  const upload = isAttached ? bytesOfUpload(body) : undefined;
+  const upload = isAttached ? await bytesOfUpload(body) : undefined;
   if (upload) return Buffer.from(upload);
   // Other parsers of uploads keep the files elsewhere, so the fingerprint would not cover them.
   if (isAttached || (raw.readableDidRead && (body === undefined || isPlaceholder(request, raw) || boundaryOf(raw.headers["content-type"] ?? "") !== undefined))) {
