@@ -62,9 +62,24 @@
   setup: keys
   steps:
     # Under WSGI, Django itself takes a chunked body for an empty one.
-    - {key: a, body: <70000 bytes>a, chunked: true, gets: 201, json: {length: 70001}, except: {django-wsgi: {chunked: false}}}
+    - key: a
+      headers: {content-type: text/plain}
+      body: <70000 bytes>a
+      chunked: true
+      gets: 201
+      json: {length: 70001}
+      except: {django-wsgi: {chunked: false}}
     - {key: a, body: <70000 bytes>a, gets: replay}
     - {key: a, body: <70000 bytes>b, chunked: true, gets: 422 fingerprint_mismatch}
+
+- rule: Broken JSON reaches the handler, and its response is replayed
+  setup: keys
+  steps:
+    - {key: a, body: "2}", gets: 201}
+    - {key: a, body: "2}", gets: replay}
+    - {key: b, body: "2}", chunked: true, gets: 201, except: {django-wsgi: {chunked: false}}}
+    # Without a length, Go can't tell it from the rest of a body that earlier middleware has begun to read.
+    - {key: b, body: "2}", gets: replay, except: {golang: {gets: 422 fingerprint_mismatch}}}
 
 - rule: The retry of an upload may have a new boundary
   setup: keys
@@ -473,6 +488,11 @@
     - {headers: {x-plan: pro}, gets: 429 rate_limited}
     - {times: 2, user: "{user}-new", gets: 201}
     - {user: "{user}-new", gets: 429 rate_limited}
+
+- rule: A banned key stays banned
+  setup: banning
+  steps: [{gets: 201}, {times: 2, gets: 429 rate_limited, json: {reason: banned}}]
+  while_down: [{gets: 429 rate_limited, json: {reason: banned}}, {user: "{user}-new", gets: 201}]
 
 - rule: A process takes each request's cost
   setup: cost

@@ -14,6 +14,7 @@ policies:
   watched: {rate: 1/day, shadow: true}
   lenient: {rate: 1/day, on_unavailable: allow}
   strict: {rate: 100/day, on_unavailable: deny}
+  banning: {rate: 1/day, ban_ms: 3600000}
   unseen: {rate: 1/day}
   calls: {algorithm: calendar, rate: 2/month}
   tokens: {algorithm: calendar, rate: 1000/month}
@@ -109,6 +110,9 @@ setups:
     layers: [{limit: [lenient], key: user}]
   strict:
     layers: [{limit: [strict], key: user}]
+  banning:
+    layers: [{limit: [banning], key: user}]
+    gate: {limits: [{policy: banning, key: "{account}"}]}
   unseen:
     layers: [{limit: [unseen], key: user}]
   unseen-slots:

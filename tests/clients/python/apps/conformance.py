@@ -122,7 +122,7 @@ def django_app():
         globals()[name := f"Layer{len(settings.MIDDLEWARE)}"] = Layer
         return f"{__name__}.{name}"
 
-    settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF=__name__, SECRET_KEY="only for tests", MIDDLEWARE=[], ONCEWARD={"nodes": NODES})
+    settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF=__name__, SECRET_KEY="test", MIDDLEWARE=[], ONCEWARD={"nodes": NODES})
     for setup in SETUPS:
 
         def view(request, rest):

@@ -68,7 +68,7 @@ async fn the_middleware_of_every_framework_behaves_like_a_gate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_python_passes_its_test_suite() {
-    require!(PYTHON);
+    require!(PYTHON, JAVASCRIPT);
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
     leases::put_policies(&cluster.api(1)).await;
     let mut pytest = python(&cluster, ["pytest", "-q", "-p", "no:cacheprovider"]);

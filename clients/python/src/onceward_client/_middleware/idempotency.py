@@ -111,7 +111,8 @@ class KeyHandler(KeySettings):
         if key is None and not self.required:
             return None
         if key is None:
-            return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry")
+            advice = "send one that is new for each operation, and the same again with each retry"
+            return invalid(f"Idempotency-Key is missing: {advice}")
         if _is_repeated(request, self.key_header.lower()):
             return invalid("the request has more than one Idempotency-Key")
         try:

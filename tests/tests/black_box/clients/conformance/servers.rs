@@ -40,6 +40,7 @@ pub fn labels(name: &'static str) -> Vec<&'static str> {
         "wsgi" | "flask" => vec![name, "python", "joins-headers"],
         "django" | "django-views" => vec![name, "python", "joins-headers", "django-wsgi"],
         "hono" | "fetch" => vec![name, "joins-headers"],
+        "go" | "gin" | "echo" => vec![name, "golang"],
         _ => vec![name],
     }
 }
