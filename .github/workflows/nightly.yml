@@ -36,6 +36,13 @@ jobs:
       # Some long tests judge latencies, which only the optimised build can meet.
       command: ${{ inputs.long && 'ONCEWARD_LONG=1 .ci/run --release' || '.ci/run' }} --part ${{ matrix.part }}
 
+  go-modules:
+    uses: ./.github/workflows/run.yml
+    with:
+      cache: debug
+      saves-cache: false
+      command: scripts/setup go && ONCEWARD_GO_MOD=1 scripts/test the_client_for_go
+
   advisories:
     uses: ./.github/workflows/run.yml
     with:
