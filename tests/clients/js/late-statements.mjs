@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Onceward } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/fetch";
 import { newPool } from "./apps/manual.mjs";
@@ -17,8 +17,6 @@ await pool.query(`CREATE TABLE lines (id serial PRIMARY KEY, ref text, "paymentI
   ALTER TABLE payments ADD written_in bigint DEFAULT txid_current();
   ALTER TABLE lines ADD written_in bigint DEFAULT txid_current();
   ALTER TABLE onceward_receipts ADD written_in bigint DEFAULT txid_current()`);
-// The ORMs of the manual's lines can't be closed from here.
-after(() => void setTimeout(process.exit, 1_000).unref());
 
 const INSERT = (ref) => `INSERT INTO payments (ref) VALUES ('${ref}')`;
 const times = async (count, write) => {
@@ -81,8 +79,13 @@ const CALLERS = {
   },
 };
 
+// The ORMs of the manual's lines can't be closed from here, so --test-force-exit ends the process when no test is left.
+// Nothing may be awaited between two calls of `test`.
+const ORMS = { pool: { database: newPool() } };
+for (const [kind, open] of Object.entries(orms)) ORMS[kind] = await open();
+
 for (const [kind, writersOf] of Object.entries(WRITERS)) {
-  const orm = kind === "pool" ? { database: newPool() } : await orms[kind]();
+  const orm = ORMS[kind];
   test(`${kind} refuses raw SQL that would end the transaction`, async (t) => {
     logged(t);
     const runners = [orm.run ?? ((tx, text) => tx.query(text)), ...(OTHER_RUNNERS[kind]?.(orm) ?? [])];
@@ -166,7 +169,8 @@ const hide = (object, name) => Object.defineProperty(object, name, { value: unde
 /** Each function changes a transaction as a release of its ORM might, so that statements get past the fence. */
 const RELEASES = {
   drizzle: {
-    "renames its session": (tx) => hide(tx, "session"),
+    // Drizzle itself still needs it for the ROLLBACK.
+    "renames its session": (tx) => ((tx.execute = tx.execute.bind(Object.create(tx, { session: { value: tx.session } }))), hide(tx, "session")),
     "keeps its connection elsewhere": (tx) => (tx.execute = Object.getPrototypeOf(tx).execute.bind(tx)),
   },
   kysely: {

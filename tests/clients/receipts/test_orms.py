@@ -138,7 +138,7 @@ def test_migrations_marks_and_wrong_functions(postgres):
 
 
 def test_no_statement_follows_the_end_of_its_transaction(postgres):
-    subprocess.check_call(["node", "late-statements.mjs"], **postgres("express").options("express"))
+    subprocess.check_call(["node", "--test-force-exit", "late-statements.mjs"], **postgres("express").options("express"))
 
 
 def test_an_app_sweeps_in_the_background(postgres):
