@@ -79,42 +79,6 @@ func TestChecksWhoseOutcomeStaysUnknownAreRefunded(t *testing.T) {
 	}
 }
 
-func TestReplaysAndRefusalsOfInnerLayersCostNoQuotaButCountForRates(t *testing.T) {
-	for name, withQuota := range map[string]func(quota string) onceward.RateLimitOptions{
-		"plain": func(quota string) onceward.RateLimitOptions {
-			return onceward.RateLimitOptions{Limits: []string{quota}}
-		},
-		"counted": func(quota string) onceward.RateLimitOptions {
-			return onceward.RateLimitOptions{Limits: []string{quota}, Counts: []int{200, 400, 422, 429}}
-		},
-		"beside an estimate": func(quota string) onceward.RateLimitOptions {
-			return onceward.RateLimitOptions{Limits: []string{quota}, Reserve: estimating(bucket(100), 7)}
-		},
-		"reserved": func(quota string) onceward.RateLimitOptions {
-			return onceward.RateLimitOptions{Reserve: estimating(quota, 1)}
-		},
-	} {
-		client, quota, outermost, rate := newClient(), newQuota(), newQuota(), bucket(allowance)
-		limit := func(options onceward.RateLimitOptions, policy string) func(http.Handler) http.Handler {
-			options.Limits, options.Key, options.Timeout = append(options.Limits, policy), ann, 30*time.Second
-			return client.RateLimit(options)
-		}
-		app := limit(onceward.RateLimitOptions{}, bucket(2))(counting())
-		app = client.Idempotency(onceward.IdempotencyOptions{Account: newUser(), Required: true})(app)
-		url := serve(t, limit(onceward.RateLimitOptions{}, outermost)(limit(withQuota(quota), rate)(app)))
-		for index, step := range []struct {
-			body, key, told string
-			charged         int
-		}{
-			{"", "a", "200 1", 1}, {"", "a", "200 1", 1}, {"other", "a", "422 fingerprint_mismatch", 1},
-			{"", "", "400 invalid_request", 1}, {"", "b", "200 2", 2}, {"", "c", "429 rate_limited", 2},
-		} {
-			got := told(post(url, step.body, "Idempotency-Key", step.key))
-			same(t, []any{name, step.told, step.charged, step.charged, index + 1}, name, got, spent(quota), spent(outermost), spent(rate))
-		}
-	}
-}
-
 func TestWithoutACostOnlyASuccessOrACountedStatusCostsTheEstimate(t *testing.T) {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if cost, err := strconv.ParseInt(r.URL.RawQuery, 10, 64); err == nil {

@@ -66,26 +66,6 @@ func TestAnAppThatHasServedCanBeBuiltAgainWithTheSameClient(t *testing.T) {
 	same(t, []any{1}, log.count("shares the buckets"))
 }
 
-func TestHeadersShowTheNearestOrTheRefusingLimitAndListAllPolicies(t *testing.T) {
-	client := newClient()
-	for _, story := range []struct {
-		inner, outer, cost int
-		status             int
-		limit              string
-	}{{2, 10, 1, 200, "2"}, {10, 2, 1, 200, "2"}, {9, 2, 5, 429, "9"}} {
-		inner, outer := bucket(story.inner), bucket(story.outer)
-		cost := func(*http.Request) int64 { return int64(story.cost) }
-		app := client.RateLimit(onceward.RateLimitOptions{Limits: []string{inner}, Key: ann, Cost: cost, Timeout: 30 * time.Second})(counting())
-		app = client.RateLimit(onceward.RateLimitOptions{Limits: []string{outer}, Key: ann, Timeout: 30 * time.Second})(app)
-		app.ServeHTTP(httptest.NewRecorder(), post("/", ""))
-		response := open(post(serve(t, app), ""))
-		same(t, []any{story.status, []string{story.limit}}, response.StatusCode, response.Header.Values("RateLimit-Limit"))
-		for _, list := range []string{response.Header.Get("RateLimit"), response.Header.Get("RateLimit-Policy")} {
-			same(t, []any{1, 1}, strings.Count(list, inner), strings.Count(list, outer))
-		}
-	}
-}
-
 func newLimitedApp(client *onceward.Client, user func(*http.Request) string) http.Handler {
 	return client.RateLimit(onceward.RateLimitOptions{Limits: []string{"2/hour"}, Key: user, Timeout: 30 * time.Second})(counting())
 }

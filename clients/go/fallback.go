@@ -19,12 +19,6 @@ import (
 // memoryOfProcess has the remembered results and the counts of all clients.
 var memoryOfProcess = fallback.NewMemory()
 
-// These are remembered for a key instead of a header.
-const (
-	exemptKey  = "exempt"
-	blockedKey = "blocked"
-)
-
 // bucketOf returns the same name for all spellings of a rate, as the nodes do.
 func (p knownPolicies) bucketOf(i item) fallback.Bucket {
 	bucket := fallback.Bucket{Cluster: p.cluster, Policy: i.Policy, Key: i.Key}
@@ -40,33 +34,41 @@ func (p knownPolicies) learnNumbers(i item, result Result, header string, isAdmi
 	switch isUntouched := result.Allowed && result.Remaining >= result.Limit && result.Period == nil; {
 	case isDegraded(result) || result.Shadow:
 	case result.Reason == "no_plan":
-		memoryOfProcess.Remember(p.bucketOf(i), blockedKey)
+		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{IsBlocked: true})
+	case result.Reason == "banned":
+		last := memoryOfProcess.Recall(p.bucketOf(i))
+		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{Header: last.Header, BannedUntil: time.Now().Add(result.RetryAfter)})
 	case isUntouched && isAdmitted:
-		memoryOfProcess.Remember(p.bucketOf(i), exemptKey)
+		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{IsExempt: true})
 	case !isUntouched && header != "":
-		memoryOfProcess.Remember(p.bucketOf(i), header)
+		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{Header: header})
 		p.recordHeader(i, header)
 	}
 }
 
 var policyInHeader = regexp.MustCompile(`"([^"]+)";q=(\d+);w=(\d+)`)
 
-// numbersOf returns the limit that the process enforces for an item. Its window is 0 if there is none, as for an exempt
-// key, for slots, and before the first result.
-func (p knownPolicies) numbersOf(i item, bucket fallback.Bucket) (_ rate, isBlocked bool) {
-	known := p.get(i.Policy)
-	if i.Rate != "" || known.onUnavailable == "allow" {
-		return rate{bucket.Tokens, bucket.Window}, false
+// numbersOf returns the limit that the process enforces for an item, or the refusal that still holds for its key. The window
+// is 0 if there is no limit, as for an exempt key, for slots, and before the first result.
+func (p knownPolicies) numbersOf(i item, bucket fallback.Bucket) (_ rate, refusal Result) {
+	known, last := p.get(i.Policy), memoryOfProcess.Recall(bucket)
+	switch ban := time.Until(last.BannedUntil); {
+	case i.Rate != "" || known.onUnavailable == "allow" || last.IsExempt:
+		return rate{bucket.Tokens, bucket.Window}, Result{}
+	case last.IsBlocked:
+		return rate{}, Result{Reason: "no_plan", RetryAfter: Never}
+	case ban > 0:
+		return rate{}, Result{Reason: "banned", RetryAfter: ban}
 	}
-	header := cmp.Or(memoryOfProcess.Recall(bucket), p.headerOf(i), known.header)
+	header := cmp.Or(last.Header, p.headerOf(i), known.header)
 	for _, parts := range policyInHeader.FindAllStringSubmatch(header, -1) {
 		if parts[1] == i.Policy {
 			tokens, _ := strconv.ParseInt(parts[2], 10, 64)
 			seconds, _ := strconv.ParseInt(parts[3], 10, 32)
-			return rate{tokens, time.Duration(seconds) * time.Second}, false
+			return rate{tokens, time.Duration(seconds) * time.Second}, Result{}
 		}
 	}
-	return rate{}, header == blockedKey
+	return rate{}, Result{}
 }
 
 // fallBack decides about a request in an outage, and logs how. It returns the outage if the request must get 503.
@@ -111,19 +113,19 @@ func (a *admission) countLocally(items []item) Decision {
 	policies, results := a.client.policies, make([]Result, len(items))
 	var charges []fallback.Charge
 	var indexes []int
-	isAnyBlocked := false
+	isAnyRefused := false
 	for index, i := range items {
 		bucket := policies.bucketOf(i)
-		numbers, isBlocked := policies.numbersOf(i, bucket)
-		results[index] = Result{Allowed: !isBlocked, Policy: i.name(), Limit: numbers.tokens, Degraded: "local"}
-		if isBlocked {
-			isAnyBlocked, results[index].Reason, results[index].RetryAfter = true, "no_plan", Never
+		numbers, result := policies.numbersOf(i, bucket)
+		result.Allowed, result.Policy, result.Limit, result.Degraded = result.Reason == "", i.name(), numbers.tokens, "local"
+		if results[index] = result; !result.Allowed {
+			isAnyRefused = true
 		} else if numbers.window > 0 {
 			charges = append(charges, fallback.Charge{Bucket: bucket, Limit: numbers.tokens, Window: numbers.window, Cost: *i.Cost})
 			indexes = append(indexes, index)
 		}
 	}
-	if !isAnyBlocked {
+	if !isAnyRefused {
 		a.counted = memoryOfProcess.Take(charges, time.Now())
 	}
 	for position, verdict := range a.counted {

@@ -53,6 +53,18 @@ func TestInAnOutageEachKeyKeepsTheNumbersOfItsPlanOrOverride(t *testing.T) {
 	same(t, []any{5, 1}, log.count("limited by each process"), log.count("pass unchecked"))
 }
 
+func TestInAnOutageABanStillHolds(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusTooManyRequests)
+		fmt.Fprint(w, `{"results": [{"allowed": false, "reason": "banned", "retry_after_ms": 3600000}]}`)
+	}))
+	client, policy := clientOf(node.URL), newName()
+	must(client.Check(ctx, policy, "ann"))
+	node.Close()
+	options := onceward.RateLimitOptions{Limits: []string{policy}}
+	same(t, []any{0, 10}, admitted(client, options, "ann", ""), admitted(client, options, "bob", ""))
+}
+
 func TestInAnOutageARefusalOfYourOwnGetsADegradedDecision(t *testing.T) {
 	client, _, cutOff := beforeOutage(t)
 	cutOff()

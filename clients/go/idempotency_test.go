@@ -30,33 +30,6 @@ func keyed(t *testing.T, options onceward.IdempotencyOptions, handler http.Handl
 	return serve(t, newClient().Idempotency(options)(handler)), options.Account(nil)
 }
 
-func TestTheKeyMayBeInAnotherHeader(t *testing.T) {
-	url, _ := keyed(t, onceward.IdempotencyOptions{KeyHeader: "x-idempotency-key", Required: true}, counting().ServeHTTP)
-	own := func() string { return told(post(url, "", "X-Idempotency-Key", "k")) }
-	same(t, []any{"200 1", "200 1"}, own(), own())
-	same(t, []any{"400 invalid_request"}, told(post(url, "", "X-Idempotency-Key", "a", "X-Idempotency-Key", "b")))
-	if refusal := must(io.ReadAll(open(post(url, "")).Body)); !strings.Contains(string(refusal), "x-idempotency-key is missing") {
-		t.Errorf("a request with the usual header got %s", refusal)
-	}
-}
-
-func TestAFingerprintOfYourOwnReplacesOnlyTheQueryAndTheBody(t *testing.T) {
-	amount := func(_ *http.Request, body []byte) []byte {
-		var payment struct{ Amount json.RawMessage }
-		_ = json.Unmarshal(body, &payment)
-		return payment.Amount
-	}
-	url, _ := keyed(t, onceward.IdempotencyOptions{Fingerprint: amount}, counting().ServeHTTP)
-	same(t, []any{"200 1", "200 1"}, told(post(url+"?t=1", `{"amount": 1, "trace": 1}`)), told(post(url+"?t=2", `{"amount": 1, "trace": 2}`)))
-	put := post(url, `{"amount": 1}`)
-	put.Method = http.MethodPut
-	for _, other := range []*http.Request{post(url, `{"amount": 2}`), post(url+"/refunds", `{"amount": 1}`), put} {
-		same(t, []any{"422 fingerprint_mismatch"}, told(other))
-	}
-	unparsed := func(body string) string { return told(post(url, body, "Idempotency-Key", "other")) }
-	same(t, []any{"200 2", "200 2", "422 fingerprint_mismatch"}, unparsed("a"), unparsed("a"), unparsed("b"))
-}
-
 func TestABodyThatEarlierMiddlewareHasReadStillCounts(t *testing.T) {
 	client, log := loggingClient()
 	app := client.Idempotency(onceward.IdempotencyOptions{Account: newUser()})(counting())

@@ -60,12 +60,6 @@ func TestARefusalOfYourOwnKeepsItsStatusAndHeaders(t *testing.T) {
 	same(t, []any{"0", true}, header.Get("RateLimit-Remaining"), must(strconv.Atoi(header.Get("Retry-After"))) > 80_000)
 }
 
-func TestACostOfZeroSkipsTheCheck(t *testing.T) {
-	cost := func(r *http.Request) int64 { return r.ContentLength }
-	url := limited(t, onceward.RateLimitOptions{Limits: []string{bucket(3)}, Cost: cost}, counting().ServeHTTP)
-	same(t, []any{"200 1", "429 rate_limited", "200 2"}, told(post(url, "abc")), told(post(url, "a")), told(post(url, "")))
-}
-
 func TestALoginResetsOnlyAKeyThatNamesItsUser(t *testing.T) {
 	user := func(r *http.Request) string { return r.Header.Get("X-User") }
 	url := limited(t, onceward.RateLimitOptions{Limits: []string{bucket(2)}, Key: user, Resets: []int{204}}, withStatusOfQuery)

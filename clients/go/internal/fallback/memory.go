@@ -22,6 +22,14 @@ type Bucket struct {
 	Window               time.Duration
 }
 
+// A Result is what a node has last said about a bucket.
+type Result struct {
+	// Header is its RateLimit-Policy header, which is parsed only in an outage.
+	Header              string
+	IsExempt, IsBlocked bool
+	BannedUntil         time.Time
+}
+
 // A Charge asks for Cost of the Limit tokens that a bucket has in each Window.
 type Charge struct {
 	Bucket      Bucket
@@ -43,7 +51,7 @@ type Verdict struct {
 // An entry is either a result or a count.
 type entry struct {
 	bucket Bucket
-	result string
+	result Result
 	used   int64
 	endsAt time.Time
 }
@@ -62,7 +70,7 @@ func NewMemory() *Memory {
 }
 
 // Remember stores the result of a bucket, unless running counts fill the memory.
-func (m *Memory) Remember(bucket Bucket, result string) {
+func (m *Memory) Remember(bucket Bucket, result Result) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if known := m.results.use(bucket); known != nil {
@@ -72,14 +80,14 @@ func (m *Memory) Remember(bucket Bucket, result string) {
 	}
 }
 
-// Recall returns the result of a bucket, or "".
-func (m *Memory) Recall(bucket Bucket) string {
+// Recall returns the result of a bucket, or the zero value.
+func (m *Memory) Recall(bucket Bucket) Result {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if known := m.results.use(bucket); known != nil {
 		return known.result
 	}
-	return ""
+	return Result{}
 }
 
 // Take returns a verdict for each charge, and takes the costs only if all of them fit.

@@ -25,11 +25,11 @@ func TestResultsNeverPushOutARunningCount(t *testing.T) {
 	m := NewMemory()
 	fits(m, 0, time.Now())
 	for number := range 2 * entriesMax {
-		m.Remember(bucket(number), "result")
+		m.Remember(bucket(number), Result{Header: "known"})
 		m.Recall(bucket(1))
 	}
 	expectFull(t, m)
-	if fits(m, 0, time.Now()) || m.Recall(bucket(1)) == "" || m.Recall(bucket(2)) != "" {
+	if fits(m, 0, time.Now()) || m.Recall(bucket(1)).Header == "" || m.Recall(bucket(2)).Header != "" {
 		t.Error("the wrong entry was dropped")
 	}
 }
@@ -41,7 +41,7 @@ func TestAFloodOfKeysDoesNotFreeOneThatStaysInUse(t *testing.T) {
 			t.Fatal("a count was dropped after", number)
 		}
 	}
-	if m.Remember(bucket(0), "result"); m.Recall(bucket(0)) != "" {
+	if m.Remember(bucket(0), Result{Header: "known"}); m.Recall(bucket(0)).Header != "" {
 		t.Error("a result has replaced a count")
 	}
 	expectFull(t, m)
@@ -52,7 +52,7 @@ func TestCountsThatHaveEndedMakeRoomForResults(t *testing.T) {
 	for number := range entriesMax {
 		fits(m, number, time.Now().Add(-2*time.Hour))
 	}
-	if m.Remember(bucket(0), "result"); m.Recall(bucket(0)) == "" {
+	if m.Remember(bucket(0), Result{Header: "known"}); m.Recall(bucket(0)).Header == "" {
 		t.Error("the result is not remembered")
 	}
 }
