@@ -2,7 +2,6 @@ package onceward_test
 
 import (
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"

@@ -275,6 +275,14 @@
     - {key: a, path: "y?a=1", body: "paid 1", gets: 422 fingerprint_mismatch}
     - {key: a, path: "x?a=1", body: "paid 1", method: PUT, gets: 422 fingerprint_mismatch}
 
+- rule: If a fingerprint function returns nothing, the query and the body count
+  setup: fingerprint
+  steps:
+    - {key: a, body: "1", gets: 201}
+    - {key: a, body: "1", gets: replay}
+    - {key: a, body: "2", gets: 422 fingerprint_mismatch}
+    - {key: a, body: "1", path: "x?a=1", gets: 422 fingerprint_mismatch}
+
 - rule: Only a request with a key has a limit on its body
   setup: small
   steps:
@@ -377,6 +385,12 @@
     - {gets: 201}
     - {gets: 429 rate_limited, has: {ratelimit-limit: "2", ratelimit-remaining: "0"}, used: {ten: 3}}
 
+- rule: The nearest limit may be outside, and the one that refuses may have more left
+  setup: nearest-outside
+  steps:
+    - {headers: {x-cost: "1"}, gets: 201, has: {ratelimit-limit: "2", ratelimit-policy: …"two"…, ratelimit: …"ten"…}}
+    - {headers: {x-cost: "10"}, gets: 429 rate_limited, has: {ratelimit-limit: "10", ratelimit-remaining: "9", ratelimit: …"two"…}}
+
 - rule: A request takes its cost, and a cost of 0 skips the check
   setup: cost
   steps:
@@ -432,8 +446,18 @@
     - {handler: {status: 303, headers: [[location, /y]]}, gets: 303, used: {tokens: 457, slots: 0}}
     - {handler: {status: 500, cost: 3}, gets: 500, used: {tokens: 460, slots: 0}}
     - {handler: {crash: true}, gets: 500, used: {tokens: 460, slots: 0}}
-    - {handler: {cost: 500}, gets: 201, used: {tokens: 960, slots: 0}}
+    # Behind a gate, only a response can report a cost.
+    - {handler: {crash: true, cost: 8}, gets: 500, used: {tokens: 468, slots: 0}, except: {gate: {handler: {status: 500, cost: 8}}}}
+    - {handler: {status: 503}, gets: 503, used: {tokens: 468, slots: 0}}
+    - {handler: {cost: 492}, gets: 201, used: {tokens: 960, slots: 0}}
     - {gets: 429 rate_limited, json: {reason: quota}, used: {tokens: 960, slots: 0}}
+
+- rule: With `counts`, only those statuses cost the estimate
+  setup: reserve-counts
+  steps:
+    - {gets: 201, used: {tokens: 0}}
+    - {handler: {status: 400}, gets: 400, used: {tokens: 100}}
+    - {handler: {status: 503}, gets: 503, used: {tokens: 100}}
 
 # Limits and keys together
 
@@ -445,6 +469,24 @@
     - {key: a, body: other, gets: 422 fingerprint_mismatch, used: {calls: 1, tokens: 7, ten: 3}}
     - {key: "", gets: 400 invalid_request, used: {calls: 1, tokens: 7}}
     - {key: b, handler: {status: 400}, gets: 400, used: {calls: 2, tokens: 7}}
+
+- rule: Nor do they cost a quota that is checked beside a slot, or whose `counts` lists their status
+  setup: leases-around-keys
+  steps:
+    - {key: a, gets: 201}
+    - {key: a, gets: replay}
+    - {key: a, body: other, gets: 422 fingerprint_mismatch}
+    - {gets: 400 invalid_request, used: {tokens: 1, ten: 4, slots: 0}}
+    - {key: b, gets: 201}
+    - {key: c, gets: 429 rate_limited, used: {tokens: 2, ten: 6, slots: 0}}
+
+- rule: A refusal by one quota costs no other
+  setup: keys-around-quotas
+  steps:
+    - {key: a, gets: 201}
+    - {key: a, gets: replay}
+    - {key: b, gets: 201}
+    - {key: c, gets: 429 rate_limited, json: {reason: quota}, used: {tokens: 2, calls: 2}}
 
 - rule: A limit inside the keys sees no replay, and its refusal frees the key
   setup: keys-around-limit

@@ -5,7 +5,7 @@
 #   key          `user` is the header x-user, and `login` is that and the client's address. The default is the address.
 #   cost, plan   `true` is the header x-cost or x-plan.
 #   refusal      `true` is the JSON {"wait": true}.
-#   fingerprint  `true` is the first four bytes of the body.
+#   fingerprint  `true` is the first four bytes of the body, or nothing if it is shorter.
 # The account of `keys` is the header x-user.
 
 policies:
@@ -46,7 +46,7 @@ setups:
   rates:
     layers: [{limit: ["3 per hour", "100/day"], key: user}]
   listed-rates:
-    layers: [{limit: ["200 per day; 1 per hour"], key: user}]
+    layers: [{limit: ["200 per day; 9/s | 300/day,1 per hour"], key: user}]
   policy:
     layers: [{limit: [two], key: user}]
     gate: {limits: [{policy: two, key: "{account}"}], anonymous: true}
@@ -62,6 +62,8 @@ setups:
     gate: {limits: [{policy: ten, key: "{account}"}, {policy: two, key: "{account}"}]}
   limit-layers:
     layers: [{limit: [ten], key: user}, {limit: [two], key: user}]
+  nearest-outside:
+    layers: [{limit: [two], key: user}, {limit: [ten], key: user, cost: true}]
   cost:
     layers: [{limit: [ten], key: user, cost: true}]
   plan:
@@ -85,6 +87,9 @@ setups:
   reserve:
     layers: [{limit: [], key: user, slots: slots, reserve: {tokens: 100}}]
     gate: {limits: [{policy: slots, key: "{account}"}, {policy: tokens, key: "{account}", cost: 100, settle: header}]}
+  reserve-counts:
+    layers: [{limit: [], key: user, reserve: {tokens: 100}, counts: [400]}]
+    gate: {limits: [{policy: tokens, key: "{account}", cost: 100, settle: header, counts: [400]}]}
 
   limits-around-keys:
     layers: [{limit: [calls], key: user}, {limit: [ten], key: user, reserve: {tokens: 100}}, {keys: {}}]
@@ -94,6 +99,13 @@ setups:
         - {policy: ten, key: "{account}"}
         - {policy: tokens, key: "{account}", cost: 100, settle: header}
       idempotency: {}
+  leases-around-keys:
+    layers:
+      - {limit: [tokens, ten], key: user, slots: slots, counts: [201, 400, 401, 422, 429]}
+      - {keys: {required: true}}
+      - {limit: [two], key: user}
+  keys-around-quotas:
+    layers: [{keys: {}}, {limit: [tokens], key: user}, {limit: [calls], key: user}]
   keys-around-limit:
     layers: [{keys: {}}, {limit: [two], key: user}]
   quota-around-rate:

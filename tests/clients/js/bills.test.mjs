@@ -19,7 +19,7 @@ import * as forHono from "onceward-client/hono";
 import { FakeCluster } from "onceward-client/testing";
 import OpenAI from "openai";
 import { limited, listen, logged, nodes, PATIENT, tally, waitUntil } from "./kit.mjs";
-import { header, STACKS } from "./stacks.mjs";
+import { STACKS } from "./stacks.mjs";
 
 const onceward = new Onceward(nodes, { deadlineMs: 60_000 });
 const POLICIES = {
@@ -112,30 +112,6 @@ test("a request that fails open pays what its handler has cost", async (t) => {
 for (const [name, stack] of Object.entries(STACKS)) {
   const post = (url, headers, body = "{}") => fetch(url, { method: "POST", headers, body }).then(async (response) => (await response.arrayBuffer(), response));
 
-  test(`${name} charges no quota for a replay or a refusal, in any order of the layers`, async (t) => {
-    logged(t);
-    // The letters stand for the limits of the team and of the user, and for the keys.
-    for (const order of ["tuk", "tku", "ktu", "utk", "ukt", "kut"]) {
-      for (const more of [{}, ...(order === "tuk" ? [{ counts: [200, 400, 401, 422, 429] }, { reserve: { "bill-tokens": 1 } }] : [])]) {
-        const key = randomUUID();
-        let runs = 0;
-        const layersOf = ({ rateLimit, idempotency }) => {
-          const t = rateLimit(onceward, ["bill-team", "bill-rate"], { ...PATIENT, key: () => key, ...more });
-          const [u, k] = [rateLimit(onceward, "bill-user", { ...PATIENT, key: () => key }), idempotency(onceward, { account: header("x-user") })];
-          return [...order].map((layer) => ({ t, u, k })[layer]);
-        };
-        const url = await listen(t, await stack(layersOf, () => (runs++, {})));
-        const keyed = (id, body, user = key) => post(url, { "idempotency-key": id, "x-user": user }, body);
-        const statuses = [];
-        for (const call of [["a"], ["a"], ["a", "other"], ["b", "{}", ""], ["k".repeat(256)], ["b"], ["c"]]) statuses.push((await keyed(...call)).status);
-        assert.deepEqual(statuses, [200, 200, 422, 401, 400, 200, 429], order);
-        const bill = [await used("bill-team", key), await used("bill-user", key), await used("bill-tokens", key)];
-        assert.deepEqual(bill, [runs, runs, more.reserve ? runs : 0], `${order} ${Object.keys(more)}`);
-        if (order[0] === "t") assert.equal((await onceward.usage("bill-rate", key)).remaining, 43);
-      }
-    }
-  });
-
   test(`${name} charges no quota for the 500 of two layers, but for the handler's`, async (t) => {
     logged(t);
     const key = randomUUID();
@@ -145,22 +121,6 @@ for (const [name, stack] of Object.entries(STACKS)) {
     ];
     const url = await listen(t, await stack(layersOf, () => ({ status: 500 })));
     for (const [headers, bill] of [[{ "idempotency-key": "k" }, 0], [{}, 1]]) assert.deepEqual([(await post(url, headers)).status, await used("bill-team", key)], [500, bill]);
-  });
-
-  test(`the headers of ${name} describe the nearest limit, and list all`, async (t) => {
-    for (const policies of [["bill-team", "bill-user"], ["bill-user", "bill-team"]]) {
-      const key = randomUUID();
-      const url = await listen(t, await stack(({ rateLimit }) => policies.map((policy) => rateLimit(onceward, policy, { ...PATIENT, key: () => key })), () => ({})));
-      const { headers } = await post(url);
-      assert.deepEqual([headers.get("ratelimit-limit"), headers.get("ratelimit-remaining")], ["2", "1"]);
-      for (const list of ["ratelimit", "ratelimit-policy"]) assert.deepEqual(headers.get(list).match(/bill-\w+/g), policies);
-    }
-    // The layer that refuses has more left than the other one.
-    const key = randomUUID();
-    const layersOf = ({ rateLimit }) => [["bill-user", 1], ["bill-team", 6]].map(([policy, cost]) => rateLimit(onceward, policy, { ...PATIENT, key: () => key, cost }));
-    const url = await listen(t, await stack(layersOf, () => ({})));
-    const { status, headers } = await post(url).then(() => post(url));
-    assert.deepEqual([status, headers.get("ratelimit-remaining"), headers.get("ratelimit").match(/bill-\w+/g)], [429, "4", ["bill-user", "bill-team"]]);
   });
 
   /** Returns the URL of a route that reserves 4000, and a function for its bill. */

@@ -1,16 +1,12 @@
-// What a handler's response stores in a real cluster: its events and its headers.
+// What a handler's response stores in a real cluster.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
-import { createServer, request as send } from "node:http";
 import { test } from "node:test";
 import { createAdaptorServer } from "@hono/node-server";
-import express from "express";
 import Fastify from "fastify";
 import { Hono } from "hono";
 import { Onceward } from "onceward-client";
-import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
 import { attemptOf, idempotency } from "onceward-client/fetch";
 import * as forHono from "onceward-client/hono";
@@ -77,28 +73,6 @@ test("no other refusal of a completion gives a success without its event", async
     assert.deepEqual(await outcome((attempt) => attempt.publish("paid", {}), client), isShed ? [201, ["paid"]] : [504, []], `${status}`);
   }
 });
-
-const SERVERS = {
-  Express: (options, headers) => createServer(express().use(forExpress.idempotency(onceward, options), (_, response) => response.set(headers).end("paid"))),
-  Fastify: async (options, headers) => (await Fastify().post("/", { preHandler: forFastify.idempotency(onceward, options) }, (_, reply) => reply.headers(headers).send("paid")).ready()).server,
-  Hono: (options, headers) => createAdaptorServer(new Hono().use(forHono.idempotency(onceward, options)).post("/", (context) => context.text("paid", 200, headers))),
-  fetch: (options, headers) => createAdaptorServer({ fetch: idempotency(onceward, options)(() => new Response("paid", { headers })) }),
-};
-
-for (const [name, serverOf] of Object.entries(SERVERS)) {
-  test(`in ${name}, a replay has the same header bytes`, async (t) => {
-    const [latin1, utf8] = [{ "x-latin1": "caf\xe9" }, { "x-utf8": Buffer.from("5 €").toString("latin1") }];
-    for (const headers of [latin1, utf8, { ...latin1, ...utf8 }]) {
-      const account = randomUUID();
-      const url = await listen(t, await serverOf({ account: () => account }, headers));
-      for (const replayed of [undefined, "true"]) {
-        const [response] = await once(send(url, KEYED).end(), "response");
-        const seen = Object.entries(response.resume().headers).filter(([header]) => /latin1|utf8/.test(header));
-        assert.deepEqual([response.statusCode, response.headers["idempotent-replayed"], Object.fromEntries(seen)], [200, replayed, headers]);
-      }
-    }
-  });
-}
 
 test("a commit that fails in Fastify's onSend hook, or in Hono's middleware further inside, leaves no success", async (t) => {
   logged(t);

@@ -82,11 +82,6 @@ for (const [framework, application] of Object.entries(APPLICATIONS)) {
     assert.equal((await post(`${url}/free`, { "x-user": "ann" })).status, 200);
   });
 
-  test(`307 and 308 free a key in ${framework}`, async (t) => {
-    const url = await start(t, "9/hour");
-    for (const status of ["307", "308"]) assert.equal((await post(`${url}/orders`, { "x-user": status, "x-status": status })).status, 200);
-  });
-
   test(`a 429 of ${framework} has a body of the user's own`, async (t) => {
     const html = () => new Response("<p>wait", { status: 200, headers: { "content-type": "text/html", "retry-after": "99" } });
     const cases = [[({ limit }) => ({ limit }), "application/json", /^{"limit":1}$/], [() => "wait", "text/plain; charset=utf-8", /^wait$/], [html, "text/html", /^<p>wait$/], [() => {}, "application/problem+json", /rate_limited/]];
@@ -106,18 +101,6 @@ for (const [framework, application] of Object.entries(APPLICATIONS)) {
     }
   });
 }
-
-test("a replay keeps the headers of CORS middleware further inside, but only for the same origin", async (t) => {
-  const hono = new Hono().use(honoCors({ origin: ORIGINS })).post("/", (context) => context.text("paid"));
-  for (const server of [
-    createAdaptorServer({ fetch: forFetch.idempotency(fake(), { account: () => 7 })(hono.fetch) }),
-    createServer(express().use(forExpress.idempotency(fake(), { account: () => 7 }), cors({ origin: ORIGINS }), (_, response) => response.end())),
-  ]) {
-    const [url, allowed] = [await listen(t, server), []];
-    for (const origin of [ORIGINS[0], ORIGINS[0], "https://other.example"]) allowed.push((await post(url, { origin })).headers.get("access-control-allow-origin"));
-    assert.deepEqual(allowed, [ORIGINS[0], ORIGINS[0], null]);
-  }
-});
 
 test("the attempt and the cost are found behind Hono's bodyLimit, and not by another request", async (t) => {
   for (const adapter of [forFetch, forHono]) {

@@ -22,13 +22,6 @@ test("the middleware accepts exactly the rates that a node accepts", async () =>
   }
 });
 
-test("several rates in one text are a list", async () => {
-  for (const limit of ["200 per day; 2 per hour", "2/hour,200/day", ["9/s|2/h", "api"]]) {
-    const request = limited(onceward, {}, limit);
-    assert.deepEqual([await request(String(limit)), await request(String(limit)), await request(String(limit))], [200, 200, 429]);
-  }
-});
-
 test("a wrong option is an error that says what is allowed", () => {
   for (const limit of ["", "API", "1,500/h", "api; 5/s", "5/s;"]) assert.throws(() => rateLimit(onceward, limit, { key }), /name of a policy.*rate like/, limit);
   for (const [wrong, message] of [

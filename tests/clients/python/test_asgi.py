@@ -51,16 +51,6 @@ def current_user(authorization: Annotated[str, Header()] = "ann"):
     return authorization
 
 
-@under_uvicorn
-def test_a_redirect_frees_the_key(app, fake_async, serve):
-    numbers = itertools.count(1)
-    app.post("/orders/")(lambda: next(numbers))
-    app.add_middleware(asgi.Idempotency, fake_async, account=ann, frees=[])
-    http = serve(app)
-    assert http.post("/orders", headers=KEYED, follow_redirects=True).text == "1"
-    assert http.post("/orders/", headers=KEYED).text == "1"
-
-
 def test_middleware_further_outside_sees_the_state_that_the_handler_sets(app, fake_async, serve):
     @app.post("/")
     def pay(request: Request):

@@ -210,23 +210,6 @@ def test_a_request_that_fails_open_pays_what_a_node_has_taken(shop: Any) -> None
 
 
 @every_adapter
-@pytest.mark.parametrize(
-    "options", [{}, {"slots": "bill-slots"}, {"counts": [200, 400, 422]}], ids=["plain", "beside a lease", "with counts"]
-)
-def test_replays_and_refusals_of_keys_cost_no_quota_and_rates_count_them(shop: Any, options: Layer) -> None:
-    post = shop.start({"limit": ["bill", "bill-rate"], **options}, shop.keys | {"required": True})
-    answers = [*(post("/", headers=KEYED) for _ in range(3)), post("/?other", headers=KEYED), post("/")]
-    assert [answer.status_code for answer in answers] == [200, 200, 200, 422, 400]
-    assert (shop.runs, shop.used("bill"), shop.used("bill-rate")) == (1, 1, 5)
-
-
-@every_adapter
-def test_a_limit_inside_the_keys_sees_no_replay(shop: Any) -> None:
-    post = shop.start(shop.keys, {"limit": "bill"})
-    assert ([post("/", headers=KEYED).status_code for _ in range(3)], shop.used("bill")) == ([200] * 3, 1)
-
-
-@every_adapter
 def test_the_500_of_two_layers_costs_no_quota(shop: Any) -> None:
     post = shop.start({"limit": "bill"}, shop.keys, shop.keys | {"ttl": 60})
     # Around Flask, the error goes to the server.
@@ -248,49 +231,12 @@ def test_a_replay_under_rates_needs_no_further_call(shop: Any) -> None:
     assert ([post("/", headers=KEYED).status_code for _ in range(2)], shop.wire.count("refund")) == ([200, 200], 0)
 
 
-@every_adapter
-@pytest.mark.parametrize("order", [["bill-team", "bill-user"], ["bill-user", "bill-team"]], ids=["team first", "user first"])
-def test_a_refusal_costs_no_other_layer_its_quota_and_headers_show_the_nearest_limit(shop: Any, order: list[str]) -> None:
-    post = shop.start(*({"limit": policy} for policy in order))
-    answers = [post("/") for _ in range(10)]
-    seen = [(one.status_code, one.headers["ratelimit-limit"], one.headers["ratelimit-remaining"]) for one in answers]
-    assert seen == [(200, "2", "1"), (200, "2", "0")] + [(429, "2", "0")] * 8
-    assert (shop.runs, shop.used("bill-team"), shop.used("bill-user")) == (2, 2, 2)
-    for name in ("ratelimit", "ratelimit-policy"):
-        assert [answers[0].headers[name].count(f'"{policy}"') for policy in order] == [1, 1]
-
-
-@every_adapter
-def test_the_headers_of_a_429_are_those_of_the_limit_that_refuses(shop: Any) -> None:
-    post = shop.start({"limit": "bill-user"}, {"limit": "bill-team", "cost": 6})
-    headers = [post("/") for _ in range(2)][1].headers
-    assert (headers["ratelimit-limit"], headers["ratelimit-remaining"], "retry-after" in headers) == ("10", "4", True)
-
-
 @pytest.mark.parametrize("kind", ["django-wsgi"])
 def test_middleware_around_django_learns_of_a_replay(shop: Any, account: str, ending: ExitStack) -> None:
     shop.start(shop.keys)
     app = wsgi.RateLimit(shop.app, Onceward(**shop.client), "bill", key=lambda _: account, timeout=30)
     post = sites.caller("wsgi", app, ending)
     assert ([post("/", headers=KEYED).status_code for _ in range(3)], shop.used("bill")) == ([200] * 3, 1)
-
-
-@every_adapter
-@pytest.mark.parametrize(
-    ("options", "costs"),
-    [
-        ({}, {"": 4_000, "status=400": 0, "status=503": 0, "status=302": 0, "crash": 0}),
-        ({}, {"cost=7&status=400": 7, "cost=8&crash": 8}),
-        ({"counts": [400]}, {"status=400": 4_000, "status=503": 0, "": 0}),
-    ],
-    ids=["no cost", "cost", "counts"],
-)
-def test_a_failure_costs_what_was_set_or_nothing(shop: Any, options: Layer, costs: dict[str, int]) -> None:
-    post, spent = shop.start({"reserve": {"bill-tokens": 4_000}, **options}), 0
-    for query, cost in costs.items():
-        post(f"/?{query}")
-        spent += cost
-        assert shop.used("bill-tokens") == spent, query
 
 
 def add_http_middleware(app: Any, where: str) -> None:

@@ -5,7 +5,6 @@ import itertools
 import uuid
 from types import SimpleNamespace
 
-import django
 import django_settings  # noqa: F401
 import httpx
 import pytest
@@ -275,11 +274,3 @@ def test_the_content_of_a_raw_upload_counts_in_rest_framework(site, decorators):
 
     send, headers = site({"": Upload.as_view()}), KEYED | {"content-disposition": "attachment; filename=a", "content-type": "a/b"}
     assert [send("POST", "/", headers=headers, content=content).status_code for content in "aab"] == [200, 200, 422]
-
-
-@pytest.mark.parametrize("value", [b"caf\xe9", "café €".encode()])
-def test_a_replay_has_the_same_header_bytes(site, decorators, value):
-    view = decorators.idempotent(account=ann)(lambda _: HttpResponse(headers={"x-name": value.decode("latin-1")}))
-    site({"": view})
-    answers = [django.test.Client().post("/", headers=KEYED) for _ in range(2)]
-    assert [answer["x-name"].encode("latin-1") for answer in answers] == [value] * 2

@@ -74,19 +74,6 @@ def test_a_page_reads_refusals_and_replays_beside_cors(app, fake, cors):
     assert "Retry-After" in http.post("/", headers={"origin": SHOP}).headers["access-control-expose-headers"]
 
 
-def test_a_replay_keeps_the_cors_headers_of_any_application_for_the_same_origin(app, fake):
-    app.post("/")(lambda: ("paid", {"access-control-allow-origin": SHOP}))
-    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
-    answers = [app.test_client().post("/", headers=KEYED | {"origin": origin}) for origin in (SHOP, SHOP, OTHER)]
-    assert [answer.headers.get("access-control-allow-origin") for answer in answers] == [SHOP, SHOP, None]
-
-
-def test_a_redirect_frees_the_key(app, fake):
-    app.post("/orders/")(lambda: "paid")
-    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann, frees=[])
-    assert app.test_client().post("/orders", headers=KEYED, follow_redirects=True).text == "paid"
-
-
 def test_the_environ_and_the_responses_pass_the_validator_of_wsgi(app, fake):
     @app.post("/")
     def pay():

@@ -77,12 +77,6 @@ def test_the_middleware_takes_the_rates_that_a_node_takes(onceward, account):
         assert takes(lambda rate=rate: wsgi.RateLimit(ok, onceward, rate), ValueError) == by_node, rate
 
 
-@pytest.mark.parametrize("limit", ["200 per day; 2 per hour", "200/day, 2/hour", "200/day|2/hour", ["200/day;2/hour", "api"]])
-def test_one_string_may_have_several_rates(fake, limit):
-    app = wsgi.RateLimit(ok, fake, limit)
-    assert [post(app).status_code for _ in range(3)] == [200, 200, 429]
-
-
 @pytest.mark.parametrize("nobody", [False, None, ""])
 def test_a_stranger_has_no_account_and_no_key(fake, nobody):
     assert post(wsgi.Idempotency(ok, fake, account=lambda _: nobody), **{"idempotency-key": "k"}).status_code == 401

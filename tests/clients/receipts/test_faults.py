@@ -46,7 +46,9 @@ def sweep(app):
         return app.sweep()
 
 
-@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 5, strict=True), ("prisma", LEVELS[0]), ("prisma7", LEVELS[0])])
+@pytest.mark.parametrize(
+    ("kind", "isolation"), [*zip(KINDS, LEVELS * 5, strict=True), ("prisma", LEVELS[0]), ("prisma7", LEVELS[0])]
+)
 def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, started, receiver, tmp_path):
     database, accounts = postgres(kind, isolation), [name() for _ in range(7)]
     apps = [started(App(kind, database, (tmp_path / "log").open("a"))) for _ in range(2)]

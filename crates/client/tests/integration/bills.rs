@@ -96,37 +96,6 @@ async fn checks_whose_outcome_stays_unknown_are_refunded() {
 }
 
 #[tokio::test]
-async fn replays_and_refusals_of_inner_layers_cost_no_quota_but_count_for_rates() {
-    let layers: [fn(RateLimit) -> RateLimit; 4] = [
-        |layer| layer.and("monthly"),
-        |layer| layer.and("monthly").counts([200, 400, 422, 429]),
-        |layer| layer.and("monthly").reserve("9000/day", |_| 7),
-        |layer| layer.reserve("monthly", |_| 1),
-    ];
-    for (index, with_quota) in layers.into_iter().enumerate() {
-        let (_cluster, onceward) = start().await;
-        let app = Router::new()
-            .fallback(async || "paid")
-            .layer(of_ann(RateLimit::new(&onceward, "2/hour")))
-            .layer(Idempotency::new(&onceward, |_| Some("ann".to_owned())).required(true))
-            .layer(of_ann(with_quota(RateLimit::new(&onceward, "api"))));
-        for (count, (path, key, status, charged)) in (1..).zip([
-            ("/", Some("a"), 200, 1),
-            ("/", Some("a"), 200, 1),
-            ("/other", Some("a"), 422, 1),
-            ("/", None, 400, 1),
-            ("/", Some("b"), 200, 2),
-            ("/", Some("c"), 429, 2),
-        ]) {
-            let (head, body) = send(&app, path, key).await.into_parts();
-            axum::body::to_bytes(body, 1_000).await.unwrap();
-            let got = (head.status.as_u16(), spent(&onceward, "monthly").await, spent(&onceward, "api").await);
-            assert_eq!(got, (status, charged, count), "layer {index}, request {count}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn without_a_cost_only_a_success_or_a_counted_status_costs_the_estimate() {
     let handler = async |Extension(cost): Extension<Cost>, uri: Uri| {
         uri.query().inspect(|amount| cost.set(amount.parse().unwrap()).unwrap());

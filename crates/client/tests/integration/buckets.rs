@@ -73,24 +73,3 @@ async fn an_app_can_be_built_again_with_the_same_client() {
     assert_eq!((status(&first, "ann").await, status(&of_thread, "ann").await), (200, 200));
     assert_eq!(status(&build(&onceward), "ann").await, 429);
 }
-
-#[tokio::test]
-async fn headers_show_the_nearest_or_the_refusing_limit_and_list_all_policies() {
-    // A policy's name is what it has left, and 7 refuses.
-    let node = async |request: Request| {
-        let body: Value =
-            serde_json::from_slice(&axum::body::to_bytes(request.into_body(), 999).await.unwrap()).unwrap();
-        let left = body["checks"][0]["policy"].as_str().unwrap().to_owned();
-        let names = ["ratelimit", "ratelimit-policy", "ratelimit-limit", "ratelimit-remaining", "ratelimit-reset"];
-        let status = if left == "7" { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };
-        (status, names.map(|name| (name, left.clone())), Json(json!({ "results": [{ "allowed": left != "7" }] })))
-    };
-    let onceward = client(&[&serve(Router::new().route("/v1/limits/check", axum::routing::post(node))).await]);
-    let layer = |left| RateLimit::new(&onceward, left).key(|_| Some("ann".to_owned())).timeout(WAIT_MAX);
-    for (inner, outer, shown) in [("1", "10", "1"), ("10", "2", "2"), ("7", "2", "7")] {
-        let response = ping(&app(layer(inner)).layer(layer(outer)), "ann").await;
-        let all = |name| response.headers().get_all(name).iter().map(|it| it.to_str().unwrap()).collect::<Vec<_>>();
-        assert_eq!(["ratelimit-limit", "ratelimit-remaining", "ratelimit-reset"].map(all), [[shown]; 3]);
-        assert_eq!(["ratelimit", "ratelimit-policy"].map(all), [[&format!("{inner}, {outer}")]; 2]);
-    }
-}

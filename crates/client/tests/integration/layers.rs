@@ -93,34 +93,6 @@ async fn decision_reports_a_shadow_denial_but_has_the_numbers_of_the_enforced_li
 }
 
 #[tokio::test]
-async fn redirects_307_and_308_always_free_the_idempotency_key() {
-    let (cluster, runs) = (FakeCluster::start().await.unwrap(), Arc::new(AtomicUsize::new(0)));
-    let counted = runs.clone();
-    let handler = async move |uri: Uri| {
-        counted.fetch_add(1, Relaxed);
-        uri.path()[1..].parse::<StatusCode>().unwrap()
-    };
-    let app = Router::new().fallback(handler).layer(idempotency_layer(&cluster).frees([]));
-    for (redirect, then) in [("/307", 201), ("/308", 201), ("/303", 422)] {
-        pay(&app, redirect, redirect, SHOP).await;
-        assert_eq!(pay(&app, "/201", redirect, SHOP).await.status(), then, "{redirect}");
-    }
-    assert_eq!(runs.load(Relaxed), 5);
-}
-
-#[tokio::test]
-async fn a_replay_keeps_the_headers_of_an_inner_cors_layer_for_the_same_origin() {
-    let cluster = FakeCluster::start().await.unwrap();
-    let app = Router::new().route("/", post(async || ())).layer(cors()).layer(idempotency_layer(&cluster));
-    pay(&app, "/", "k", SHOP).await;
-    let (same, other) = (pay(&app, "/", "k", SHOP).await, pay(&app, "/", "k", "https://other.example").await);
-    assert!(same.headers().contains_key("idempotent-replayed") && other.headers().contains_key("idempotent-replayed"));
-    assert_eq!(same.headers().get(ALLOW_ORIGIN).unwrap(), SHOP);
-    assert_eq!(same.headers()["access-control-allow-credentials"], "true");
-    assert!(other.headers().keys().all(|name| !name.as_str().starts_with("access-control-")), "{other:?}");
-}
-
-#[tokio::test]
 async fn outer_cors_layer_adds_its_headers_to_replays_and_429s() {
     let cluster = FakeCluster::start().await.unwrap();
     let limit = RateLimit::new(&client(&[&cluster.url]), "2/hour").key(|_| Some("ann".to_owned()));
@@ -217,32 +189,5 @@ async fn response_is_stored_and_slot_is_freed_after_the_client_disconnects() {
         let retry = pay(&app, path, path, SHOP).await;
         assert!(retry.status() == status && retry.headers().contains_key("idempotent-replayed"), "{retry:?}");
         assert_eq!(to_bytes(retry.into_body(), 100).await.unwrap(), body);
-    }
-}
-
-#[tokio::test]
-async fn idempotency_layer_supports_a_custom_key_header_and_fingerprint() {
-    let (cluster, runs) = (FakeCluster::start().await.unwrap(), Arc::new(AtomicUsize::new(0)));
-    let amount = |_: &Parts, body: &[u8]| {
-        Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["amount"].to_string().into_bytes())
-    };
-    let keys = idempotency_layer(&cluster).key_header("X-Request-Key").required(true).fingerprint(amount);
-    let app = Router::new().fallback(async move || runs.fetch_add(1, Relaxed).to_string()).layer(keys);
-    for (header, key, method, target, body, status, told) in [
-        ("x-request-key", "k", "POST", "/pay?trace=1", r#"{"amount": 1, "trace": 1}"#, 200, "0"),
-        ("x-request-key", "k", "POST", "/pay?trace=2", r#"{"amount": 1, "trace": 2}"#, 200, "0"),
-        ("x-request-key", "k", "POST", "/pay", r#"{"amount": 2}"#, 422, "fingerprint_mismatch"),
-        ("x-request-key", "k", "POST", "/refund", r#"{"amount": 1}"#, 422, "X-Request-Key is already used"),
-        ("x-request-key", "k", "PUT", "/pay", r#"{"amount": 1}"#, 422, "fingerprint_mismatch"),
-        ("x-request-key", "text", "POST", "/pay", "a", 200, "1"),
-        ("x-request-key", "text", "POST", "/pay", "b", 422, "fingerprint_mismatch"),
-        ("x-request-key", "k, k", "POST", "/pay", "", 400, "more than one X-Request-Key"),
-        ("x-request-key", "1,2", "POST", "/pay", "", 200, "2"),
-        ("idempotency-key", "k", "POST", "/pay", "", 400, "X-Request-Key is missing"),
-    ] {
-        let request = Request::builder().method(method).uri(target).header(header, key).body(Body::from(body));
-        let (head, got) = app.clone().oneshot(request.unwrap()).await.unwrap().into_parts();
-        let got = String::from_utf8(to_bytes(got, 1 << 20).await.unwrap().into()).unwrap();
-        assert!(head.status == status && got.contains(told), "{method} {target} {body}: {} {got}", head.status);
     }
 }

@@ -64,15 +64,6 @@ fn invalid_option_panics_with_a_message_that_says_what_is_allowed() {
 }
 
 #[tokio::test]
-async fn string_with_several_rates_enforces_all_of_them() {
-    let cluster = FakeCluster::start().await.unwrap();
-    for (user, text) in [("ann", "200 per day; 1 per hour"), ("bob", "200/day,1/hour"), ("cy", "9/s | 200/day | 1/h")] {
-        let app = app(RateLimit::new(&client(&[&cluster.url]), text).key(|_| Some(user.to_owned())));
-        assert_eq!((status(&app, user).await, status(&app, user).await), (200, 429), "{text}");
-    }
-}
-
-#[tokio::test]
 async fn node_url_defaults_to_http_and_an_invalid_url_is_an_error() {
     let cluster = FakeCluster::start().await.unwrap();
     for node in [cluster.url.replace("http://", ""), cluster.url.replace("http://127.0.0.1", "localhost") + "/"] {

@@ -64,7 +64,12 @@ func (l layer) middleware(client *onceward.Client) routers.Middleware {
 			Account: user, Required: keys.Required, KeyHeader: keys.KeyHeader, Frees: keys.Frees, MaxBodyBytes: keys.MaxBodyBytes,
 		}
 		if keys.Fingerprint {
-			options.Fingerprint = func(_ *http.Request, body []byte) []byte { return body[:4] }
+			options.Fingerprint = func(_ *http.Request, body []byte) []byte {
+				if len(body) < 4 {
+					return nil
+				}
+				return body[:4]
+			}
 		}
 		return client.Idempotency(options)
 	}

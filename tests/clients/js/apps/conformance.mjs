@@ -18,7 +18,7 @@ const FUNCTIONS = {
   cost: (request) => Number(header(request, "x-cost")),
   plan: (request) => header(request, "x-plan"),
   refusal: () => ({ wait: true }),
-  fingerprint: (_, body) => body.subarray(0, 4),
+  fingerprint: (_, body) => body.length >= 4 && body.subarray(0, 4),
 };
 
 function layerOf({ keys, limit, key, ...others }) {

@@ -21,7 +21,7 @@ FUNCTIONS = {
     "cost": lambda request: int(request.headers["x-cost"]),
     "plan": lambda request: request.headers.get("x-plan"),
     "refusal": lambda request, decision: {"wait": True},
-    "fingerprint": lambda request, body: body[:4],
+    "fingerprint": lambda request, body: body[:4] if len(body) >= 4 else None,
 }
 
 

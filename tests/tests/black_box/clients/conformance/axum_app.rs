@@ -58,7 +58,7 @@ fn with_layer(route: MethodRouter<ApiClient>, onceward: &Onceward, layer: &Value
                 "required" => keys.required(value == true),
                 "key_header" => keys.key_header(value.as_str().unwrap()),
                 "frees" => keys.frees(statuses(value)),
-                "fingerprint" => keys.fingerprint(|_, body| Some(body[..4].to_vec())),
+                "fingerprint" => keys.fingerprint(|_, body| body.get(..4).map(Vec::from)),
                 "max_body_bytes" => keys.max_body_bytes(from_value(value.clone()).unwrap()),
                 _ => panic!("there is no option {name}"),
             }
