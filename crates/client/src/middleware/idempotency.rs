@@ -411,10 +411,10 @@ impl Idempotency {
         }
         let answer = answer.map_err(begin_error_to_problem)?;
         if answer.status == 200 {
-            return Ok(stored_response::replay(
+            return stored_response::replay(
                 &answer.parse::<Value>().map_err(begin_error_to_problem)?["response"],
                 &head.headers,
-            ));
+            );
         }
         let held = self.onceward.to_held_key(&begin, answer.token().map_err(|_| begin_refusal_to_problem(&answer))?);
         let mut renewal = held.spawn_lease_renewal(&begin, Some(RENEW_MAX));

@@ -3,7 +3,7 @@
 use axum::{
     body::{Body, Bytes, HttpBody},
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
-    response::{IntoResponse, Response},
+    response::Response,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{Stream, StreamExt, stream};
@@ -98,10 +98,10 @@ fn headers_to_store(headers: &HeaderMap) -> Map<String, Value> {
 
 /// Builds the replayed response for a retry that has the headers `retry`. The stored CORS headers are included only if
 /// they allow the retry's origin.
-pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
+pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Result<Response, Problem> {
     if stored["headers"].get(NOT_KEPT_HEADER).is_some() {
-        let detail = "the first request with this Idempotency-Key was answered, and its answer could not be kept";
-        return Problem::new(StatusCode::CONFLICT, "answer_not_kept", detail).into_response();
+        let detail = "the first request with this {key_header} was answered, and its answer could not be kept";
+        return Err(Problem::new(StatusCode::CONFLICT, "answer_not_kept", detail));
     }
     let text = stored["body"].as_str().unwrap_or_default();
     let body =
@@ -130,7 +130,7 @@ pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     headers.remove(header::TRANSFER_ENCODING);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("idempotent-replayed", HeaderValue::from_static("true"));
-    response
+    Ok(response)
 }
 
 #[cfg(test)]

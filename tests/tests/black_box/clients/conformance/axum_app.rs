@@ -96,8 +96,9 @@ async fn handle(State(bank): State<ApiClient>, request: Request) -> Response {
     let result = json!({ "run": run, "length": length, "encoding": header(&head, "accept-encoding") });
     let mut headers: Vec<(String, String)> = from_value(script["headers"].clone()).unwrap();
     let attempt = head.extensions.get::<Attempt>();
+    let crash = || std::panic::resume_unwind(Box::new("the handler crashes"));
     match (script["event"].as_str(), attempt) {
-        (Some(event), Some(attempt)) => attempt.publish(event, &result).unwrap(),
+        (Some(event), Some(attempt)) => attempt.publish(event, &result).unwrap_or_else(|_| crash()),
         (Some(event), None) => headers.push(("onceward-event".into(), event.into())),
         (None, _) => {}
     }
@@ -110,7 +111,7 @@ async fn handle(State(bank): State<ApiClient>, request: Request) -> Response {
         attempt.unwrap().release();
     }
     if script["crash"] == true {
-        std::panic::resume_unwind(Box::new("the handler crashes"));
+        crash();
     }
     let mut response = match script["size"].as_u64() {
         Some(size) => vec![255_u8; size as usize].into_response(),
