@@ -19,6 +19,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from shutil import copytree, rmtree
 
@@ -47,6 +48,7 @@ class Cluster:
         self.has_format_6 = self.has_format_5 and b"--no-restart" in subprocess.check_output([program, "dev", "--help"])
         self.has_format_7 = b"self_healing" in settings
         self.has_format_8 = self.has_format_7 and b"bans" in subprocess.check_output([program, "limit", "--help"])
+        self.has_format_9 = self.has_format_8 and b"release" in subprocess.check_output([program, "key", "--help"])
 
     def command(self, name, node):
         http, peer, gate = self.ports[node]
@@ -97,8 +99,14 @@ class Cluster:
                 raise
             return error.code, json.loads(error.read())
 
-    def do(self, *request, **options):
+    def do(self, method, path, *more, **options):
+        # Some of these policies and gates have a hazard on purpose.
+        is_forced = self.has_format_9 and method == "PUT" and path.startswith(("/v1/policies/", "/v1/gates/"))
+        request = (method, f"{path}?force=true" if is_forced else path, *more)
         status, answer = self.ask(*request, **options)
+        while (method, status) == ("PUT", 202):
+            # A policy or a gate is not in force on every node yet.
+            status, answer = self.ask(*request, **options)
         assert status < 300, (request, answer)
         return answer
 
@@ -421,7 +429,7 @@ def format_7(cluster):
     for n in range(4):
         publish(cluster, "shaped", {"n": n})
     until(lambda: len(cluster.do("GET", "/api/v1/app/shaped/attempt/endpoint/main")["data"]) == 2)
-    limits = [{"policy": "banning", "key": "{path.id|stem}"}, {"policy": "shadow", "key": "{client}"}]
+    limits = [{"policy": "banning", "key": "{path.id|stem}:{client}"}, {"policy": "shadow", "key": "{client}"}]
     for name, options in [("rails", {"paths": "rails"}), ("literal", {"guesses": False})]:
         gate = {"upstream": "http://127.0.0.1:9", "hosts": [f"{name}.test"], "routes": [{"path": "/{id}", "limits": limits}]}
         cluster.do("PUT", f"/v1/gates/{name}", gate | options)
@@ -445,6 +453,62 @@ def format_8(cluster):
     cluster.do("PUT", "/v1/gates/contract", gate | {"key_header": "X-Key", "refusal": {"wait": "{refusal.retry_after}"}})
     paths = ["gates/contract", "idempotency/shop/lapsed", "bans?policy=banning"]
     return [*reads, begin("retired", attempt_id="first"), *[("GET", f"/v1/{path}") for path in paths]]
+
+
+def held_keys(cluster):
+    """Each key is read in the state that a command of format 9 has left it in."""
+    cluster.do(*begin("abandoned", attempt_id="first"))
+    cluster.do("POST", "/v1/idempotency/abandon", {"account": "shop", "key": "abandoned", "attempt_id": "first"})
+    for key in ("held", "released"):
+        cluster.do(*begin(key, lease_ms=100, on_lease_expiry="takeover"))
+        until(lambda key=key: cluster.ask(*begin(key, on_lease_expiry="hold"))[1].get("code") == "indeterminate")
+    cluster.do("POST", "/v1/idempotency/shop/released/release")
+    # The records of one batch come due together, so they share a row of the expiry table.
+    keys = [f"batch-{n}" for n in range(8)]
+    cluster.do("POST", "/v1/idempotency-batch", {"requests": [{"begin": begin(key, lease_ms=100)[2]} for key in keys]})
+    reads = [("GET", f"/v1/idempotency/shop/{key}") for key in ["held", "released", *keys]]
+    return [*reads, begin("abandoned", attempt_id="first")]
+
+
+class Overloaded(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["content-length"]))
+        self.send_response(429)
+        self.send_header("retry-after", "1800")
+        self.end_headers()
+
+
+def deliveries(cluster):
+    """Leaves a postponed delivery, a skipped one, and a job that has passed over the skipped one."""
+    with HTTPServer(("127.0.0.1", 0), Overloaded) as server:
+        application(cluster, "postponed", url=f"http://127.0.0.1:{server.server_port}/", retryScheduleSeconds=[])
+        postponed = publish(cluster, "postponed", {})
+        server.handle_request()
+    until(lambda: cluster.do("GET", "/api/v1/app/postponed/attempt/endpoint/main")["data"])
+    cluster.do("PATCH", "/api/v1/app/postponed/endpoint/main", {"url": "http://127.0.0.1:9/hook"})
+    reads = application(cluster, "grouped", filterTypes=["order.*"])
+    skipped, recovered = publish(cluster, "grouped", {"n": 1}), publish(cluster, "grouped", {"n": 2})
+    attempts = ("GET", "/api/v1/app/grouped/attempt/endpoint/main")
+    until(lambda: len(cluster.do(*attempts)["data"]) == 2)
+    cluster.do("POST", f"{skipped}/endpoint/main/skip")
+    cookie = {"cookie": "onceward-portal=" + cluster.do("POST", "/api/v1/auth/app-portal-access/grouped", {})["token"]}
+    url = f"http://127.0.0.1:{cluster.ports[1][0]}/portal/endpoint/main/recover"
+    OPENER.open(urllib.request.Request(url, b"once=1&which=failed&hours=", cookie)).close()
+    until(lambda: len(cluster.do(*attempts)["data"]) == 3)
+    messages = [("GET", f"{message}/endpoint") for message in (postponed, skipped, recovered)]
+    return [*reads, *messages, attempts, ("GET", "/api/v1/app/grouped/msg?event_types=order.*")]
+
+
+def format_9(cluster):
+    """Also stores a replaced secret and anonymous callers. There are small responses and a chat's sealed path already."""
+    if not cluster.has_format_9:
+        return []
+    for secret in ("the first secret of the route", "the secret that replaces it"):
+        put_receiving_gate(cluster, "replaced", secrets=[secret])
+    routes = [{"path": "/**", "anonymous": "pro", "limits": [{"policy": "tiers", "key": "{claim.team}"}]}]
+    gate = {"upstream": "http://127.0.0.1:9", "hosts": ["callers.test"]}
+    cluster.do("PUT", "/v1/gates/callers", gate | {"identify": {"url": "http://127.0.0.1:9/who"}, "routes": routes})
+    return [*held_keys(cluster), *deliveries(cluster), ("GET", "/v1/gates/replaced"), ("GET", "/v1/gates/callers")]
 
 
 def under_load(cluster, reads):
@@ -504,7 +568,7 @@ def make(program, name, ending, directory):
         cluster.run("init")
         cluster.start()
         reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
-        reads += format_5(cluster) + format_6(cluster) + format_7(cluster) + format_8(cluster)
+        reads += format_5(cluster) + format_6(cluster) + format_7(cluster) + format_8(cluster) + format_9(cluster)
         reads += payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
@@ -521,7 +585,7 @@ def make(program, name, ending, directory):
         if cluster.has_format_3 and ending == "stopped":
             for node in cluster.ports:
                 rmtree(directory / str(node))
-            cluster.run("restore", "--from", backup)
+            cluster.run("restore", "--from", backup, *["--doubt-unknown-keys=false"] * cluster.has_format_9)
             pack(cluster, f"{name}-backup", backup.parent, reads, made_unix_s=made_unix_s, token=token)
     finally:
         cluster.end(signal.SIGKILL)

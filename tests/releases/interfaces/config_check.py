@@ -15,6 +15,7 @@ def check(program, text, variables=()):
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "settings.toml").write_text(text)
         Path(directory, "secret").write_text("x" * 32 + "\n")
+        Path(directory, "logo.svg").write_text("<svg/>")
         return cluster.run(
             program, "config", "check", "--config", "settings.toml", variables=dict(variables), directory=directory
         )

@@ -12,7 +12,7 @@ import openapi
 import records
 import settings
 
-RELEASE = Path(__file__).with_name("ec91e7c0")
+RELEASE = Path(__file__).with_name("f55ba8cf")
 REMOVED = object()
 CHECK = "POST /v1/limits/check"
 OPERATION = ("paths", "/v1/limits/check", "post")

@@ -8,7 +8,7 @@ use onceward_tests::node::binary;
 use crate::scripts::{JAVASCRIPT, PYTHON};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
-const RELEASE: &str = "ec91e7c0";
+const RELEASE: &str = "f55ba8cf";
 
 #[test]
 fn openapi_document_is_backward_compatible_with_the_last_release() {

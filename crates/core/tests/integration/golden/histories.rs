@@ -87,11 +87,11 @@ impl History {
         }
     }
 
-    /// Applies an entry. At format 8, the kit would also require a scheduled row for each open period. The release
-    /// lacks some in these histories, and its rows are pinned as they are.
+    /// Applies an entry. From format 8 on, the kit would also require a scheduled row for each open period. The
+    /// releases lack some in these histories, and their rows are pinned as they are.
     fn apply(&mut self, commands: Vec<Command>) -> Vec<Reply> {
         let shard = &mut self.shard;
-        if Format::load(&shard.rows).unwrap() != Format::EIGHT {
+        if Format::load(&shard.rows).unwrap() < Format::EIGHT {
             return shard.apply_all(commands);
         }
         let entry = EntryBatch { stamp: ShardTime(shard.now), commands, term: shard.term };
@@ -256,7 +256,7 @@ fn random_limit_histories_give_the_same_results_as_in_each_formats_release() {
     let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
-    for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN, Format::EIGHT] {
+    for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN, Format::EIGHT, Format::NINE] {
         let lines: Vec<_> = (0..200).map(|seed| line((format, seed))).collect();
         assert_golden(&format!("format-{format}/histories.hex"), &lines);
     }
