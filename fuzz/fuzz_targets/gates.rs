@@ -15,7 +15,6 @@ use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 use libfuzzer_sys::fuzz_target;
 use onceward_core::{
     codec,
-    format::Format,
     gates::{
         DuplicatePart, GateName, GateSpec, HashSecret, KeyPart, PathMatching, PathPattern, PlanError,
         RequestPartLookup, bounds::LIMITS_MAX, form_value, json_value,
@@ -87,8 +86,7 @@ fuzz_target!(|input: &[u8]| {
     LazyLock::force(&UPSTREAMS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
         let request = FuzzRequest::read(request);
-        let secrets =
-            SecretContext { vault: &Vault::default(), stored: None, masks: SecretMasker(None), format: Format::NEWEST };
+        let secrets = SecretContext { vault: &Vault::default(), stored: None, masks: SecretMasker(None) };
         if let Ok(gate) =
             body::parse(&UPSTREAMS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes())
                 .map(|it| it.gate.spec)

@@ -38,7 +38,7 @@ pub struct DateAnswerBody {
     responses(
         (status = 200, description = "all shards have the date", body = DateAnswerBody),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: the clocks show another day, or the upgrade is not finished"),
+        (status = 409, description = "conflict: the clocks show another day"),
         NotAppliedResponse,
         SafeToRepeat,
     )

@@ -77,7 +77,7 @@ pub struct ReplicasAnswerBody {
     responses(
         (status = 200, description = "the node is awaited, or is a member already", body = StandingBody),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: the id or the address is taken, or the upgrade is not finished"),
+        (status = 409, description = "conflict: the id or the address is taken"),
         NotAppliedResponse,
         SafeToRepeat,
     )
@@ -117,7 +117,7 @@ pub async fn join_node(
         (status = 200, description = "the node is being drained", body = StandingBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such node, or it is drained already"),
-        (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
+        (status = 409, description = "conflict: too few healthy nodes would stay"),
         NotAppliedResponse,
         SafeToRepeat,
     )
@@ -143,7 +143,7 @@ pub async fn drain_node(
         (status = 200, description = "the nodes are being drained", body = Vec<StandingBody>),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: the cluster has never had one of the nodes"),
-        (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
+        (status = 409, description = "conflict: too few healthy nodes would stay"),
         NotAppliedResponse,
         SafeToRepeat,
     )
@@ -189,7 +189,7 @@ pub async fn drain_nodes(
     responses(
         (status = 200, description = "the number is set", body = ReplicasAnswerBody),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: there are too few nodes, or the upgrade is not finished"),
+        (status = 409, description = "conflict: there are too few nodes"),
         NotAppliedResponse,
         SafeToRepeat,
     )

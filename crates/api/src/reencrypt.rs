@@ -44,7 +44,7 @@ pub struct ReencryptedBody {
     responses(
         (status = 200, description = "one page is done", body = ReencryptedBody),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: this node has no key, or the upgrade is not finished"),
+        (status = 409, description = "conflict: this node has no key"),
         NotAppliedResponse,
         SafeToRepeat,
     )

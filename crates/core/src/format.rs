@@ -2,8 +2,7 @@
 //! snapshots, messages between nodes, and the behaviour of `apply`.
 //!
 //! Each shard stores its format in a row. `apply` goes by that row and never by the build, so replicas that run
-//! different builds stay identical. The modules named `format8` have the rules that differ at the floor, and
-//! [`crate::replay`] has those of older formats.
+//! different builds stay identical. [`crate::replay`] has the rules of the formats below the floor.
 
 use std::fmt;
 
@@ -19,40 +18,12 @@ pub struct Format(pub u16);
 
 /// A feature that a cluster at [`Format::FLOOR`] lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {
-    /// An attempt can abandon its key by its id, without a fencing token.
-    AbandonedAttempts,
-    /// An idempotency key can be deleted on the condition that it is indeterminate.
-    ReleasedKeys,
-    /// A `begin` with `hold` makes a lapsed key indeterminate, instead of taking it over.
-    HeldLapsedKeys,
-    /// A read of a stored response can name the largest size that it takes.
-    BoundedReplays,
-    /// A node's statistics for the console count a shadow's verdicts apart from denials.
-    ShadowCounts,
-    /// A route can admit anonymous callers, and read the claims of `identify`. One without methods requires an
-    /// idempotency key only for POST and PATCH.
-    StatedCallers,
-    /// A 429 can postpone a delivery without using up an attempt of its retry schedule.
-    Postponements,
-    /// The URL of an endpoint with a preset or a template is sealed from its path on.
-    SealedPaths,
-    /// A route remembers which of its removed secrets were replaced without naming a successor.
-    ReplacedSecrets,
-    /// Endpoints and filters can name a group of event types, like `user.*`.
-    EventTypeGroups,
-    /// A delivery records that it was skipped, and a job can leave those out. An attempt is recorded even if its
-    /// delivery was cancelled while it ran.
-    SkippedDeliveries,
-    /// An idempotency record holds its response if that is small, and records that come due together share an entry of
-    /// the expiry table.
-    CompactRecords,
-}
+pub enum Capability {}
 
 impl Capability {
     /// Returns the first format that supports this capability.
     pub const fn format(self) -> Format {
-        Format::NINE
+        Format::TEN
     }
 }
 
@@ -74,10 +45,11 @@ impl Format {
     pub const SEVEN: Format = Format(7);
     pub const EIGHT: Format = Format(8);
     pub const NINE: Format = Format(9);
+    pub const TEN: Format = Format(10);
     /// The oldest format in which a shard serves. A shard with an older one only replays its log, and is then upgraded.
-    pub const FLOOR: Format = Format::EIGHT;
+    pub const FLOOR: Format = Format::NINE;
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::NINE;
+    pub const NEWEST: Format = Format::TEN;
 
     /// Returns the format of a shard.
     pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

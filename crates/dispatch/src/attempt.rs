@@ -157,7 +157,7 @@ enum AttemptRequest {
 impl DispatchContext {
     pub(crate) async fn attempt(&self, feed: &dyn ShardFeed, delivery: StartedDelivery) -> AttemptResult {
         match self.prepare(feed, delivery).await {
-            Ok(ready) => self.send(feed, delivery, ready).await,
+            Ok(ready) => self.send(delivery, ready).await,
             Err(ended) => ended,
         }
     }
@@ -277,7 +277,7 @@ impl DispatchContext {
         }
     }
 
-    async fn send(&self, feed: &dyn ShardFeed, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
+    async fn send(&self, started: StartedDelivery, prepared: PreparedAttempt) -> AttemptResult {
         let StartedDelivery { endpoint, item, .. } = started;
         let PreparedAttempt { found, outgoing, now, renewal, started_wall_ms } = prepared;
         let DeliveryRows { target, delivery, predates_successors, .. } = found;
@@ -333,10 +333,7 @@ impl DispatchContext {
         let jitter = u64::from_le_bytes(for_jitter.try_into().expect("eight bytes"));
         let by_schedule = if is_of_inbox { inbox_verdict } else { verdict }(&answered, tries, schedule, jitter);
         let has_failed = matches!(by_schedule, DeliveryVerdict::Retry { .. } | DeliveryVerdict::Exhausted);
-        let is_refused = has_failed
-            && !is_of_inbox
-            && answered.status == TOO_MANY_REQUESTS
-            && read(feed, webhooks::format8::lacks_postponements).is_ok_and(|lacks| !lacks);
+        let is_refused = has_failed && !is_of_inbox && answered.status == TOO_MANY_REQUESTS;
         let is_last = by_schedule == DeliveryVerdict::Exhausted || delivery.is_single_resend;
         let has_time =
             delivery.postponed_since.is_none_or(|since| now.since_us(since) < POSTPONE_FOR.as_micros() as u64);

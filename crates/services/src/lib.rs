@@ -7,7 +7,6 @@
 pub mod audit;
 pub mod batch_permits;
 pub mod bounds;
-mod capabilities;
 pub mod deleted_policies;
 pub mod hazards;
 pub mod idempotency;

@@ -39,7 +39,9 @@ impl Node {
     pub async fn start(config: NodeConfig) -> Result<Node, StartError> {
         bootstrap::validate_configured_nodes(&config).map_err(StartError::Config)?;
         let format = config.store.format();
-        if format > config.tuning.max_format {
+        // A node that is held at the floor acts like the last release, which upgrades no older cluster by itself.
+        let is_held_back = format < Format::FLOOR && config.tuning.max_format == Format::FLOOR;
+        if format > config.tuning.max_format || is_held_back {
             return Err(StartError::Config(format!("the data directory has format {format}: remove node.max_format")));
         }
         let store = config.store.as_ref();

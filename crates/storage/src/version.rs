@@ -70,7 +70,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, file) = (dir.path(), dir.path().join(FILE));
         assert_eq!(read_or_init(dir).unwrap(), Format::FLOOR);
-        assert_eq!(fs::read_to_string(&file).unwrap(), format!("{BUILD_VERSION}, format 8\n"));
+        assert_eq!(fs::read_to_string(&file).unwrap(), format!("{BUILD_VERSION}, format 9\n"));
         fs::write(dir.join(ROCKSDB), "").unwrap();
         write(dir, Format::NEWEST).unwrap();
         assert_eq!(read_or_init(dir).unwrap(), Format::NEWEST);

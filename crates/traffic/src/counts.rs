@@ -31,16 +31,6 @@ impl CheckCounts {
     pub fn total(self) -> u64 {
         self.allowed + self.refused + self.would_refuse
     }
-
-    /// Converts to the counts of format 8, which has a shadow's verdicts among the denials.
-    pub fn convert_to_format8(&mut self) {
-        self.refused += std::mem::take(&mut self.would_refuse);
-    }
-
-    /// Converts a shadow policy's counts from format 8, in which its verdicts are denials.
-    pub fn convert_shadow_from_format8(&mut self) {
-        self.would_refuse += std::mem::take(&mut self.refused);
-    }
 }
 
 impl Sum for CheckCounts {
@@ -116,12 +106,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_have_a_third_number_only_in_format_9() {
-        let mut counts = CheckCounts { allowed: 1, refused: 2, would_refuse: 4 };
-        assert_eq!(encode(&counts), encode(&(1, 2, 4)));
-        counts.convert_to_format8();
-        assert_eq!(encode(&counts), encode(&(1, 6)));
-        assert_eq!(decode(&encode(&(1, 6))).ok(), Some(counts));
+    fn counts_have_a_third_number_only_if_it_is_not_zero() {
+        let counts = |would_refuse| CheckCounts { allowed: 1, refused: 2, would_refuse };
+        assert_eq!([encode(&counts(4)), encode(&counts(0))], [encode(&(1, 2, 4)), encode(&(1, 2))]);
+        assert_eq!(decode(&encode(&(1, 2))).ok(), Some(counts(0)));
     }
 
     #[test]

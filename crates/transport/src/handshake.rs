@@ -23,15 +23,14 @@
 //! whether the sender sees a local connection: one with the same IP address at both ends. A reader ignores what comes
 //! after the values that it knows, so a later build can append more.
 //!
-//! With a secret, the connection continues in [TLS](crate::derived_keys) if both introductions name format 9 or later,
-//! unless both sides call it local. The MACs cover all of that, so nobody in between can force clear text. Each
-//! side's private key is computed like a MAC, with a role of its own.
+//! With a secret, the connection continues in [TLS](crate::derived_keys), unless both sides call it local. The MACs
+//! cover that, so nobody in between can force clear text. Each side's private key is computed like a MAC, with a role
+//! of its own.
 
 use std::io;
 
 use hmac::{Hmac, KeyInit, Mac};
 use onceward_core::cluster::NodeId;
-use onceward_core::format::Format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -85,9 +84,6 @@ pub(crate) struct Admitted {
     /// If there are keys, the connection must continue in TLS with them.
     pub keys: Option<DerivedKeys>,
 }
-
-/// Nodes that support this format can derive TLS keys from their secret. A cluster that has it admits no others.
-const DERIVED_KEYS_FORMAT: Format = Format::NINE;
 
 const MAGIC: [u8; 4] = *b"1WRD";
 const PREAMBLE_BYTES: usize = 8;
@@ -230,7 +226,7 @@ pub(crate) async fn dial(
     };
     send_verdict(stream, &transcript, credentials, DIALLER_VERDICT, &challenge.hello, decision).await?;
     let peer = challenge.hello;
-    let is_encrypted = needs_tls(&own, &peer, credentials.is_local() && is_local_there);
+    let is_encrypted = !(credentials.is_local() && is_local_there);
     let keys = is_encrypted.then(|| transcript.derive_keys(credentials, DIALLER_KEY, LISTENER_KEY)).flatten();
     Ok(Admitted { peer, class, keys })
 }
@@ -273,13 +269,9 @@ pub(crate) async fn accept(
     }
     let peer = opening.hello;
     authorizer.on_admitted(&peer).await.map_err(|reason| HandshakeError::RefusedHere { node: peer.node, reason })?;
-    let is_encrypted = needs_tls(&own, &peer, credentials.is_local() && is_local_there);
+    let is_encrypted = !(credentials.is_local() && is_local_there);
     let keys = is_encrypted.then(|| transcript.derive_keys(credentials, LISTENER_KEY, DIALLER_KEY)).flatten();
     Ok(Admitted { peer, class: opening.class, keys })
-}
-
-fn needs_tls(own: &Hello, peer: &Hello, is_local: bool) -> bool {
-    !is_local && own.build().max_format.min(peer.build().max_format) >= DERIVED_KEYS_FORMAT
 }
 
 fn admit(peer: &Hello, authorizer: &dyn PeerAuthorizer) -> Result<(), String> {

@@ -34,7 +34,7 @@
 //! # Invariants
 //!
 //! - No request is handled before both sides have authenticated and admitted each other.
-//! - Between nodes that support format 9, no frame leaves the machine unencrypted.
+//! - No frame leaves the machine unencrypted.
 //! - A call that fails as not sent or refused was not executed, and never will be.
 //! - A peer can occupy only bounded memory. A connection handles at most 2,048 requests at once, with 64 MiB of bodies,
 //!   and refuses further ones. Requests that wait for a shard count toward the limits of its queue instead.

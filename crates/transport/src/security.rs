@@ -22,8 +22,8 @@ use crate::limits::SECRET_BYTES_MIN;
 /// How the nodes of a cluster authenticate each other. All nodes must have the same setting.
 #[derive(Clone)]
 pub enum PeerAuth {
-    /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. If both support
-    /// format 9, a connection that leaves the machine continues in TLS 1.3, with keys that are derived from the secret.
+    /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. A connection
+    /// that leaves the machine continues in TLS 1.3, with keys that are derived from the secret.
     Hmac {
         /// The shared secret, of at least [`SECRET_BYTES_MIN`] bytes.
         secret: Vec<u8>,

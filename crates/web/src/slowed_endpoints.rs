@@ -13,8 +13,7 @@ use onceward_services::Services;
 
 use crate::page::text::format_decimal;
 
-/// The prefix of the request to other nodes, which is followed by an optional application id. A node of an older
-/// release returns nothing for it.
+/// The prefix of the request to other nodes, which is followed by an optional application id.
 const REQUEST_PREFIX: &[u8] = b"paced?";
 /// The most endpoints in one node's response.
 const ENDPOINTS_PER_NODE_MAX: usize = 1_000;

@@ -1,10 +1,9 @@
 //! Tests that nothing which nodes send each other can be read on the network. Each node runs in a network namespace,
-//! and is reached through a proxy that records all bytes. With `node.max_format`, this build stands in for a release.
+//! and is reached through a proxy that records all bytes.
 
 use std::{process::Command, sync::Arc};
 
 use memchr::memmem;
-use onceward_core::format::Format;
 use onceward_tests::{
     cluster::Cluster,
     config::{SECRET, TOKEN},
@@ -23,9 +22,6 @@ use tokio::{
 };
 
 use crate::{WAIT_MAX, until};
-
-/// The newest format whose nodes can't derive keys from their secret.
-const CLEAR_FORMAT: i64 = 8;
 
 /// The bytes of one direction of one connection.
 struct Recording {
@@ -88,15 +84,12 @@ struct RecordedCluster {
 
 impl RecordedCluster {
     /// Returns `None` if this process can't make namespaces.
-    async fn start(max_format: Option<i64>) -> Option<RecordedCluster> {
+    async fn start() -> Option<RecordedCluster> {
         if let Some(why) = Namespaces::unavailable() {
             skip(&format!("it needs root and the tools of scripts/setup: {why}"));
             return None;
         }
-        let mut builder = Cluster::builder().data_shards(1).network(NetworkKind::Namespaces);
-        if let Some(format) = max_format {
-            builder = builder.set("node.max_format", format);
-        }
+        let builder = Cluster::builder().data_shards(1).network(NetworkKind::Namespaces);
         let (mut cluster, recordings, mut nodes) = (builder.prepare(), Recordings::default(), Vec::new());
         for id in cluster.ids() {
             let http_address = cluster.api(id).url.replace("http://", "");
@@ -158,9 +151,9 @@ impl RecordedCluster {
         self.recordings.lock().iter().any(|recording| memmem::find(&recording.bytes, marker.as_bytes()).is_some())
     }
 
-    /// Asserts that the recordings from the index `first` on have nothing but handshakes and TLS records.
-    fn assert_only_tls_from(&self, first: usize) {
-        let records: Option<usize> = self.recordings.lock()[first..].iter().map(Recording::tls_records).sum();
+    /// Asserts that the recordings have nothing but handshakes and TLS records.
+    fn assert_only_tls(&self) {
+        let records: Option<usize> = self.recordings.lock().iter().map(Recording::tls_records).sum();
         assert!(records.expect("a connection has carried clear text") > 0);
     }
 }
@@ -169,7 +162,7 @@ impl RecordedCluster {
 async fn links_stay_encrypted_through_kills_a_replacement_backups_and_a_rotation() {
     const NEXT: &str = "the next secret of these nodes";
     const UNUSED: &str = "a secret that no node proves";
-    let Some(mut nodes) = RecordedCluster::start(None).await else { return };
+    let Some(mut nodes) = RecordedCluster::start().await else { return };
     assert!(!nodes.leaks("a new cluster").await);
 
     nodes.cluster.kill(3);
@@ -195,31 +188,5 @@ async fn links_stay_encrypted_through_kills_a_replacement_backups_and_a_rotation
     nodes.cluster.set(3, "peers.secret", SECRET);
     nodes.cluster.start(3);
     nodes.cluster.node(3).wait_log(0, "the peer secrets of the two nodes differ", WAIT_MAX).await;
-    nodes.assert_only_tls_from(0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_upgrade_encrypts_all_links_before_it_is_finished_and_can_be_rolled_back() {
-    let Some(mut nodes) = RecordedCluster::start(Some(CLEAR_FORMAT)).await else { return };
-    assert!(nodes.leaks("old nodes").await, "the proxies can't see a response");
-    let newest = i64::from(Format::NEWEST.0);
-    for (step, (node, format)) in [(1, newest), (2, newest), (2, CLEAR_FORMAT), (3, newest)].into_iter().enumerate() {
-        nodes.restart(node, &[("node.max_format", format.into())]).await;
-        assert!(nodes.leaks(&format!("step {step}")).await, "an old node gets its replays in clear text");
-    }
-
-    nodes.cluster.kill(2);
-    let first = nodes.recordings.lock().len();
-    nodes.restart(2, &[("node.max_format", newest.into())]).await;
-    assert!(!nodes.leaks("upgraded nodes").await);
-    assert!(nodes.succeeds(1, &["upgrade", "finish"]));
-    assert!(!nodes.leaks("a finished upgrade").await);
-
-    // An old node has the secret, but gets no connection any more.
-    nodes.cluster.kill(3);
-    nodes.cluster.node(3).wipe();
-    nodes.cluster.set(3, "node.max_format", CLEAR_FORMAT);
-    nodes.cluster.start(3);
-    nodes.cluster.node(3).wait_log(0, &format!("supports formats up to {CLEAR_FORMAT}: upgrade it"), WAIT_MAX).await;
-    nodes.assert_only_tls_from(first);
+    nodes.assert_only_tls();
 }

@@ -319,7 +319,7 @@ async fn encryption_keys_rotate_one_node_at_a_time_and_a_member_without_them_exi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_pinned_to_an_older_format_also_needs_the_encryption_keys() {
     let keys = toml::Value::try_from(json!([{ "id": 7, "secret": "a".repeat(32) }])).unwrap();
-    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 8).set("webhooks.keys", keys).prepare();
+    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 9).set("webhooks.keys", keys).prepare();
     cluster.set(3, "webhooks.keys", Vec::<toml::Value>::new());
     cluster.node(1).init();
     cluster.start_all();

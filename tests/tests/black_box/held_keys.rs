@@ -136,13 +136,3 @@ async fn every_way_to_release_a_key_frees_it_only_while_it_is_indeterminate() {
     kill_and_restart(&mut cluster).await;
     cluster.assert_equal_state().await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn releasing_and_abandoning_by_id_wait_for_the_upgrade() {
-    let cluster = Cluster::builder().nodes(1).set("node.max_format", 8).start().await;
-    let api = cluster.api(1);
-    make_indeterminate(&api, "k").await;
-    assert_code(api.send("POST", "/v1/idempotency/shop/k/release", &[], Vec::new()).await.unwrap(), "conflict");
-    assert_code(call(&api, "abandon", "k", json!({ "attempt_id": "first" })).await, "conflict");
-    assert_eq!(state(&api, "k").await, "indeterminate");
-}

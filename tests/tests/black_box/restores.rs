@@ -246,7 +246,7 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
         assert!(!node.data_dir.exists() && fs::read_dir(&temporary).unwrap().next().is_none(), "{words}");
     };
     refused(&["--cluster-id", &"0".repeat(32)], "of another cluster");
-    refused(&["--set", "node.max_format=8"], "has format 9: remove node.max_format");
+    refused(&["--set", "node.max_format=9"], "has format 10: remove node.max_format");
     refused(&["--set", "webhooks.keys=[]"], "the key 7, which webhooks.keys lacks");
     refused(&["--set", &format!("webhooks.keys=[{{ id = 7, secret = \"not {SECRET}\" }}]")], "can't decrypt");
     refused(&["--set", &format!("storage.min_free_bytes={}", 1_u64 << 44)], "too full");

@@ -85,8 +85,7 @@ pub struct AbandonedBody {
         (status = 400, description = "invalid_request"),
         (
             status = 409,
-            description = "fenced: the fencing token is stale, or there is no such key; already_completed; \
-                conflict: the upgrade of the cluster is not finished"
+            description = "fenced: the fencing token is stale, or there is no such key; already_completed"
         ),
         NotAppliedResponse,
         (status = 504, description = "outcome_unknown: if the key was freed, a retry with the token returns fenced"),

@@ -59,8 +59,7 @@ pub async fn delete_key(
         (status = 404, description = "not_found: no such key"),
         (
             status = 409,
-            description = "already_completed, in_progress: the key is not indeterminate, and nothing was changed; \
-                conflict: the upgrade of the cluster is not finished"
+            description = "already_completed, in_progress: the key is not indeterminate, and nothing was changed"
         ),
         (status = 413, description = "too_large: the key is too long"),
         NotAppliedResponse,

@@ -43,7 +43,7 @@ object!(BanBody { ban_ms });
         (status = 404, description = "not_found: no such policy"),
         (
             status = 409,
-            description = "conflict: the key is exempt, the policy is a shadow, or the cluster has not finished its upgrade"
+            description = "conflict: the key is exempt, or the policy is a shadow"
         ),
         NotAppliedResponse,
         SafeToRepeat,

@@ -192,7 +192,7 @@ fn parse_month_or_day(text: &str) -> Option<CalendarSpan> {
         (status = 200, description = "a page", body = PeriodsBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        (status = 409, description = "conflict: the policy keeps no periods, or id needs an upgrade that is not finished"),
+        (status = 409, description = "conflict: the policy keeps no periods"),
         NoQuorumResponse,
     )
 )]

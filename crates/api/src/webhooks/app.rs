@@ -177,7 +177,7 @@ pub async fn list_apps(
     responses(
         (status = 200, description = "the application existed already", body = AppOut),
         (status = 201, description = "created", body = AppOut),
-        (status = 409, description = "conflict: the uid is taken, or needs an upgrade that is not finished"),
+        (status = 409, description = "conflict: the uid is taken"),
         InvalidWriteResponse,
         NotAppliedResponse,
         OutcomeUnknownResponse,

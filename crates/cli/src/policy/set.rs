@@ -75,8 +75,7 @@ pub async fn run(SetArgs { name, change, force, format, target }: SetArgs) -> Re
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the policy on the condition that it hasn't changed. Until its upgrade is finished, a cluster sends no `ETag`,
-/// and rejects conditional requests with 409.
+/// Writes the policy on the condition that it hasn't changed.
 async fn write_if_unchanged(
     client: &Client,
     path: &[&str],
@@ -87,10 +86,7 @@ async fn write_if_unchanged(
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
     let put =
         ApiRequest::new(Method::PUT, path, Some(policy.into())).query("force", force).with_precondition(condition);
-    match client.send(&put).await? {
-        response if is_new && response.status == 409 => client.send(&put.with_precondition(None)).await,
-        response => Ok(response),
-    }
+    client.send(&put).await
 }
 
 /// Describes the counts that an edit would lose, if any. Switching between token bucket and sliding window loses none.

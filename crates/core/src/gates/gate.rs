@@ -9,11 +9,7 @@ use super::{
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, KeyPlaceholder},
 };
-use crate::{
-    format::{Capability, Format},
-    idempotency::OnLeaseExpiry,
-    names::Name,
-};
+use crate::{idempotency::OnLeaseExpiry, names::Name};
 
 /// The wildcard host, which matches every host that no other gate has.
 pub const ANY_HOST: &str = "*";
@@ -212,19 +208,6 @@ impl GateSpec {
 
     pub(super) fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
         self.account.iter().chain(self.limits().flat_map(LimitSpec::templates))
-    }
-
-    /// Returns a feature of this gate that needs a newer format than [`Format::FLOOR`], together with that format.
-    pub fn required_format(&self) -> Option<(&'static str, Format)> {
-        let has_claims = || self.templates().flat_map(KeyTemplate::placeholders).any(KeyPlaceholder::is_claim);
-        let has_replaced_secret = self.receiving_routes().any(|(_, it)| !it.succession.replaced.is_empty());
-        let features = [
-            ("anonymous", self.routes.iter().any(|route| route.anonymous.is_some()), Capability::StatedCallers),
-            ("a claim of identify", self.jwt.is_none() && has_claims(), Capability::StatedCallers),
-            ("a replaced secret", has_replaced_secret, Capability::ReplacedSecrets),
-        ];
-        let (feature, _, capability) = features.into_iter().find(|(_, is_used, _)| *is_used)?;
-        Some((feature, capability.format()))
     }
 }
 

@@ -55,7 +55,6 @@ mod complete;
 mod delete;
 mod due;
 mod extend;
-mod format8;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod list;

@@ -75,6 +75,18 @@ pub(crate) enum PastCapability {
     ListedBans,
     /// An endpoint can have a second signature, and its OAuth client a resource.
     SecondSignatures,
+    /// A `begin` with `hold` makes a lapsed key indeterminate, instead of taking it over.
+    HeldLapsedKeys,
+    /// An idempotency record holds its response if that is small, and records that come due together share an entry of
+    /// the expiry table.
+    CompactRecords,
+    /// The URL of an endpoint with a preset or a template is sealed from its path on.
+    SealedPaths,
+    /// Endpoints and filters can name a group of event types, like `user.*`.
+    EventTypeGroups,
+    /// A delivery records that it was skipped, and a job can leave those out. An attempt is recorded even if its
+    /// delivery was cancelled while it ran.
+    SkippedDeliveries,
 }
 
 impl PastCapability {
@@ -103,6 +115,11 @@ impl PastCapability {
                 Format::SEVEN
             }
             Self::KeptPeriods | Self::ListedBans | Self::SecondSignatures => Format::EIGHT,
+            Self::HeldLapsedKeys
+            | Self::CompactRecords
+            | Self::SealedPaths
+            | Self::EventTypeGroups
+            | Self::SkippedDeliveries => Format::NINE,
         }
     }
 }

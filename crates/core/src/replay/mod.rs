@@ -1,4 +1,4 @@
-//! The rules of storage formats 1 to 7, which no cluster serves any more. This folder is frozen.
+//! The rules of storage formats 1 to 8, which no cluster serves any more. This folder is frozen.
 //!
 //! # Problem
 //!
@@ -21,8 +21,8 @@
 //!
 //! | file | formats | what it has |
 //! |---|---|---|
-//! | `capabilities` | 3 to 8 | the format that brought each rule |
-//! | `limit_rules`, `quota_rules`, `webhook_rules`, `system_rules` | 2 to 7 | the switches |
+//! | `capabilities` | 3 to 9 | the format that brought each rule |
+//! | `limit_rules`, `quota_rules`, `idempotency_rules`, `webhook_rules`, `system_rules` | 2 to 8 | the switches |
 //! | [`conversion`] | 1 | the rewrite of rows and entries, before the replicas open |
 //! | `row_advances` | 2 | answering ahead by an advance in each bucket's row |
 //! | `expiring_holds`, `expiring_hold_rows`, `bucket_grants` | 2, 3 | checks over several shards, without a decider |
@@ -33,8 +33,6 @@
 //! | `last_lost_day` | 3 to 5 | one day in place of a record of each lost period |
 //! | `inbox_duplicates` | 4, 5 | the ids under which inboxes stored their events |
 //! | `ban_backfill` | 7 | the indexing of bans that are older than their index |
-//!
-//! Format 8 is still served, so its rules are next to today's, in the modules named `format8`.
 //!
 //! # Invariants
 //!
@@ -56,6 +54,7 @@ pub mod conversion;
 mod expiring_hold_rows;
 mod expiring_holds;
 mod forgiven_debts;
+mod idempotency_rules;
 mod inbox_duplicates;
 mod last_lost_day;
 mod limit_rules;

@@ -1,6 +1,11 @@
 //! The switches for the old rules of webhooks. Each says whether a shard's format is too old for one of today's rules.
 
-use crate::{replay::PastCapability, rows::RowsError, webhooks::WebhookTx};
+use crate::{
+    format::Format,
+    replay::PastCapability,
+    rows::{ReadRows, RowsError},
+    webhooks::WebhookTx,
+};
 
 /// Returns whether an endpoint may have credentials both in its URL and in a header.
 pub(crate) fn allows_two_credentials(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
@@ -42,4 +47,14 @@ pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsErro
 /// published now.
 pub(crate) fn lacks_delivery_counts(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.supports(PastCapability::DeliveryCounts))
+}
+
+/// Returns whether an endpoint's row must keep the whole URL.
+pub(crate) fn lacks_sealed_paths(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::load(rows)?.supports(PastCapability::SealedPaths))
+}
+
+/// Returns whether a skipped delivery only counts as failed, and an attempt that outlasts its delivery is forgotten.
+pub(crate) fn lacks_skipped_deliveries(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::load(rows)?.supports(PastCapability::SkippedDeliveries))
 }

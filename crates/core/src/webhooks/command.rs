@@ -30,7 +30,7 @@ use crate::{
     codec::is_default,
     codec::keys,
     early_exit::EarlyExit,
-    format::{Capability, Format},
+    format::Format,
     id::{CreationContext, Nonce, PortalTokenId},
     names::{AppRef, Name},
     operation::answers,
@@ -294,7 +294,7 @@ impl WebhookAction {
     /// The format that the cluster must have before the action is sent.
     pub fn required_format(&self) -> Format {
         let uid = match self {
-            _ if self.names_type_group() => return Capability::EventTypeGroups.format(),
+            _ if self.names_type_group() => return PastCapability::EventTypeGroups.format(),
             WebhookAction::StartJob(StartJob { which: JobSelection::Chosen { .. }, .. }) => {
                 return PastCapability::ChosenMessages.format();
             }
@@ -302,7 +302,7 @@ impl WebhookAction {
                 return PastCapability::Waking.format();
             }
             WebhookAction::StartJob(StartJob { which: JobSelection::Undelivered, .. }) => {
-                return Capability::SkippedDeliveries.format();
+                return PastCapability::SkippedDeliveries.format();
             }
             WebhookAction::Receive(ReceiveEvent { subscriber: Some(_), .. }) => {
                 return PastCapability::SubscriberSecrets.format();
@@ -346,7 +346,7 @@ impl WebhookAction {
     }
 
     /// Returns whether the action names a group of event types.
-    pub fn names_type_group(&self) -> bool {
+    fn names_type_group(&self) -> bool {
         match self {
             WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
             | WebhookAction::PutEndpoint(PutEndpoint { spec, .. }) => {

@@ -55,7 +55,6 @@
 //! - `receiving`: inboxes, which use the same queue for incoming webhooks.
 //! - `queries`: reads for the API.
 //! - `expire`, `restore`, `bounds`: retention, restores from backups, and size limits.
-//! - `format8`: what differs until the cluster's upgrade is finished.
 
 mod apps;
 mod background;
@@ -64,7 +63,6 @@ mod command;
 mod deliveries;
 mod endpoints;
 mod expire;
-pub mod format8;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod messages;

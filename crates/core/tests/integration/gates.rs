@@ -3,7 +3,6 @@
 use onceward_core::{
     codec,
     command::{Command, Reply},
-    format::Format,
     gates::Anonymous,
     gates::{
         GateName, GateSpec, HashSecret, IdempotencySpec, KeyTemplate, LimitSpec, PathMatching, PathPattern, RouteSpec,
@@ -56,7 +55,7 @@ fn spec(host: &str) -> GateSpec {
 }
 
 #[test]
-fn route_with_anonymous_callers_keeps_its_encoding_and_needs_format_9() {
+fn route_with_anonymous_callers_keeps_its_encoding() {
     let SystemCommand::PutGate { mut spec, .. } = put("shop", "a.test") else { unreachable!() };
     let before = codec::encode(&spec.routes[0]);
     spec.routes[0].anonymous = Some(Anonymous { plan: Some(PolicyName::parse("free").unwrap()) });
@@ -64,7 +63,6 @@ fn route_with_anonymous_callers_keeps_its_encoding_and_needs_format_9() {
     let after = [&[before[0], 0x98], &before[2..], &[0x93, 0xc0, 0xc0, 0xc0, 0xc0, 0x91, 0xa4], b"free"].concat();
     assert_eq!(codec::encode(&spec.routes[0]), after);
     assert_eq!(codec::decode::<RouteSpec>(&after).unwrap(), spec.routes[0]);
-    assert_eq!(spec.required_format(), Some(("anonymous", Format::NINE)));
 }
 
 /// Returns the command that stores a gate with one host.

@@ -4,7 +4,6 @@
 //! Only the write sees the routes both before and after the edit. So it decides, and each route stores the result.
 
 use onceward_core::{
-    format::Capability,
     gates::{GateSpec, PathPattern, ReceiveSpec, RouteSpec, bounds::RETIRED_SECRETS_MAX},
     webhooks::InboxName,
 };
@@ -64,15 +63,12 @@ pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &Gate
 
 impl SecretContext<'_> {
     /// Fills in each written route's removed secrets, from the stored routes whose events it inherits.
-    pub(crate) fn inherit_secret_history(self, routes: &mut [RouteSpec]) {
+    pub(super) fn inherit_secret_history(self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.stored else { return };
         let (stored, written) = (self.inbox_routes(&stored.routes), self.inbox_routes(routes));
         for to in &written {
             let succession = &mut routes[to.number].receive.as_mut().expect("it receives").succession;
             (succession.retired, succession.replaced) = retired_secrets(to, &written, &stored);
-            if !self.format.supports(Capability::ReplacedSecrets) {
-                succession.replaced.clear();
-            }
         }
     }
 

@@ -10,8 +10,7 @@ pub mod response;
 mod successors;
 
 use onceward_core::{
-    format::Capability,
-    gates::{GateName, GateSpec, PathPattern, RouteSpec},
+    gates::{GateName, GateSpec, PathPattern},
     limits::FieldError,
     system::Gate,
 };
@@ -49,35 +48,16 @@ pub fn parse_gate(
     stored: Option<&GateSpec>,
     json: &[u8],
 ) -> Result<WrittenGate, Problem> {
-    let (here, format) = (gateway.services.node.local_gates(), gateway.services.node.format());
-    let secrets =
-        SecretContext { vault: &gateway.services.vault, stored, masks: secret_masker(here.as_deref()), format };
-    let written = body::parse(&gateway.upstreams, secrets, name, json)?;
-    let spec = &written.gate.spec;
-    // Nodes of version 0.7.0 would require a key of every method. Stored gates may have such a route, so this is
-    // not part of the format that the gate's command requires.
-    let requires_keys =
-        |route: &RouteSpec| route.methods.is_empty() && route.idempotency.as_ref().is_some_and(|it| it.required);
-    let of_methods = spec
-        .routes
-        .iter()
-        .any(requires_keys)
-        .then(|| ("required on a route without methods", Capability::StatedCallers.format()));
-    match spec.required_format().into_iter().chain(of_methods).find(|(_, needed)| *needed > format) {
-        Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
-        None => Ok(written),
-    }
+    let here = gateway.services.node.local_gates();
+    let secrets = SecretContext { vault: &gateway.services.vault, stored, masks: secret_masker(here.as_deref()) };
+    body::parse(&gateway.upstreams, secrets, name, json)
 }
 
 /// Returns warnings about the secrets that an edit of a gate adds or removes.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let (here, format) = (gateway.services.node.local_gates(), gateway.services.node.format());
-    let secrets = SecretContext {
-        vault: &gateway.services.vault,
-        stored: Some(before),
-        masks: secret_masker(here.as_deref()),
-        format,
-    };
+    let here = gateway.services.node.local_gates();
+    let secrets =
+        SecretContext { vault: &gateway.services.vault, stored: Some(before), masks: secret_masker(here.as_deref()) };
     edit::unlinked_secret_warnings(secrets, before, after)
 }
 

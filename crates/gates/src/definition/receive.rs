@@ -3,7 +3,6 @@
 //! A response shows a mask in place of each secret. A write that contains such a mask keeps the stored secret.
 
 use onceward_core::{
-    format::Format,
     gates::{
         GateSpec, HashSecret, KeyTemplate, PathPattern, ReceiveSpec, SecretSuccession, SignedBy,
         bounds::{CONCURRENCY_MAX, SECRETS_MAX},
@@ -121,7 +120,6 @@ pub struct SecretContext<'s> {
     /// The gate as currently stored, whose secrets the write may refer to by their masks.
     pub stored: Option<&'s GateSpec>,
     pub masks: SecretMasker<'s>,
-    pub format: Format,
 }
 
 /// Computes the masks that responses show in place of secrets. They are keyed with the cluster's hash secret, so that a
@@ -260,7 +258,7 @@ impl GateParser<'_> {
     ) -> Option<SealedSecret> {
         // A client may send a file's text undecoded. Its byte order mark and line end would make every signature fail.
         let text = text.trim_start_matches('\u{feff}').trim();
-        let SecretContext { vault, stored, masks, .. } = self.secrets;
+        let SecretContext { vault, stored, masks } = self.secrets;
         let secret = if text.starts_with(MASK) {
             let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.mask(secret) == text);
             match found {

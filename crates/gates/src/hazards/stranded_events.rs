@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use onceward_core::{
-    format::Capability,
     gates::{GateName, GateSpec, PathPattern, ReceiveSpec, RouteSpec},
     webhooks::{InboxView, ReceivedRequest},
 };
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 use super::waiting_events;
 use crate::{
     Gateway,
-    definition::{receive::SecretContext, secret_masker},
+    definition::secret_masker,
     receiving::{destination::is_deliverable, inboxes::list_stored_inboxes, signer::SecretFingerprints},
 };
 
@@ -55,8 +54,7 @@ pub async fn of_edit(
     (before, after): (&GateSpec, &GateSpec),
     deadline: Instant,
 ) -> Result<Vec<String>, Problem> {
-    let after = with_replaced_secrets(gateway, before, after);
-    Ok(hazards_by_inbox(gateway, name, (before, &after), deadline).await?.into_values().collect())
+    Ok(hazards_by_inbox(gateway, name, (before, after), deadline).await?.into_values().collect())
 }
 
 /// Makes each route whose events a forced write strands forget the secrets that it has replaced. Otherwise new events
@@ -67,29 +65,17 @@ pub async fn unlink_replaced_secrets(
     (before, after): (&GateSpec, &mut GateSpec),
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let marked = with_replaced_secrets(gateway, before, after);
-    if marked.receiving_routes().all(|(_, spec)| spec.succession.replaced.is_empty()) {
+    if after.receiving_routes().all(|(_, spec)| spec.succession.replaced.is_empty()) {
         return Ok(());
     }
-    let stranded = hazards_by_inbox(gateway, name, (before, &marked), deadline).await?;
-    let routes = after.routes.iter_mut().filter_map(|route| route.receive.as_deref_mut());
-    for (spec, (_, marked)) in routes.zip(marked.receiving_routes()) {
+    let stranded = hazards_by_inbox(gateway, name, (before, after), deadline).await?;
+    for spec in after.routes.iter_mut().filter_map(|route| route.receive.as_deref_mut()) {
         if stranded.contains_key(spec.inbox.as_str()) {
-            spec.succession.retired.retain(|(secret, _)| !marked.succession.replaced.contains(secret));
+            spec.succession.retired.retain(|(secret, _)| !spec.succession.replaced.contains(secret));
             spec.succession.replaced.clear();
         }
     }
     Ok(())
-}
-
-/// Returns `after` with its replaced secrets marked, even if the cluster's format can't store that.
-fn with_replaced_secrets(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> GateSpec {
-    let (services, mut after) = (&gateway.services, after.clone());
-    let gates = services.node.local_gates();
-    let (masks, format) = (secret_masker(gates.as_deref()), Capability::ReplacedSecrets.format());
-    SecretContext { vault: &services.vault, stored: Some(before), masks, format }
-        .inherit_secret_history(&mut after.routes);
-    after
 }
 
 async fn hazards_by_inbox(

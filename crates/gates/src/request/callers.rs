@@ -2,7 +2,6 @@
 
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use onceward_core::{
-    format::Capability,
     gates::{KeyPart, PathPattern, RequestPartLookup, RouteMatch},
     idempotency::Account,
 };
@@ -66,13 +65,7 @@ impl RequestContext<'_> {
     /// Returns whether the request has none of the credentials that its route reads, and may pass without them.
     fn passes_as_anonymous(&self, matched: &RouteMatch<'_, '_>, parts: &RequestParts<'_>) -> bool {
         let (spec, headers) = (&self.gate.spec, &self.head.headers);
-        // Until the cluster can store `anonymous`, a route that reads only claims has no way to say it.
-        let is_implied = || {
-            spec.jwt.is_some()
-                && !matched.needs_account()
-                && !self.gateway.services.node.format().supports(Capability::StatedCallers)
-        };
-        if !matched.admits_anonymous_callers() && !is_implied() {
+        if !matched.admits_anonymous_callers() {
             return false;
         }
         let has_token = spec.jwt.is_some()

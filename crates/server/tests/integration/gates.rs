@@ -6,10 +6,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use onceward_core::{
-    format::Format,
-    idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored},
-};
+use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored};
 use onceward_gateway::proxy::Proxy;
 use onceward_http::Listener;
 use onceward_settings::{SettingOverride, Settings, SettingsSources, load};
@@ -467,27 +464,22 @@ async fn retry_gets_the_stored_response_or_an_error_for_the_keys_state() {
 }
 
 #[tokio::test]
-async fn an_unclear_begin_is_abandoned_by_its_id_or_before_the_upgrade_by_its_token() {
-    for (format, is_by_id) in [(Format::EIGHT, false), (Format::NINE, true)] {
-        let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
-        let mut started = Err(ServiceError::Unknown);
-        gate.api.fake.set(|script| {
-            script.format = format;
-            std::mem::swap(&mut script.begin, &mut started);
-        });
-        assert_eq!(status(&gate.post("/payments", KEY, "").await), "503");
-        gate.api.fake.set(|script| script.begin = started);
-        let abandoning = async {
-            loop {
-                if let Some(call) = gate.api.fake.calls().into_iter().find(|call| call.starts_with("abandon")) {
-                    return call;
-                }
-                sleep(Duration::from_millis(10)).await;
+async fn an_unclear_begin_is_abandoned_by_its_id() {
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
+    let mut started = Err(ServiceError::Unknown);
+    gate.api.fake.set(|script| std::mem::swap(&mut script.begin, &mut started));
+    assert_eq!(status(&gate.post("/payments", KEY, "").await), "503");
+    gate.api.fake.set(|script| script.begin = started);
+    let abandoning = async {
+        loop {
+            if let Some(call) = gate.api.fake.calls().into_iter().find(|call| call.starts_with("abandon")) {
+                return call;
             }
-        };
-        let abandon = timeout(Duration::from_secs(60), abandoning).await.unwrap();
-        assert_eq!((abandon.contains(" of "), gate.upstream.got().len()), (is_by_id, 0), "{abandon}");
-    }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let abandon = timeout(Duration::from_secs(60), abandoning).await.unwrap();
+    assert_eq!((abandon.contains(" of "), gate.upstream.got().len()), (true, 0), "{abandon}");
 }
 
 #[tokio::test]

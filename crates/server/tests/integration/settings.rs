@@ -198,7 +198,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         "auth.tokens = [{name = \"a\", role = \"admin\", secret = \"seven-7\"}]",
         &["auth.tokens[0].secret must be 8 to 1024 bytes long, not 7"],
     ),
-    ("node.max_format = 7", &["node.max_format must be from 8 to 9, not 7"]),
+    ("node.max_format = 8", &["node.max_format must be from 9 to 10, not 8"]),
     ("peers.accepted_secret = \"short\"", &["peers.accepted_secret must be 16 to 1024 bytes long, not 5"]),
     (
         "auth.tokens = [{name = \"a\", role = \"admin\", secret = \"it has some spaces\"}]",

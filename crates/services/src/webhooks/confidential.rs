@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use onceward_core::{
-    format::Capability,
-    webhooks::{EndpointSpec, Headers, SealedSecret, Secret, split_password, unmask_password},
-};
+use onceward_core::webhooks::{EndpointSpec, Headers, SealedSecret, Secret, split_password, unmask_password};
 use onceward_dispatch::{SecretPurpose, SigningKey, VaultError};
 use onceward_http::problem::Problem;
 use tracing::error;
@@ -23,11 +20,9 @@ pub fn encrypt_url_password(services: &Services, url: &mut String) -> Option<Sea
     Some(sealed)
 }
 
-/// Encrypts the path of a chat's URL, once the cluster can store that.
+/// Encrypts the path of a chat's URL.
 pub fn encrypt_secret_path(services: &Services, spec: &mut EndpointSpec) {
-    if services.node.format().supports(Capability::SealedPaths) {
-        spec.seal_path(|path| services.vault.seal(SecretPurpose::Password, path));
-    }
+    spec.seal_path(|path| services.vault.seal(SecretPurpose::Password, path));
 }
 
 /// Restores the whole URL of a chat, for those who may edit its endpoint. If its key is lost, they see the origin, so

@@ -26,16 +26,13 @@ use super::{
     credentials::conflict_problem,
     problems::{invalid_field_problem, not_found_problem, refusal_problem},
 };
-use crate::{Services, capabilities::require_cluster_format};
+use crate::Services;
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The scope of idempotency keys for operational endpoints. It cannot clash with an application's name, because
 /// applications live on other shards.
 const CLUSTER_SCOPE: &str = "operational-webhook";
-
-/// Describes, for error messages, a group of event types.
-pub(super) const TYPE_GROUP_DESCRIPTION: &str = "an event type that ends in .*";
 
 /// An extractor for the owner of the endpoints or messages in a path: an application that the caller may access, or the
 /// cluster.
@@ -103,8 +100,6 @@ pub async fn submit_action<R>(
 where
     R: TryFrom<WebhookReply, Error = UnexpectedReply>,
 {
-    let what = if action.names_type_group() { TYPE_GROUP_DESCRIPTION } else { "this call" };
-    require_cluster_format(services, what, action.required_format())?;
     let sets_headers = matches!(action, WebhookAction::SetHeaders(_));
     match services.node.webhook_write(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(WebhookRefusal::TwoCredentials) if sets_headers => Err(conflict_problem("headers")),

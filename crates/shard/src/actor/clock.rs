@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, iter, time::Duration};
 
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use onceward_consensus::Group;
 use onceward_core::{
@@ -42,8 +43,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
                 class: TrafficClass::Control,
                 method: Method::Clock.code(),
                 shard,
-                // Version 0.7.0 reports its downtime only if the body asks for it.
-                body: wire::encode(&true),
+                body: Bytes::new(),
                 timeout: REQUEST_TIMEOUT,
             };
             context.links.call(*node, request).map(move |answer| (*node, answer))

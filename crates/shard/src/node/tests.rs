@@ -13,7 +13,7 @@ use onceward_core::{
     cluster::{Generation, MemberId, NodeId},
     command::{BATCH_COMMANDS_MAX, Command},
     gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
-    idempotency::{AbandonAttemptCommand, Account, Key, OnLeaseExpiry},
+    idempotency::{Account, Key, OnLeaseExpiry},
     limits::{
         CheckCommand, CheckItem, CheckMode, EndHold, HoldCommand, HoldId, HoldReply, PolicyDraft, PolicyName,
         attempts_with_holds,
@@ -50,7 +50,10 @@ use crate::{
     context::MemberContext,
     os_sources::{OsEntropy, SystemClock},
     peer_port,
-    protocol::wire::{self, ForwardBatch, ForwardItem, ForwardResponse, Method, WireOutcome},
+    protocol::{
+        outcome::NotApplied,
+        wire::{self, ForwardBatch, ForwardItem, ForwardResponse, Method, WireOutcome},
+    },
     services::{
         gates::PutGateOutcome,
         limits::{CheckRequest, Degraded},
@@ -279,30 +282,17 @@ async fn crashed_shard_actor_is_restarted_and_the_node_keeps_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_or_query_of_a_newer_format_is_refused_until_the_cluster_is_upgraded() {
+async fn newer_format_is_refused_until_the_cluster_is_upgraded() {
     let mut cluster = TestCluster::start_at(Format::FLOOR, 1).await;
-    let refusals = async |node: &Node| {
-        let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
-        let replay = Query::Replay {
-            account: account.clone(),
-            key: key.clone(),
-            fingerprint: "f".to_owned(),
-            bytes_max: Some(1),
-        };
-        let abandon = AbandonAttemptCommand { account, key, attempt_id: "1".to_owned() };
-        [
-            node.query(ShardId(1), replay, deadline()).await.err(),
-            node.submit(ShardId(1), abandon.into(), deadline()).await.err(),
-        ]
-    };
+    let check = |node: &Node| node.serving_node().unwrap().router.check_format(Format::NEWEST);
     cluster.stop_node(1).await;
     cluster.max_format = Format::NEWEST;
     cluster.start_node(1).await;
     cluster.wait_ready().await;
-    let needs = |needed| Some(ServiceError::NeedsUpgrade { needed, format: Format::FLOOR });
-    assert_eq!(refusals(&cluster.nodes[&1]).await, [Format::NINE; 2].map(needs));
+    let refusal = NotApplied::NeedsUpgrade { needed: Format::NEWEST, format: Format::FLOOR };
+    assert_eq!(check(&cluster.nodes[&1]), Err(refusal));
     cluster.nodes[&1].finish_upgrade(deadline()).await.unwrap();
-    assert_eq!(refusals(&cluster.nodes[&1]).await, [None, None]);
+    assert_eq!(check(&cluster.nodes[&1]), Ok(()));
     cluster.stop().await;
 }
 

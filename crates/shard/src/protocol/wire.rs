@@ -30,8 +30,7 @@ pub(crate) enum Method {
     ForwardBatch,
     /// Runs a linearizable query, using Raft's ReadIndex: [`Query`] → [`QueryResponse`].
     Query,
-    /// Reads the receiver's shard clock. The request is empty, or says whether the sender can decode a [`Downtime`].
-    /// The response is a [`ClockReading`].
+    /// Reads the receiver's shard clock: any bytes → [`ClockReading`].
     Clock,
     /// Fetches the receiver's identity and state: no body → [`ProbeResponse`].
     Probe,

@@ -153,7 +153,7 @@ impl Router {
 
     /// Fails if a request needs a newer storage format than the cluster has. If this node's knowledge may be stale, the
     /// error is a temporary one.
-    fn check_format(&self, needed: Format) -> Result<(), NotApplied> {
+    pub(crate) fn check_format(&self, needed: Format) -> Result<(), NotApplied> {
         // Above the floor, the system shard is upgraded first. So an upgraded data shard proves the new format, even if
         // this node's replica of the system shard lags.
         let is_upgraded = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use onceward_core::cluster::{Generation, ShardId};
+use onceward_core::format::Format;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -9,7 +10,9 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::context::LinkTiming;
 use crate::limits::UNAUTHENTICATED_MAX;
-use crate::links::{InboundRequest, Links, NodeLinks as _, PROTOCOL_VERSION, PeerAuthorizer, RequestHandler};
+use crate::links::{
+    BuildInfo, InboundRequest, Introduction, Links, NodeLinks as _, PROTOCOL_VERSION, PeerAuthorizer, RequestHandler,
+};
 use crate::outbox::ResponseQueue;
 use crate::tcp::{TcpConfig, TcpLinks};
 
@@ -21,7 +24,9 @@ struct AdmitAll(u16);
 impl PeerAuthorizer for AdmitAll {
     fn hello(&self) -> Hello {
         let (node, generation) = (NodeId(self.0), Generation(1));
-        Hello { version: PROTOCOL_VERSION, introduction: None, cluster_id: Some(1), node, generation, incarnation: 1 }
+        let build = BuildInfo::of_this_binary(Format::NEWEST);
+        let introduction = Some(Introduction { build, start: 1, start_seen: None });
+        Hello { version: PROTOCOL_VERSION, introduction, cluster_id: Some(1), node, generation, incarnation: 1 }
     }
 
     fn admit(&self, _: &Hello) -> Result<(), String> {

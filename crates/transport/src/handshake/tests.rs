@@ -1,6 +1,6 @@
 use std::sync::Mutex;
 
-use onceward_core::cluster::Generation;
+use onceward_core::{cluster::Generation, format::Format};
 use tokio::io::{DuplexStream, duplex};
 
 use super::*;
@@ -212,18 +212,19 @@ async fn build_info_reaches_the_peer_and_is_ignored_by_the_format_2_release() {
     assert_eq!(appended, "939293000200030792c4100000000000000000000000000000000309c2");
 }
 
-fn supporting(node: u16, max_format: Format) -> TestAuthorizer {
-    let introduction = Introduction { build: crate::BuildInfo::of_this_binary(max_format), start: 7, start_seen: None };
+fn introduced(node: u16) -> TestAuthorizer {
+    let introduction =
+        Introduction { build: crate::BuildInfo::of_this_binary(Format::NEWEST), start: 7, start_seen: None };
     TestAuthorizer {
         hello: Hello { introduction: Some(introduction), ..hello(node) },
         ..TestAuthorizer::for_node(node)
     }
 }
 
-/// Runs a handshake between nodes with these newest formats, and returns the keys of the dialler and the listener.
-async fn keys_of(formats: [Format; 2], credentials: [&Credentials<'_>; 2]) -> [Option<DerivedKeys>; 2] {
+/// Runs a handshake, and returns the keys of the dialler and the listener.
+async fn keys_of(credentials: [&Credentials<'_>; 2]) -> [Option<DerivedKeys>; 2] {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    let (one, two) = (supporting(1, formats[0]), supporting(2, formats[1]));
+    let (one, two) = (introduced(1), introduced(2));
     let (dialled, accepted) = tokio::join!(
         dial(&mut left, credentials[0], &one, NodeId(2), TrafficClass::Data),
         accept(&mut right, credentials[1], &two)
@@ -239,14 +240,11 @@ async fn completes_tls(dialler: Option<DerivedKeys>, listener: Option<DerivedKey
 }
 
 #[tokio::test]
-async fn connection_is_encrypted_unless_a_side_is_too_old_or_both_call_it_local() {
-    let sides = [Format::EIGHT, Format::NINE, Format(10)].map(|format| [(format, false), (format, true)]).concat();
-    for (one, two) in sides.iter().flat_map(|one| sides.iter().map(move |two| (one, two))) {
-        let [first, second] =
-            [one.1, two.1].map(|is_local| Credentials::Secret { secret: b"a secret", accepted: None, is_local });
-        let keys = keys_of([one.0, two.0], [&first, &second]).await;
-        let is_clear = one.0 == Format::EIGHT || two.0 == Format::EIGHT || (one.1 && two.1);
-        assert_eq!(keys.map(|keys| keys.is_none()), [is_clear; 2], "{one:?} dials {two:?}");
+async fn connection_is_encrypted_unless_both_sides_call_it_local() {
+    for sides in [[false, false], [false, true], [true, false], [true, true]] {
+        let secrets = sides.map(|is_local| Credentials::Secret { secret: b"a secret", accepted: None, is_local });
+        let keys = keys_of(secrets.each_ref()).await;
+        assert_eq!(keys.map(|keys| keys.is_none()), [sides == [true, true]; 2], "{sides:?}");
     }
 }
 
@@ -257,7 +255,7 @@ async fn derived_keys_match_between_neighbouring_steps_of_a_rotation() {
         .map(|(secret, accepted)| Credentials::Secret { secret, accepted, is_local: false });
     for pair in steps.windows(2) {
         for credentials in [[&pair[0], &pair[1]], [&pair[1], &pair[0]]] {
-            let [dialler, listener] = keys_of([Format::NINE; 2], credentials).await;
+            let [dialler, listener] = keys_of(credentials).await;
             assert!(completes_tls(dialler, listener).await);
         }
     }
@@ -265,7 +263,7 @@ async fn derived_keys_match_between_neighbouring_steps_of_a_rotation() {
 
 #[tokio::test]
 async fn derived_keys_fit_neither_another_connection_nor_the_other_role() {
-    let keys = || keys_of([Format::NINE; 2], [&SECRET; 2]);
+    let keys = || keys_of([&SECRET; 2]);
     let ([dialler, _], [_, listener]) = (keys().await, keys().await);
     assert!(!completes_tls(dialler, listener).await);
     let transcript = Transcript { opening: b"opening", challenge: b"challenge" };
@@ -288,12 +286,10 @@ async fn derived_keys_match_those_of_another_implementation() {
 #[tokio::test]
 async fn handshake_that_was_changed_to_ask_for_clear_text_fails_authentication() {
     let local = Credentials::Secret { secret: b"a secret of the cluster", accepted: None, is_local: true };
-    for (shown, is_local) in
-        [(supporting(1, Format::EIGHT).hello, false), (hello(1), false), (supporting(1, Format::NINE).hello, true)]
-    {
+    for (shown, is_local) in [(hello(1), false), (introduced(1).hello, true)] {
         let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
         let (mut right, mut heard_right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-        let (one, two) = (supporting(1, Format::NINE), supporting(2, Format::NINE));
+        let (one, two) = (introduced(1), introduced(2));
         let proxy = async {
             let opening: OpeningMessage = decode(&receive(&mut heard_left).await.unwrap()).unwrap();
             send(&mut heard_right, &encode_with_introduction(&opening, &shown, None, is_local)).await.unwrap();

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use maud::{Markup, html};
-use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::QualifiedInboxName};
+use onceward_core::{cluster::NodeId, codec, webhooks::QualifiedInboxName};
 use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
 use onceward_gates::{
     receiving::inboxes::{RejectionsByCause, VerificationStats},
@@ -97,20 +97,8 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
     match codec::decode(query) {
         _ if query == onceward_gates::HAS_GATE_PORT => vec![console.gateway.has_listener().into()].into(),
         Ok(NodeQuery::Now) => codec::encode(&console.services.traffic.live_report(now_ms())),
-        Ok(NodeQuery::Policies) => {
-            let mut policies = console.services.traffic.policies(now_ms());
-            if !counts_shadows_apart(console) {
-                policies.values_mut().for_each(CheckCounts::convert_to_format8);
-            }
-            codec::encode(&policies)
-        }
-        Ok(NodeQuery::Policy(name)) => {
-            let mut hour = console.services.traffic.hour_report(&name, now_ms());
-            if !counts_shadows_apart(console) {
-                hour.minutes.iter_mut().for_each(CheckCounts::convert_to_format8);
-            }
-            codec::encode(&hour)
-        }
+        Ok(NodeQuery::Policies) => codec::encode(&console.services.traffic.policies(now_ms())),
+        Ok(NodeQuery::Policy(name)) => codec::encode(&console.services.traffic.hour_report(&name, now_ms())),
         Ok(NodeQuery::Node) => codec::encode(&local_node_report(console)),
         Ok(NodeQuery::Failing) => codec::encode(&local_failing_endpoints(console)),
         Ok(NodeQuery::Activity) => codec::encode(&console.history.finished_slots(now_ms())),
@@ -118,15 +106,6 @@ pub fn handle_query(console: &Console, query: &[u8]) -> Bytes {
         Ok(NodeQuery::Gates) => codec::encode(&local_gates_report(console)),
         Err(_) => Bytes::new(),
     }
-}
-
-fn counts_shadows_apart(console: &Console) -> bool {
-    console.services.node.format().supports(Capability::ShadowCounts)
-}
-
-/// Returns whether the nodes report a policy's verdicts as denials although it is a shadow, as they do before format 9.
-fn is_shadow_in_format8(console: &Console, policy: &str) -> bool {
-    !counts_shadows_apart(console) && console.services.node.is_shadow(policy)
 }
 
 fn local_node_report(console: &Console) -> NodeReport {
@@ -201,12 +180,9 @@ pub async fn query_live_report(console: &Console) -> LiveReport {
 /// Returns the check counts of each policy in the last hour, summed over all nodes.
 pub async fn query_policy_check_counts(console: &Console) -> BTreeMap<String, CheckCounts> {
     let mut sum: BTreeMap<String, CheckCounts> = BTreeMap::new();
-    for (name, mut tally) in
+    for (name, tally) in
         query_all_nodes::<BTreeMap<String, CheckCounts>>(console, NodeQuery::Policies).await.into_values().flatten()
     {
-        if is_shadow_in_format8(console, &name) {
-            tally.convert_shadow_from_format8();
-        }
         let known = sum.entry(name).or_default();
         *known = [*known, tally].into_iter().sum();
     }
@@ -217,9 +193,6 @@ pub async fn query_policy_hour_report(console: &Console, policy: &str) -> HourRe
     let mut hours = query_all_nodes::<HourReport>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.merge(hour));
-    if is_shadow_in_format8(console, policy) {
-        sum.minutes.iter_mut().for_each(CheckCounts::convert_shadow_from_format8);
-    }
     sum
 }
 

@@ -244,7 +244,7 @@ pub async fn submit_edit(
 ) -> Result<Response, ErrorPage> {
     session.authorize(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
-    edit(&console, &session, &name, &form, form.has("try"), deadline).await
+    edit(&console, &session, &name, &form, false, deadline).await
 }
 
 /// Shows the preview of an edit. It has its own route, so that the audit log doesn't list it.
@@ -267,10 +267,6 @@ async fn edit(
     is_preview: bool,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
-    if is_preview {
-        // A page from a node of version 0.7.0 asks the audited route for a preview.
-        audit::add_event_detail("dry_run", true);
-    }
     let (policy, merged, outcome) = loop {
         let before = policies::stored_policy(&console.services, name, deadline).await?;
         let wanted = policy_from_form(&before.name, Some(&before), form);

@@ -1,12 +1,9 @@
 //! Handles the buttons on the pages of an endpoint and of a message.
 
 use axum::{extract::State, http::Uri, response::Redirect};
-use onceward_core::{
-    format::Capability,
-    webhooks::{
-        EndpointId, EndpointPatch, EndpointRef, JobSelection, JobView, MessageFilter, Name, Resend, SkipDelivery,
-        StartJob, WakeTrigger, WebhookAction, bounds::GRACE_SECONDS_DEFAULT,
-    },
+use onceward_core::webhooks::{
+    AppRef, EndpointPatch, EndpointRef, JobSelection, JobView, MessageFilter, Name, RequestIdempotencyKey, Resend,
+    SkipDelivery, StartJob, WebhookAction, bounds::GRACE_SECONDS_DEFAULT,
 };
 use onceward_http::{
     audit,
@@ -75,9 +72,7 @@ pub async fn endpoint_action(
                 endpoint_message::publish_example(&services, owner, endpoint, event_type, request, deadline).await?;
             Pressed::new("example", sent.id)
         }
-        "recover" => {
-            Pressed::new("recover", recover(&services, &session, found, (&uri, form), deadline).await?.join(","))
-        }
+        "recover" => Pressed::new("recover", recover(&services, (owner, endpoint), &form, request, deadline).await?.id),
         _ => return Err(Problem::not_found("there is no such button").into()),
     };
     Ok(Redirect::to(&pages::endpoint_path(found, &pressed.query())))
@@ -98,38 +93,21 @@ async fn delete(
     }
 }
 
-/// Starts the jobs for the form *Recover*, and returns their ids.
+/// Starts the job for the form *Recover*.
 async fn recover(
     services: &Services,
-    session: &PortalSession,
-    endpoint: EndpointId,
-    (uri, mut form): (&Uri, Form),
+    (app, endpoint): (AppRef, EndpointRef),
+    form: &Form,
+    request: Option<RequestIdempotencyKey>,
     deadline: Instant,
-) -> Result<Vec<String>, Problem> {
-    let format = services.node.format();
-    let selections: &[JobSelection] = match form.first_value("which") {
-        "missing" => &[JobSelection::Missing],
-        _ if format.supports(Capability::SkippedDeliveries) => &[JobSelection::Undelivered],
-        _ => &[JobSelection::Waiting(WakeTrigger::Person), JobSelection::Failed],
-    };
+) -> Result<JobView, Problem> {
+    let which = if form.first_value("which") == "missing" { JobSelection::Missing } else { JobSelection::Undelivered };
     let filter = MessageFilter { after_wall_ms: form.since_wall_ms(), ..MessageFilter::default() };
-    let mut ids = Vec::new();
-    for &which in selections {
-        let request = form_key::request_key(services, session.app.id, uri, &form);
-        let (endpoint, filter) = (EndpointRef::Id(endpoint), filter.clone());
-        let start = WebhookAction::StartJob(StartJob { app: session.app_ref(), endpoint, which, filter });
-        let job: JobView =
-            submit_action(services, start, request, deadline).await.map_err(|problem| match problem.code {
-                Code::LimitReached => {
-                    Problem::new(problem.code, "too many recoveries of this endpoint are still running")
-                }
-                _ => problem,
-            })?;
-        ids.push(job.id.to_string());
-        // This gives the next job another key.
-        form.0.push(("job".to_owned(), job.id.to_string()));
-    }
-    Ok(ids)
+    let start = WebhookAction::StartJob(StartJob { app, endpoint, which, filter });
+    submit_action(services, start, request, deadline).await.map_err(|problem| match problem.code {
+        Code::LimitReached => Problem::new(problem.code, "too many recoveries of this endpoint are still running"),
+        _ => problem,
+    })
 }
 
 pub async fn resend_message(

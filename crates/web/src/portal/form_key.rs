@@ -29,8 +29,7 @@ pub fn kept_field(form: &Form) -> Markup {
     if form.has(FIELD) { ui::hidden_field(FIELD, form.first_value(FIELD)) } else { new_field() }
 }
 
-/// Returns the idempotency key of a submitted form, or `None` for a page from a node of version 0.7.0, which lacks the
-/// field.
+/// Returns the idempotency key of a submitted form, or `None` if it lacks the hidden field.
 pub fn request_key(services: &Services, owner: AppId, uri: &Uri, form: &Form) -> Option<RequestIdempotencyKey> {
     let mut hash = Sha256::default();
     for part in form.0.iter().flat_map(|(name, value)| [name.as_str(), value]).chain([uri.path()]) {

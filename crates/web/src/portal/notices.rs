@@ -23,16 +23,12 @@ use crate::page::{
     ui::{self, Tone},
 };
 
-/// The most jobs that one press of *Recover* starts.
-const JOBS_MAX: usize = 2;
-
 /// The URL query parameters that say which button led to a page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Pressed {
     pub done: String,
-    /// What the button acted on: the id of a message or an endpoint, the name of a header, or ids of jobs with commas
-    /// between them.
+    /// What the button acted on: the id of a message, an endpoint or a job, or the name of a header.
     #[serde(rename = "of")]
     pub subject: String,
 }
@@ -98,33 +94,26 @@ impl Pressed {
     }
 
     async fn recovery_notice(&self, reader: DeliveryReader<'_>) -> Result<Markup, Problem> {
-        let mut jobs: Vec<JobView> = Vec::new();
-        for job in self.subject.split(',').filter_map(JobId::parse).take(JOBS_MAX) {
-            jobs.extend(if_found::<JobView>(
-                run_query(reader.services, WebhookQuery::Job { job }, reader.deadline).await,
-            )?);
-        }
-        jobs.retain(|job| (job.app, job.endpoint) == (reader.owner, reader.endpoint.id));
-        if jobs.is_empty() {
-            return Ok(html! {});
-        }
-        let sent = jobs.iter().map(|job| job.sent).sum();
+        let Some(job) = JobId::parse(&self.subject) else { return Ok(html! {}) };
+        let job = if_found::<JobView>(run_query(reader.services, WebhookQuery::Job { job }, reader.deadline).await)?;
+        let is_own = |job: &JobView| (job.app, job.endpoint) == (reader.owner, reader.endpoint.id);
+        let Some(JobView { sent, state, .. }) = job.filter(is_own) else { return Ok(html! {}) };
         let messages = pluralize(sent, "message");
         let (tone, so_far) = match reader.endpoint.spec.disabled {
             true => (Tone::Warning, format!("{messages} will be resent once the endpoint is enabled")),
             false => (Tone::Good, format!("Resending {messages}")),
         };
-        Ok(match jobs.iter().map(|job| job.state).find(|state| *state != JobState::Finished) {
-            Some(JobState::Running) if sent == 0 => notice(Tone::Info, "Looking for messages to resend."),
-            Some(JobState::Running) => notice(tone, format!("{so_far}, and more may follow.")),
-            Some(_) => notice(Tone::Warning, format!("The recovery was cancelled after {messages}.")),
-            None if sent == 0 && reader.endpoint.spec.disabled => {
+        Ok(match state {
+            JobState::Running if sent == 0 => notice(Tone::Info, "Looking for messages to resend."),
+            JobState::Running => notice(tone, format!("{so_far}, and more may follow.")),
+            JobState::Finished if sent == 0 && reader.endpoint.spec.disabled => {
                 notice(Tone::Warning, "Nothing more was queued. What is pending is sent once the endpoint is enabled.")
             }
-            None if sent == 0 => {
+            JobState::Finished if sent == 0 => {
                 notice(Tone::Info, "Nothing was resent: there are no such messages whose payload is still kept.")
             }
-            None => notice(tone, format!("{so_far}. The list below shows what has arrived.")),
+            JobState::Finished => notice(tone, format!("{so_far}. The list below shows what has arrived.")),
+            _ => notice(Tone::Warning, format!("The recovery was cancelled after {messages}.")),
         })
     }
 

@@ -235,7 +235,7 @@ fn run_without_violations_but_with_coverage_gaps_is_inconclusive() {
 
 #[test]
 fn only_mixed_version_run_is_inconclusive_without_upgrades_and_rollbacks() {
-    for (command, is_mixed) in [(" --old-format 8", true), (" --old program", true), (" --seed 1", false)] {
+    for (command, is_mixed) in [(" --old-format 9", true), (" --old program", true), (" --seed 1", false)] {
         let (_, said) = check_empty_run("slots", command, "");
         for lack in ["no node was upgraded", "no node was rolled back", "the upgrade was not finished"] {
             assert_eq!(said.contains(lack), is_mixed, "{command}: {said}");

@@ -93,13 +93,13 @@ async fn helm_release_is_installed_upgraded_scaled_and_repaired() {
         return;
     }
     // The nodes begin as if they ran the previous release.
-    let held_back = format!("{SETTINGS}[node]\nmax_format = 8\n");
+    let held_back = format!("{SETTINGS}[node]\nmax_format = 9\n");
     let mut release = HelmRelease::install(values(json!({ "settings": held_back })), None);
     release.wait_all_started().await;
     assert!(exec_as_documented(&release, 1, "onceward status").await.starts_with("3 of 3 nodes are up"));
     store_key(&release).await;
     let founded = cluster(&release).await;
-    assert_eq!((&founded["format"], founded["shards"].as_array().unwrap().len()), (&json!(8), 3));
+    assert_eq!((&founded["format"], founded["shards"].as_array().unwrap().len()), (&json!(9), 3));
 
     assert!(upgrade(&mut release, "settings", json!(SETTINGS)).await, "new settings replace the pods");
     exec_as_documented(&release, 1, "onceward upgrade finish").await;

@@ -80,7 +80,6 @@ async fn only_a_call_that_has_changed_something_is_listed_as_done() {
     call(&api, "admin", "POST", &format!("{edit}/preview"), form).await;
     let import = json!({ "dryRun": true, "spec": { "openapi": "3.1.0", "webhooks": {} } }).to_string();
     let calls = [
-        ("POST", edit, format!("{form}&try=true"), "Nothing changed"),
         ("POST", edit, format!("{form}&plan_name=&plan_limit="), "Refused, 409"),
         ("POST", edit, format!("{form}&original=[]"), "Refused, 409"),
         ("PUT", "/v1/policies/api", policy, "Nothing changed"),

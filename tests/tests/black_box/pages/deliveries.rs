@@ -44,46 +44,42 @@ fn after(page: &str, before: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recover_acts_once_and_a_skip_is_kept_if_the_leader_dies_in_each_format() {
-    // Format 8 can't tell a skipped message from a failed one.
-    for (format, resent) in [(9, 2), (8, 3)] {
-        let mut cluster = cluster().set("node.max_format", format).start().await;
-        let (receiver, api) = (Receiver::start().await, cluster.api(1));
-        api.create_app("shop").await;
-        let link = api.webhooks("POST", "/auth/app-portal-access/shop", &json!({})).await.expect_status(200).json();
-        let token = link["token"].as_str().unwrap();
-        receiver.behave("/", Behaviour::Answer(503));
-        let id = api.create_endpoint("shop", &receiver, "/", json!({ "retryScheduleSeconds": [3_600] })).await.id;
-        let (path, mut messages) = (format!("/portal/endpoint/{id}"), Vec::new());
-        for _ in 0..3 {
-            let message = api.publish("shop", "paid", &json!({})).await.id;
-            api.wait_attempts("shop", &message, 1, WAIT_MAX).await;
-            messages.push(message);
-        }
-        let skipped = format!("{path}/message/{}", messages[0]);
-        let page = portal(&api, token, &format!("{skipped}/skip"), Some("")).await;
-        let said = if format == 9 { "The message is skipped" } else { "The message has failed, and is not retried" };
-        assert!(page.contains(said), "{page}");
-
-        let key = after(&portal(&api, token, &path, None).await, "name=\"once\" value=\"");
-        let (recover, form) = (format!("{path}/recover"), format!("once={key}&which=failed&hours="));
-        let state = after(&portal(&api, token, &recover, Some(&form)).await, "hx-get=\"");
-        let said = format!("Resending {resent} messages.");
-        until(&said, WAIT_MAX, async || portal(&api, token, &state, None).await.contains(&said)).await;
-        for message in &messages[3 - resent..] {
-            api.wait_attempts("shop", message, 2, WAIT_MAX).await;
-        }
-
-        let leader = cluster.leader_of_shard(cluster.shard_of_account("shop")).await;
-        cluster.kill(leader);
-        let (api, mut page) = (cluster.api(leader % 3 + 1), String::new());
-        until("another node takes the form", WAIT_MAX, async || {
-            page = portal(&api, token, &recover, Some(&form)).await;
-            !page.is_empty()
-        })
-        .await;
-        assert_eq!(after(&page, "hx-get=\""), state, "the same jobs");
-        assert_eq!(portal(&api, token, &skipped, None).await.contains("Skipped"), format == 9);
-        assert_eq!(receiver.count("/"), 3 + resent);
+async fn recover_acts_once_and_a_skip_is_kept_if_the_leader_dies() {
+    let mut cluster = cluster().start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    api.create_app("shop").await;
+    let link = api.webhooks("POST", "/auth/app-portal-access/shop", &json!({})).await.expect_status(200).json();
+    let token = link["token"].as_str().unwrap();
+    receiver.behave("/", Behaviour::Answer(503));
+    let id = api.create_endpoint("shop", &receiver, "/", json!({ "retryScheduleSeconds": [3_600] })).await.id;
+    let (path, mut messages) = (format!("/portal/endpoint/{id}"), Vec::new());
+    for _ in 0..3 {
+        let message = api.publish("shop", "paid", &json!({})).await.id;
+        api.wait_attempts("shop", &message, 1, WAIT_MAX).await;
+        messages.push(message);
     }
+    let skipped = format!("{path}/message/{}", messages[0]);
+    let page = portal(&api, token, &format!("{skipped}/skip"), Some("")).await;
+    assert!(page.contains("The message is skipped"), "{page}");
+
+    let key = after(&portal(&api, token, &path, None).await, "name=\"once\" value=\"");
+    let (recover, form) = (format!("{path}/recover"), format!("once={key}&which=failed&hours="));
+    let state = after(&portal(&api, token, &recover, Some(&form)).await, "hx-get=\"");
+    let said = "Resending 2 messages.";
+    until(said, WAIT_MAX, async || portal(&api, token, &state, None).await.contains(said)).await;
+    for message in &messages[1..] {
+        api.wait_attempts("shop", message, 2, WAIT_MAX).await;
+    }
+
+    let leader = cluster.leader_of_shard(cluster.shard_of_account("shop")).await;
+    cluster.kill(leader);
+    let (api, mut page) = (cluster.api(leader % 3 + 1), String::new());
+    until("another node takes the form", WAIT_MAX, async || {
+        page = portal(&api, token, &recover, Some(&form)).await;
+        !page.is_empty()
+    })
+    .await;
+    assert_eq!(after(&page, "hx-get=\""), state, "the same job");
+    assert!(portal(&api, token, &skipped, None).await.contains("Skipped"));
+    assert_eq!(receiver.count("/"), 5);
 }

@@ -115,11 +115,6 @@ async fn verdict_of_a_shadow_policy_or_a_shadow_check_is_never_a_denial() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shadow_policy_denies_nothing_before_the_upgrade_to_format_9_either() {
-    run_shadow(&Cluster::builder().data_shards(1).set("node.max_format", 8).start().await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_of_customers_has_the_plan_and_the_figures_of_each_customers_page() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let api = cluster.api(1);

@@ -208,17 +208,15 @@ async fn a_secret_that_replaces_another_shares_its_ids_but_never_signs_a_resent_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_forced_replacement_the_providers_resend_of_a_stranded_event_arrives() {
-    for format in [8, 9] {
-        let (cluster, app) = (builder().set("node.max_format", format).start().await, Receiver::start().await);
-        let ordered = |secret| json!([route("/hooks", json!({ "secrets": [secret], "ordering_key": "all" }))]);
-        app.set_status_fn(|got| if signed_at(got, SECRET).is_some() { 500 } else { 200 });
-        put_routes(&cluster, &app, ordered(SECRET)).await.expect_status(201);
-        assert!(!is_duplicate(&cluster, "/hooks", "evt_1").await);
-        put_routes(&cluster, &app, ordered(NEW)).await.expect_status(409);
-        force_routes(&cluster, &app, ordered(NEW)).await;
-        let again = send(&cluster.gates()[0], "/hooks", NEW, event("evt_1")).await.expect_status(200);
-        assert_ne!(again.header("onceward-duplicate"), Some("true"), "format {format}");
-        let has_arrived = async || app.deliveries("/hooks").iter().any(|got| signed_at(got, NEW).is_some());
-        until("the resend arrives", WAIT_MAX, has_arrived).await;
-    }
+    let (cluster, app) = (builder().start().await, Receiver::start().await);
+    let ordered = |secret| json!([route("/hooks", json!({ "secrets": [secret], "ordering_key": "all" }))]);
+    app.set_status_fn(|got| if signed_at(got, SECRET).is_some() { 500 } else { 200 });
+    put_routes(&cluster, &app, ordered(SECRET)).await.expect_status(201);
+    assert!(!is_duplicate(&cluster, "/hooks", "evt_1").await);
+    put_routes(&cluster, &app, ordered(NEW)).await.expect_status(409);
+    force_routes(&cluster, &app, ordered(NEW)).await;
+    let again = send(&cluster.gates()[0], "/hooks", NEW, event("evt_1")).await.expect_status(200);
+    assert_ne!(again.header("onceward-duplicate"), Some("true"));
+    let has_arrived = async || app.deliveries("/hooks").iter().any(|got| signed_at(got, NEW).is_some());
+    until("the resend arrives", WAIT_MAX, has_arrived).await;
 }

@@ -111,7 +111,7 @@ async fn assert_data_directory_opens(name: &str, format: u64) {
     stored.cluster.assert_equal_state().await;
     stored.assert_answers(&stored.cluster.api(3)).await;
     let version = fs::read_to_string(stored.cluster.node(1).data_dir.join("VERSION")).unwrap();
-    assert!(version.ends_with(", format 8\n"), "0.7.0 opens it until the upgrade is finished: {version}");
+    assert!(version.ends_with(", format 9\n"), "0.8.0 opens it until the upgrade is finished: {version}");
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
     if format >= 7 {
         stored.assert_bans_are_listed().await;
@@ -215,6 +215,16 @@ async fn format_8_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_9_opens_after_a_clean_stop() {
+    assert_data_directory_opens("format-9-stopped", 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_9_opens_after_a_kill_under_load() {
+    assert_data_directory_opens("format-9-killed", 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
     require!("faketime");
     restored("format-3-backup").await;
@@ -250,6 +260,12 @@ async fn a_backup_of_format_8_is_restored() {
     restored("format-8-backup").await.assert_inbox().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_9_is_restored() {
+    require!("faketime");
+    restored("format-9-backup").await.assert_inbox().await;
+}
+
 async fn restored(name: &str) -> ReleaseFixture {
     let mut stored = ReleaseFixture::unpack(name);
     let backup = stored.cluster.dir().join("backup").display().to_string();
@@ -263,6 +279,23 @@ async fn restored(name: &str) -> ReleaseFixture {
     stored.assert_tokens_grow().await;
     stored.cluster.assert_equal_state().await;
     stored
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn urls_of_chats_that_format_8_stored_whole_are_sealed_by_reencrypt() {
+    require!("faketime");
+    let mut stored = ReleaseFixture::unpack("format-8-stopped");
+    stored.start().await;
+    // One endpoint has a preset, and one has a template.
+    for expected in ["2 values", "0 values"] {
+        let said = command(&stored.cluster, 2, &["reencrypt"]).1;
+        assert!(said.starts_with(expected), "{said}");
+    }
+    for app in ["chat", "shaped"] {
+        let endpoint = stored.cluster.api(1).webhooks_get(&format!("/app/{app}/endpoint/main")).await.json();
+        assert_eq!(endpoint["url"], "http://127.0.0.1:9/hook");
+    }
+    stored.cluster.assert_equal_state().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

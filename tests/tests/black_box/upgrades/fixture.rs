@@ -92,7 +92,7 @@ impl ReleaseFixture {
         self.cluster.start_all();
         self.cluster.wait_all_ready().await;
         self.cluster.wait_linked().await;
-        self.wait_format(8).await;
+        self.wait_format(9).await;
     }
 
     /// Returns a time that is within a few minutes of the nodes' wall clocks while a short test runs.

@@ -1,4 +1,4 @@
-//! Tests that a cluster of a format below 8 upgrades itself once most of its nodes run this build, and not before.
+//! Tests that a cluster of a format below 9 upgrades itself once most of its nodes run this build, and not before.
 
 use std::fs;
 
@@ -32,8 +32,8 @@ async fn assert_two_nodes_upgrade_and_the_third_catches_up(format: u16) {
     [1, 3].into_iter().for_each(|node| cluster.start(node));
     cluster.wait_ready(1).await;
     cluster.wait_ready(3).await;
-    assert!(command(cluster, 1, &["status"]).1.contains("The cluster has format 8."));
-    assert!(version().unwrap().ends_with(", format 8\n"));
+    assert!(command(cluster, 1, &["status"]).1.contains("The cluster has format 9."));
+    assert!(version().unwrap().ends_with(", format 9\n"));
     stored.assert_answers(&stored.cluster.api(3)).await;
     let token = api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"].clone();
     assert!(token.as_u64().unwrap() > stored.expected.token);
@@ -54,11 +54,22 @@ async fn formats_1_to_3_are_upgraded_by_two_nodes_but_not_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn formats_4_to_7_are_upgraded_by_two_nodes_but_not_by_one() {
+async fn formats_4_to_8_are_upgraded_by_two_nodes_but_not_by_one() {
     require!("faketime");
-    for format in 4..=7 {
+    for format in 4..=8 {
         assert_two_nodes_upgrade_and_the_third_catches_up(format).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_held_at_the_floor_refuses_an_older_directory() {
+    require!("faketime");
+    let mut stored = ReleaseFixture::unpack_with("cases/format-8-events", |builder| builder.set("node.max_format", 9));
+    stored.cluster.start(1);
+    let node = stored.cluster.node(1);
+    assert_eq!(node.wait_exit(WAIT_MAX).await.code(), Some(3));
+    assert!(node.log().contains("the data directory has format 8: remove node.max_format"));
+    assert!(fs::read_to_string(node.data_dir.join("VERSION")).unwrap().ends_with(", format 8\n"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use onceward_tests::{
 use serde_json::json;
 
 use super::{SOON, cluster};
-use crate::{WAIT_MAX, command, until};
+use crate::command;
 
 /// The secrets to search for: a signing key as its bytes and in base64, the value of a header, a password, and the
 /// secret in a chat's URL.
@@ -191,8 +191,8 @@ async fn url_of_a_chat_is_in_no_file_and_no_attempt_however_it_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn url_that_was_stored_whole_is_hidden_in_old_attempts_and_sealed_by_reencrypt() {
-    let mut cluster = cluster().data_shards(1).set("webhooks.keys", keys(&[1])).set("node.max_format", 8).start().await;
+async fn url_that_becomes_a_chats_is_hidden_in_old_attempts() {
+    let mut cluster = cluster().data_shards(1).set("webhooks.keys", keys(&[1])).start().await;
     let (receiver, api, paths) = (Receiver::start().await, cluster.api(1), [format!("/{CHAT}")]);
     api.create_app("shop").await;
     api.create_endpoint("shop", &receiver, &paths[0], json!({ "uid": "chat" })).await;
@@ -201,16 +201,6 @@ async fn url_that_was_stored_whole_is_hidden_in_old_attempts_and_sealed_by_reenc
     let message = deliver_to_chats(&cluster, &receiver, &paths).await;
     api.webhooks("PATCH", "/app/shop/endpoint/chat", &json!({ "preset": "teams" })).await.expect_status(200);
     assert_secret_is_not_shown(&cluster, &message).await;
-    assert!(command(&cluster, 1, &["reencrypt"]).1.starts_with("0 values"));
-
-    cluster.kill_all();
-    (1..=3).for_each(|node| cluster.set(node, "node.max_format", 9));
-    cluster.start_all();
-    cluster.wait_all_ready().await;
-    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
-    let is_sealed = async || command(&cluster, 2, &["reencrypt"]).1.starts_with("1 value");
-    until("the shard has the format, and the URL is sealed", WAIT_MAX, is_sealed).await;
-    assert!(command(&cluster, 3, &["reencrypt"]).1.starts_with("0 values"));
     assert_eq!(api.webhooks_get("/app/shop/endpoint/chat").await.json()["url"], receiver.url(&paths[0]));
     assert_secret_is_not_shown(&cluster, &deliver_to_chats(&cluster, &receiver, &paths).await).await;
     cluster.assert_equal_state().await;

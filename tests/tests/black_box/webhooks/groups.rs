@@ -78,23 +78,3 @@ async fn strict_event_types_need_a_type_in_the_group_when_it_is_added() {
     api.webhooks("DELETE", "/event-type/user.created?expunge=true", &Value::Null).await.expect_status(204);
     assert_eq!(put(own, "user.*").await, 200);
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_are_refused_until_the_upgrade_is_finished() {
-    let cluster = cluster().nodes(1).data_shards(1).set("node.max_format", 8).start().await;
-    let api = cluster.api(1);
-    api.create_app("shop").await;
-    api.webhooks("PUT", "/app/shop/endpoint/e", &json!({ "url": "http://127.0.0.1:9/" })).await.expect_status(201);
-    let endpoint = json!({ "url": "http://127.0.0.1:9/", "eventTypes": ["user.*"] });
-    let job = json!({ "since": "2026-01-01T00:00:00Z", "eventTypes": ["user.*"] });
-    for (method, path, body) in [
-        ("POST", "", &endpoint),
-        ("PUT", "/e", &endpoint),
-        ("PATCH", "/e", &endpoint),
-        ("POST", "/e/bulk-replay", &job),
-    ] {
-        let refusal = api.webhooks(method, &format!("/app/shop/endpoint{path}"), body).await.expect_status(409);
-        assert!(refusal.body.contains("ends in .*"), "{refusal:?}");
-    }
-    api.webhooks_get("/app/shop/msg?event_types=user.*").await.expect_status(409);
-}

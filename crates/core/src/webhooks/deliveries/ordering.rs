@@ -18,11 +18,11 @@ use crate::{
     faults::{self, Fault},
     id::MessageId,
     names::{AppRef, EndpointRef, MessageRef},
+    replay,
     rows::{RowsError, Table, corruption_error, decode, read},
     time::ShardTime,
     webhooks::{
         command::{ActionResult, WebhookRefusal, WebhookReply},
-        format8,
         rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedMessageRow},
         transaction::{WebhookTx, find_message},
     },
@@ -72,7 +72,7 @@ impl SkipDelivery {
         let delivery = read(tx.rows, &keys::delivery(endpoint, message))?.ok_or(WebhookRefusal::NoMessage)?;
         tx.cancel_delivery(endpoint, message, delivery)?;
         let is_undelivered = |it: &DeliveryRow| matches!(it.status, DeliveryStatus::Failed | DeliveryStatus::Withheld);
-        if !format8::lacks_skipped_deliveries(tx.rows)?
+        if !replay::lacks_skipped_deliveries(tx.rows)?
             && let Some(delivery) = tx.delivery(endpoint, message)?.filter(is_undelivered)
         {
             let before = PreviousStatus::Status(delivery.status);

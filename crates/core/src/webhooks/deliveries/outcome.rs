@@ -16,7 +16,6 @@ use crate::{
         endpoints::operational::{
             self, AttemptDetails, DisableTrigger, EndpointDetails, LastAttempt, OperationalEvent,
         },
-        format8,
         messages::endpoint_cache::CachedEndpoint,
         rows::{
             AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, Postponement, QueuePosition,
@@ -237,7 +236,7 @@ impl RecordOutcomes {
         let is_new = delivery.tries == outcome.tries_before || (is_success && delivery.skipped);
         let status = delivery.status_before_resend.unwrap_or(delivery.status);
         let has_ended = matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
-        if !is_new || !has_ended || delivery.blocks() || format8::lacks_skipped_deliveries(tx.rows)? {
+        if !is_new || !has_ended || delivery.blocks() || replay::lacks_skipped_deliveries(tx.rows)? {
             return Ok(false);
         }
         if matches!(outcome.verdict, DeliveryVerdict::Probed | DeliveryVerdict::Postponed { .. }) {

@@ -14,7 +14,7 @@ use crate::{
     rows::{ReadRows, RowsError, Table, decode, read},
     sealed::{SealedSecret, SecretPurpose, SecretReplacement},
     system,
-    webhooks::{EndpointKey, format8, rows::EndpointRow, transaction::WebhookTx},
+    webhooks::{EndpointKey, rows::EndpointRow, transaction::WebhookTx},
 };
 
 const PAGE_ROWS: usize = 256;
@@ -75,7 +75,7 @@ impl SecretReplacement {
 
 /// Makes a secret path that was stored as a part of the URL one of the row's secrets.
 fn split_off_path(rows: &dyn ReadRows, row: &mut EndpointRow) -> Result<(), RowsError> {
-    if !format8::lacks_sealed_paths(rows)? {
+    if !replay::lacks_sealed_paths(rows)? {
         row.spec.split_off_path();
     }
     Ok(())

@@ -195,23 +195,6 @@ pub enum WebhookQuery {
     },
 }
 
-impl WebhookQuery {
-    /// Returns whether the query names a group of event types.
-    pub(crate) fn names_type_group(&self) -> bool {
-        match self {
-            Self::Messages { filter, .. }
-            | Self::MessagesOfEndpoint { filter, .. }
-            | Self::Poll { filter, .. }
-            | Self::AttemptsOfMessage { filter: AttemptFilter { message: filter, .. }, .. }
-            | Self::AttemptsOfEndpoint { filter: AttemptFilter { message: filter, .. }, .. } => {
-                filter.event_types.iter().flatten().any(Name::is_group)
-            }
-            Self::UnknownEventTypes { names } => names.iter().any(Name::is_group),
-            _ => false,
-        }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WebhookAnswer {
     App(AppView),

@@ -34,7 +34,6 @@ fn format_9_abandons_by_id_releases_keys_and_bounds_replays() {
     let release = DeleteRecordCommand { account: account.clone(), key: key.clone(), only_indeterminate: true };
     let (abandon, release) = (Command::from(abandon), Command::from(release));
     let replay = Query::Replay { account, key, fingerprint: "f".to_owned(), bytes_max: Some(16 << 10) };
-    assert_eq!([abandon.required_format(), release.required_format(), replay.required_format()], [Format::NINE; 3]);
     shard.apply(abandon.clone());
     let row = shard.rows.state[&record_row("acme", "k")].clone();
     shard.start(shard.begin_command("2"));

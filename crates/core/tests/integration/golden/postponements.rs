@@ -22,7 +22,6 @@ fn format_9_postpones_deliveries_and_seals_paths() {
     let (endpoint, message) = (shard.endpoint(chat), shard.publish(message("{}")));
     let postponed = outcome(endpoint, message, 0, DeliveryVerdict::Postponed { after_us: 300_000_000 });
     let command = Command::from(shard.recording(vec![postponed.clone()]));
-    assert_eq!(command.required_format(), Format::NINE);
     assert_eq!(shard.report(vec![postponed.clone(), postponed]), 1, "a duplicate report counts once");
     assert_eq!((shard.status(endpoint, message), shard.due_now(endpoint)), (Some(DeliveryStatus::Pending), vec![]));
     let mut lines = vec![("Command".to_owned(), bytes_of(&command))];

@@ -71,7 +71,7 @@ pub struct GateDeletionBody {
             body = GateAnswerBody
         ),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: the write has a hazard, or needs `onceward upgrade finish`"),
+        (status = 409, description = "conflict: the write has a hazard"),
         (status = 413, description = "too_large: the body is too large, or there are too many gates"),
         NotAppliedResponse,
         SafeToRepeat,

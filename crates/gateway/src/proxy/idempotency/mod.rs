@@ -17,7 +17,6 @@ use bytes::Bytes;
 pub use fingerprint::RequestFingerprint;
 use onceward_core::{
     faults::{self, Fault},
-    format::Capability,
     gates::{GateName, GateSpec, IdempotencySpec, RouteMatch},
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, ExtendCommand,
@@ -201,24 +200,9 @@ impl IdempotentRequest {
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
     async fn release_key_if_claimed(&self) {
-        if !self.gateway.services.node.format().supports(Capability::AbandonedAttempts) {
-            return self.release_key_by_second_begin().await;
-        }
         let (account, key, attempt_id) = (self.account.clone(), self.key.clone(), self.attempt.clone());
         let abandon = AbandonAttemptCommand { account, key, attempt_id };
         retry_abandon(|deadline| self.gateway.services.node.abandon_attempt(abandon.clone(), deadline)).await;
-    }
-
-    /// Until the upgrade to format 9, only a fencing token frees a key. A `begin` with the same attempt id gets it.
-    async fn release_key_by_second_begin(&self) {
-        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
-        while Instant::now() < until {
-            match self.gateway.services.node.begin(BeginRequest { wait_ms: 0, ..self.begin_request() }).await {
-                Ok(BeginOutcome::Started { token, .. }) => return self.release_key(token).await,
-                Ok(_) => return,
-                Err(_) => sleep(RETRY_BACKOFF).await,
-            }
-        }
     }
 
     async fn call_and_store(

@@ -86,7 +86,6 @@ pub struct FakeScript {
     pub extend: Result<ExtendReply, ServiceError>,
     pub record: Result<Option<RecordView>, ServiceError>,
     pub records: Result<RecordPage, ServiceError>,
-    pub format: Format,
     pub delete_record: Result<DeleteRecordReply, ServiceError>,
     pub settle_record: Result<SettleRecordReply, ServiceError>,
     pub created: bool,
@@ -586,7 +585,7 @@ impl ClusterCalls for FakeService {
     }
 
     fn format(&self) -> Format {
-        self.0.lock().unwrap().format
+        Format::NEWEST
     }
 
     fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {
@@ -727,7 +726,6 @@ fn api_with_guard(settings: &Settings, guard: Arc<dyn UrlGuard>) -> TestApi {
         extend: Ok(ExtendReply::Extended(lease())),
         record: Ok(None),
         records: Ok(RecordPage { records: Vec::new(), next: None }),
-        format: Format::NEWEST,
         delete_record: Ok(DeleteRecordReply::Deleted),
         settle_record: Ok(SettleRecordReply::Completed {
             completed_wall_ms: WALL_MS,

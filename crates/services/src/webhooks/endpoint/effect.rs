@@ -5,12 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use onceward_core::{
-    format::Capability,
-    webhooks::{
-        AppRef, DeliveryOrder, EndpointPatch, EndpointRef, EndpointSpec, EndpointView, Headers, Name,
-        OPERATIONAL_TYPES, WebhookQuery,
-    },
+use onceward_core::webhooks::{
+    AppRef, DeliveryOrder, EndpointPatch, EndpointRef, EndpointSpec, EndpointView, Headers, Name, OPERATIONAL_TYPES,
+    WebhookQuery,
 };
 use onceward_http::{
     json::{Validator, read_allowing_nulls, truncate_for_error},
@@ -25,12 +22,11 @@ use super::{
 };
 use crate::{
     Services,
-    capabilities::require_cluster_format,
     webhooks::{
         confidential::{decrypt_header, decrypt_signing_key},
         fields::{BodyKind, parse_headers},
         problems::invalid_field_problem,
-        request::{TYPE_GROUP_DESCRIPTION, run_query},
+        request::run_query,
         secret::parse_secret,
     },
 };
@@ -191,9 +187,6 @@ async fn check_new_event_types(
     names: Vec<Name>,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    if names.iter().any(Name::is_group) {
-        require_cluster_format(services, TYPE_GROUP_DESCRIPTION, Capability::EventTypeGroups.format())?;
-    }
     let (unknown, hint): (Vec<Name>, _) = match owner {
         AppRef::Operational => (
             names.into_iter().filter(|name| !is_operational(name)).collect(),

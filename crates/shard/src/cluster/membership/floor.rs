@@ -23,7 +23,7 @@
 //! # Example
 //!
 //! Three nodes have format 5. Node 1 starts with this build, refuses the other two, and waits. Once node 2 has it too,
-//! both mark their directories, elect leaders, and serve at format 8. When node 3 follows, it catches up from their
+//! both mark their directories, elect leaders, and serve at format 9. When node 3 follows, it catches up from their
 //! logs.
 
 use std::{sync::Arc, time::Duration};
@@ -48,8 +48,6 @@ use crate::{
     protocol::wire,
 };
 
-/// The first version that upgrades an older cluster by itself.
-const FIRST_UPGRADING_VERSION: [u16; 3] = [0, 8, 0];
 const STOP_ALL_NODES: &str =
     "stop all nodes, copy their data directories, and start them with the new version, which can't be undone";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -66,7 +64,8 @@ pub(crate) fn check_build(peer: &Hello, format: Format) -> Result<(), String> {
             build.max_format
         ));
     }
-    if format < floor && build.version < FIRST_UPGRADING_VERSION {
+    // The release whose newest format is the floor serves the format before it, and waits for `upgrade finish`.
+    if format < floor && build.max_format == floor {
         return Err(format!(
             "the cluster has format {format}, and a rolling upgrade needs format {floor}: go back to version {version}, \
              which node {node} has, and run `onceward upgrade finish`; or {STOP_ALL_NODES}"
@@ -160,14 +159,14 @@ mod tests {
 
     #[test]
     fn only_builds_that_serve_the_floor_are_admitted_and_below_it_only_those_that_upgrade() {
-        for format in (1..=8).map(Format) {
-            for minor in 1..=6 {
+        for format in (1..=9).map(Format) {
+            for minor in 1..=7 {
                 let refusal = check_build(&hello(minor, minor + 1), format).unwrap_err();
                 assert!(refusal.contains(&format!("(version 0.{minor}.0)")) && refusal.contains("stop all nodes"));
             }
-            assert!(check_build(&hello(7, 7), format).is_err(), "it is held back by node.max_format");
-            assert_eq!(check_build(&hello(7, 8), format).is_ok(), format == Format::FLOOR);
-            assert_eq!([8, 9].map(|max_format| check_build(&hello(8, max_format), format)), [Ok(()), Ok(())]);
+            assert!(check_build(&hello(8, 8), format).is_err(), "it is held back by node.max_format");
+            assert_eq!(check_build(&hello(8, 9), format).is_ok(), format == Format::FLOOR);
+            assert_eq!(check_build(&hello(8, 10), format), Ok(()));
         }
     }
 }

@@ -12,7 +12,6 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys,
-    format::Capability,
     idempotency::{
         AbandonAttemptCommand, AbandonCommand, AbandonReply, Account, AttemptId, BeginCommand, BeginReply,
         CompleteCommand, CompleteReply, DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease,
@@ -159,9 +158,7 @@ impl IdempotencyService {
     fn prepare_begin(&self, request: BeginRequest, now: Instant) -> (BeginCommand, BeginCall) {
         let call = BeginCall {
             shard: self.shard_for_account(&request.account),
-            replay_bytes_max: request
-                .replay_bytes_max
-                .filter(|_| self.router.has_format(Capability::BoundedReplays.format())),
+            replay_bytes_max: request.replay_bytes_max,
             try_max: request.deadline.saturating_duration_since(now),
             wait_until: now + Duration::from_millis(request.wait_ms),
             deadline: request.deadline,
