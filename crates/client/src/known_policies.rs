@@ -33,7 +33,7 @@ pub(crate) struct KnownPolicies {
 struct KnownPolicy {
     on_outage: OnOutage,
     is_rate: bool,
-    /// The rate of the last result that counted something, for the hash of each requested plan. The newest is last.
+    /// The rate of the last result that counted a key without an override, for the hash of each plan. The newest is last.
     rates: Vec<(u64, Rate)>,
 }
 
@@ -90,7 +90,7 @@ impl KnownPolicies {
         Some(lock(&POLICIES).get(&self.id(policy))?.on_outage)
     }
 
-    /// Returns the rate under which a stored policy last counted any key, if possible with the same requested plan.
+    /// Returns the rate under which a stored policy last counted any key, if possible under the requested plan.
     pub(crate) fn last_rate(self, limit: &Limit<'_>) -> Option<Rate> {
         let (plan, policies) = (hash(limit.plan), lock(&POLICIES));
         let rates = &policies.get(&self.id(limit.policy))?.rates;
@@ -123,8 +123,11 @@ impl KnownPolicy {
         // A quota's result has no period either if it is degraded, or if its key is exempt or has no plan.
         let has_counted = result.degraded.is_none() && result.remaining < result.limit;
         self.is_rate = result.period.is_none() && (has_counted || self.is_rate);
-        if has_counted && let Some(rate) = Rate::of_result(limit, result, headers) {
-            let plan = hash(limit.plan);
+        if has_counted
+            && !result.overridden
+            && let Some(rate) = Rate::of_result(limit, result, headers)
+        {
+            let plan = hash(result.plan.as_deref());
             self.rates.retain(|(known, _)| *known != plan);
             if self.rates.len() == PLANS_MAX {
                 self.rates.remove(0);

@@ -96,6 +96,8 @@ pub struct LimitResult {
     pub would_refuse: Option<bool>,
     /// In a check, `deny` if the policy fails closed, and `allow` if it fails open without counting.
     pub on_unavailable: Option<String>,
+    /// In a check, whether the key has an override, so that its limit is not that of other keys.
+    pub overridden: bool,
 }
 
 #[cfg(feature = "axum")]
@@ -140,6 +142,7 @@ struct ResultBody {
     shadow: bool,
     would_refuse: Option<bool>,
     on_unavailable: Option<String>,
+    overridden: bool,
 }
 
 impl From<ResultBody> for LimitResult {
@@ -161,6 +164,7 @@ impl From<ResultBody> for LimitResult {
             shadow: body.shadow,
             would_refuse: body.would_refuse,
             on_unavailable: body.on_unavailable,
+            overridden: body.overridden,
         }
     }
 }

@@ -360,6 +360,10 @@
     - {headers: {x-forwarded-for: "{ipv4}, 10.0.0.2"}, gets: 503 unavailable, json: {detail: …proxies…}}
     - {headers: {x-forwarded-for: unknown}, gets: 503 unavailable}
 
+- rule: A private client whose address is named twice is no proxy
+  setup: user-at-address
+  steps: [{headers: {x-forwarded-for: "10.1.0.4, 10.1.0.4"}, gets: 201}]
+
 - rule: Only a limit by address needs the address
   setup: policy
   steps: [{headers: {x-real-ip: "{ipv4}"}, gets: 201}]
@@ -528,6 +532,14 @@
   while_down:
     - {times: 4, headers: {x-plan: pro}, gets: 201}
     - {headers: {x-plan: pro}, gets: 429 rate_limited}
+    - {times: 2, user: "{user}-new", gets: 201}
+    - {user: "{user}-new", gets: 429 rate_limited}
+
+- rule: An override holds only for its own key
+  setup: uneven
+  steps: [{gets: 201}, {user: monitor, gets: 201}]
+  while_down:
+    - {times: 3, user: monitor, gets: 201}
     - {times: 2, user: "{user}-new", gets: 201}
     - {user: "{user}-new", gets: 429 rate_limited}
 

@@ -15,6 +15,7 @@ policies:
   lenient: {rate: 1/day, on_unavailable: allow}
   strict: {rate: 100/day, on_unavailable: deny}
   banning: {rate: 1/day, ban_ms: 3600000}
+  uneven: {rate: 2/day, overrides: {monitor: {rate: 500/day}}}
   unseen: {rate: 1/day}
   calls: {algorithm: calendar, rate: 2/month}
   tokens: {algorithm: calendar, rate: 1000/month}
@@ -125,6 +126,8 @@ setups:
   banning:
     layers: [{limit: [banning], key: user}]
     gate: {limits: [{policy: banning, key: "{account}"}]}
+  uneven:
+    layers: [{limit: [uneven], key: user}]
   unseen:
     layers: [{limit: [unseen], key: user}]
   unseen-slots:

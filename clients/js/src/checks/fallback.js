@@ -43,6 +43,7 @@ export class Fallback {
         if (status === 200) memory.remember(name, EXEMPT);
       } else if (header !== undefined) {
         memory.remember(name, header);
+        if (result.overridden) return;
         if (this.#headers.size >= HEADERS_MAX) this.#headers.clear();
         this.#headers.set(policy, header).set(`${policy} ${result.plan ?? ""}`, header);
       }

@@ -21,7 +21,7 @@ class KnownPolicy:
     on_unavailable: str | None = None
     #: It is false if the policy may be a quota.
     is_rate: bool = False
-    #: The header `RateLimit-Policy` of the last result that has counted something.
+    #: The header `RateLimit-Policy` of the last result that has counted a key without an override.
     header: str = ""
     #: The same for each plan. The default plan is `None`.
     headers_of_plans: dict[str | None, str] = field(default_factory=dict)
@@ -35,8 +35,7 @@ def known_policy(cluster: str, policy: str) -> KnownPolicy:
     return _policies.get((cluster, policy)) or KnownPolicy()
 
 
-def remember_result(bucket: Bucket, plan: str | None, result: dict[str, Any], response: Response) -> None:
-    """`plan` is the one that the check has requested."""
+def remember_result(bucket: Bucket, result: dict[str, Any], response: Response) -> None:
     if (known := _policies.get(bucket[:2])) is None:
         known = _policies[bucket[:2]] = KnownPolicy()
         if len(_policies) > POLICIES_MAX:
@@ -54,8 +53,8 @@ def remember_result(bucket: Bucket, plan: str | None, result: dict[str, Any], re
     # Of several keys under one policy, the header describes only one.
     if f'"{bucket[1]}";q={result.get("limit")};' not in header:
         header = ""
-    if header and has_counted and result.get("reason") != "banned":
-        known.header = known.headers_of_plans[plan or result.get("plan")] = header
+    if header and has_counted and result.get("reason") != "banned" and not result.get("overridden"):
+        known.header = known.headers_of_plans[result.get("plan")] = header
     memory.remember(bucket, _last_result(bucket, result, header, has_counted, response.status_code == 200))
 
 

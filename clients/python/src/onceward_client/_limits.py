@@ -127,8 +127,8 @@ class Check(Call):
                 if result.get("degraded"):
                     self.may_have_applied = True
                 if index in self._stored:
-                    policy, key, _, plan, _ = self.limits[index]
-                    remember_result((self._cluster, policy, str(as_name(key))), plan, result, response)
+                    policy, key, *_ = self.limits[index]
+                    remember_result((self._cluster, policy, str(as_name(key))), result, response)
 
 
 def new_id() -> str:

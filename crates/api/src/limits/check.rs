@@ -16,7 +16,7 @@ use onceward_http::{
 };
 use onceward_services::{
     Services,
-    limits::{denial::denial_problem, headers, parse_key},
+    limits::{FallbackHints, denial::denial_problem, headers, parse_key},
 };
 use onceward_settings::ResetFormat;
 use onceward_shard::{CheckDecision, CheckError, CheckRequest, CheckResult};
@@ -297,8 +297,7 @@ pub async fn check(
 pub(super) struct DecidedCheck<'c> {
     items: &'c [CheckItem],
     answer: CheckDecision,
-    /// For each item, `deny` or `allow` if its policy fails closed or open.
-    on_unavailable: [Option<&'static str>; CHECKS_MAX],
+    hints: [FallbackHints; CHECKS_MAX],
     /// The error response if the check is denied, or `None` for a 200.
     pub refusal: Option<Problem>,
     reset_format: ResetFormat,
@@ -316,9 +315,11 @@ impl<'c> DecidedCheck<'c> {
         services.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != CheckMode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
-        let on_unavailable = array::from_fn(|at| services.fixed_outcome_if_unavailable(&check.items.get(at)?.policy));
+        let hints = array::from_fn(|at| {
+            check.items.get(at).map_or_default(|item| services.fallback_hints(&item.policy, &item.key))
+        });
         let reset_format = services.frontend.settings.reset_format;
-        Ok(DecidedCheck { items: &check.items, answer, on_unavailable, refusal, reset_format })
+        Ok(DecidedCheck { items: &check.items, answer, hints, refusal, reset_format })
     }
 
     pub fn is_allowed(&self) -> bool {
@@ -328,9 +329,9 @@ impl<'c> DecidedCheck<'c> {
     pub fn results(&self) -> Vec<CheckResultBody<'_>> {
         let results = self.items.iter().zip(&self.answer.decision.results).zip(&self.answer.degraded);
         results
-            .zip(self.on_unavailable)
-            .map(|(((item, result), degraded), on_unavailable)| {
-                CheckResultBody::new(&item.policy, &item.key, result, *degraded).with_on_unavailable(on_unavailable)
+            .zip(self.hints)
+            .map(|(((item, result), degraded), hints)| {
+                CheckResultBody::new(&item.policy, &item.key, result, *degraded).with_hints(hints)
             })
             .collect()
     }

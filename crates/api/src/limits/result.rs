@@ -3,7 +3,10 @@
 use onceward_core::limits::{BanOrShadowStatus, DenialReason, ItemResult};
 use onceward_services::{
     bounds::INTEGER_MAX,
-    limits::result::{BillingBody, PeriodBody, ceil_ms, denial_reason},
+    limits::{
+        FallbackHints,
+        result::{BillingBody, PeriodBody, ceil_ms, denial_reason},
+    },
 };
 use onceward_shard::Degraded;
 use serde::Serialize;
@@ -62,6 +65,10 @@ pub struct CheckResultBody<'a> {
     /// no node. Omitted otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     on_unavailable: Option<&'static str>,
+    /// In a check, true if the key has an override, so that its limit is not that of other keys. Omitted otherwise.
+    #[schema(required = false)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    overridden: bool,
 }
 
 impl<'a> CheckResultBody<'a> {
@@ -92,10 +99,11 @@ impl<'a> CheckResultBody<'a> {
                 None
             },
             on_unavailable: None,
+            overridden: false,
         }
     }
 
-    pub(super) fn with_on_unavailable(self, on_unavailable: Option<&'static str>) -> Self {
-        CheckResultBody { on_unavailable, ..self }
+    pub(super) fn with_hints(self, hints: FallbackHints) -> Self {
+        CheckResultBody { on_unavailable: hints.on_unavailable, overridden: hints.is_overridden, ..self }
     }
 }

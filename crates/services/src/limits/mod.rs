@@ -33,14 +33,32 @@ impl Services {
             && self.node.test_policy(policy, |spec| spec.kind.calendar().is_some()) != Some(false)
     }
 
-    /// Returns `deny` or `allow` if the named policy fails closed or open. It is `None` for `local` and for a shadow.
-    pub fn fixed_outcome_if_unavailable(&self, policy: &str) -> Option<&'static str> {
-        if self.node.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Local || spec.is_shadow)? {
-            return None;
-        }
-        let denies = self.node.test_policy(policy, |spec| spec.on_unavailable == OnUnavailable::Deny)?;
-        Some(if denies { "deny" } else { "allow" })
+    /// Returns what a client must know of a check's item to decide by itself while it reaches no node.
+    pub fn fallback_hints(&self, policy: &str, key: &str) -> FallbackHints {
+        // Most policies have nothing to say, and their checks needn't share a reference count.
+        let has_hints = self
+            .node
+            .test_policy(policy, |spec| spec.on_unavailable != OnUnavailable::Local || !spec.overrides.is_empty());
+        let policy = has_hints.filter(|has_hints| *has_hints).and_then(|_| self.node.cached_policy(policy));
+        policy.map_or_default(|policy| FallbackHints {
+            on_unavailable: match policy.spec.on_unavailable {
+                _ if policy.spec.is_shadow => None,
+                OnUnavailable::Local => None,
+                OnUnavailable::Allow => Some("allow"),
+                OnUnavailable::Deny => Some("deny"),
+            },
+            is_overridden: policy.spec.overrides.contains_key(key),
+        })
     }
+}
+
+/// What a check's result tells a client for the time when no node responds.
+#[derive(Clone, Copy, Default)]
+pub struct FallbackHints {
+    /// `deny` or `allow` if the policy fails closed or open. It is `None` for `local` and for a shadow.
+    pub on_unavailable: Option<&'static str>,
+    /// Whether the key has an override, so that its limit says nothing about other keys.
+    pub is_overridden: bool,
 }
 
 /// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it

@@ -1,8 +1,8 @@
 //! Enforces limits in this process while no node responds.
 //!
 //! An inline rate states its own numbers. For a stored policy, earlier results have stated them: the last one for the
-//! same key, or else the last one that counted any key. Each bucket is counted in a fixed window that begins with its
-//! first request in the outage. So `5/15min` passes 5 of 50 passwords in each process.
+//! same key, or else the last one that counted a key without an override. Each bucket is counted in a fixed window that
+//! begins with its first request in the outage. So `5/15min` passes 5 of 50 passwords in each process.
 
 mod memory;
 
