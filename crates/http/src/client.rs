@@ -62,9 +62,9 @@ pub fn doubt_about_client_address(settings: &HttpSettings, peer: IpAddr, headers
 fn doubt_behind_trusted_proxies(settings: &HttpSettings, peer: IpAddr, headers: &HeaderMap) -> Option<&'static str> {
     let (trusted, mut callers) = (settings.trusted_proxies(), callers(settings, headers).peekable());
     let client = nearest_untrusted_address(trusted, peer.to_canonical(), &mut callers);
-    // A developer's own proxies all have loopback addresses.
-    let is_local = |caller: Option<IpAddr>| client.is_loopback() && caller.is_some_and(|caller| caller.is_loopback());
-    if callers.all(is_local) {
+    // nginx's real_ip module repeats the client, and a developer's own proxies all have loopback addresses.
+    let is_same = |caller: IpAddr| caller == client || (caller.is_loopback() && client.is_loopback());
+    if callers.all(|caller| caller.is_some_and(is_same)) {
         None
     } else if is_trusted_proxy(trusted, client) {
         Some("let its proxy write an IP address into the header in the node's http.forwarded_header")

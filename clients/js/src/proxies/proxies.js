@@ -17,6 +17,11 @@ const FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
 const REMEDY =
   "set the client's option proxies, or ONCEWARD_PROXIES, to the number of proxies in front of this app or to their address ranges, " +
   "and let each proxy append to X-Forwarded-For";
+const NOT_FORWARDED =
+  "a request has no X-Forwarded-For although proxies is set. Unless it came directly, as a health check does, all clients of " +
+  "your proxy share one limit: let the proxy append to that header";
+
+let hasWarned = false;
 
 /**
  * @param {unknown} option
@@ -57,7 +62,13 @@ function rangeOf(text) {
  */
 export function clientKey(connection, proxies) {
   const reported = proxies === undefined ? connection.reported : connection.peer;
-  if (proxies === 0 || FORWARDING_HEADERS.every((name) => connection.header(name) === undefined)) return addressKey(reported);
+  if (proxies === 0 || FORWARDING_HEADERS.every((name) => connection.header(name) === undefined)) {
+    if (typeof proxies === "number" && proxies > 0 && !hasWarned) {
+      hasWarned = true;
+      console.warn(`onceward: ${NOT_FORWARDED}`);
+    }
+    return addressKey(reported);
+  }
   const entries = (connection.header("x-forwarded-for") ?? "").split(",").map((entry) => withoutPort(entry.trim())).filter(Boolean);
   if (typeof proxies === "number") return keyOfEntry(entries, entries.length - proxies);
   if (proxies) {
@@ -73,8 +84,7 @@ export function clientKey(connection, proxies) {
   }
   const address = reported ?? "127.0.0.1";
   if (isPrivate(address)) {
-    /** @type {(other: string) => boolean} All loopback addresses count as one. */
-    const isSame = (other) => (isLoopback(address) ? isLoopback(other) : addressKey(other) === addressKey(address));
+    const isSame = isSameHostAs(address);
     const named = FORWARDING_HEADERS.map((name) => connection.header(name)).join().toLowerCase().split(/[,;]/).map((part) => part.trim().replace(/^for=|"/g, ""));
     if (!named.some(isSame)) throw unknown("a proxy has forwarded it, and all of that proxy's clients would share one limit");
     expectClient(entries, entries.findLastIndex(isSame));
@@ -83,14 +93,14 @@ export function clientKey(connection, proxies) {
 }
 
 /**
- * Whether the framework has taken the first entry from a sender on the internet.
+ * Whether the framework has taken the first entry from a sender on the internet. A single entry may be from a proxy that
+ * overwrites the header.
  * @param {Connection} connection
  * @param {string[]} entries
  * @returns {boolean}
  */
 function mayBeForged(connection, entries) {
-  const senders = entries.length === 0 ? [] : [...entries.slice(1), connection.peer ?? ""];
-  return senders.some((sender) => !isPrivate(sender) && isAddress(sender)) && connection.trustsEverybody;
+  return entries.slice(1).some((sender) => !isPrivate(sender) && isAddress(sender)) && connection.trustsEverybody;
 }
 
 /**
@@ -105,13 +115,16 @@ function keyOfEntry(entries, at) {
 }
 
 /**
- * Throws if an entry is a private address that has forwarded for another. Loopback behind loopback is a developer's machine.
+ * Throws if an entry is a private address that has forwarded for another. nginx's real_ip module only repeats the client.
  * @param {string[]} entries
  * @param {number} at
  */
 function expectClient(entries, at) {
-  if (at > 0 && isPrivate(entries[at]) && !entries.slice(0, at + 1).every(isLoopback)) throw unknown("it has come through more proxies than are configured");
+  if (at > 0 && isPrivate(entries[at]) && !entries.slice(0, at).every(isSameHostAs(entries[at]))) throw unknown("it has come through more proxies than are configured");
 }
+
+/** @type {(address: string) => (other: string) => boolean} All loopback addresses count as one. */
+const isSameHostAs = (address) => (other) => (isLoopback(address) ? isLoopback(other) : addressKey(other) === addressKey(address));
 
 /** @type {(why: string) => UnknownAddress} */
 const unknown = (why) => new UnknownAddress(`the address of this request's client is unknown, because ${why}: ${REMEDY}`);

@@ -7,7 +7,7 @@
 use std::{
     env,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, Once},
 };
 
 use axum::{
@@ -15,6 +15,7 @@ use axum::{
     http::{HeaderMap, request::Parts},
 };
 use ipnet::IpNet;
+use tracing::warn;
 
 use super::address::{key_of_address, parse_address};
 use crate::{Error, Onceward};
@@ -106,6 +107,15 @@ impl Proxies {
     fn find_client(&self, peer: Option<IpAddr>, headers: &HeaderMap) -> Option<IpAddr> {
         let reported = peer.unwrap_or(Ipv4Addr::LOCALHOST.into());
         if matches!(self, Proxies::Count(0)) || !FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+            if matches!(self, Proxies::Count(1..)) {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    warn!(
+                        "a request has no X-Forwarded-For although proxies is set. Unless it came directly, as a health \
+                         check does, all clients of your proxy share one limit: let the proxy append to that header"
+                    );
+                });
+            }
             return Some(reported);
         }
         let entries = forwarded_for(headers);
@@ -142,7 +152,7 @@ fn unless_proxy(reported: IpAddr, entries: &[Option<IpAddr>], headers: &HeaderMa
     if !is_private(reported) {
         return Some(reported);
     }
-    let is_same = |other: IpAddr| other == reported || (other.is_loopback() && reported.is_loopback());
+    let is_same = |other| is_same_host(reported, other);
     let names_it = |part: &str| {
         let part = part.trim();
         parse_address(part.strip_prefix("for=").unwrap_or(part).trim_matches('"')).is_some_and(is_same)
@@ -154,11 +164,14 @@ fn unless_proxy(reported: IpAddr, entries: &[Option<IpAddr>], headers: &HeaderMa
     (is_named && !is_uncounted_proxy(reported, &entries[..position])).then_some(reported)
 }
 
-/// Returns whether a private address has forwarded the request for somebody else. Loopback entries to the `left` of a
-/// loopback address are a developer's own machine.
+/// Returns whether a private address has forwarded the request for somebody else. nginx's real_ip module repeats the
+/// client to its `left`, and loopback entries before a loopback address are a developer's own machine.
 fn is_uncounted_proxy(address: IpAddr, left: &[Option<IpAddr>]) -> bool {
-    let is_own_machine = |entry: &Option<IpAddr>| address.is_loopback() && entry.is_some_and(|it| it.is_loopback());
-    is_private(address) && !left.iter().all(is_own_machine)
+    is_private(address) && !left.iter().all(|entry| entry.is_some_and(|other| is_same_host(address, other)))
+}
+
+fn is_same_host(one: IpAddr, other: IpAddr) -> bool {
+    one == other || (one.is_loopback() && other.is_loopback())
 }
 
 fn is_private(address: IpAddr) -> bool {

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._proxies import Network, Proxies
+from .._warnings import Warnings
 from . import asgi_messages, environ
 from .addresses import Address, address_key, is_private, is_same_host, parse_address
 from .messages import Request
@@ -27,6 +28,11 @@ _ADVICE = (
 _UNTRUSTED = "a proxy has forwarded the request, and all of its clients would share one limit"
 _FORGEABLE = "the server believes the X-Forwarded-For of every sender, so a client could choose its address"
 _MISSING = "X-Forwarded-For has no IP address where proxies expects the client's"
+_NOT_FORWARDED = (
+    "a request has no X-Forwarded-For although proxies is set. Unless it came directly, as a health check does, all clients of "
+    "your proxy share one limit: let the proxy append to that header"
+)
+_warnings = Warnings()
 
 
 class UnknownAddress(Exception):
@@ -45,6 +51,8 @@ def client_address(request: Any, proxies: Proxies) -> str:
         reported = _variables(head).get("werkzeug.proxy_fix.orig", {}).get("REMOTE_ADDR", reported)
     key = address_key(reported)
     if head.headers.keys().isdisjoint(_FORWARDING_HEADERS):
+        if isinstance(proxies, int) and proxies > 0:
+            _warnings.once(_NOT_FORWARDED)
         return key
     entries = [entry for part in head.headers.get("x-forwarded-for", "").split(",") if (entry := part.strip())]
     if proxies == 0:
@@ -98,7 +106,7 @@ def _index_by_ranges(reported: str, entries: list[str], ranges: tuple[Network, .
     if not any(address == peer if (address := parse_address(entry)) else reported in entry for entry in entries):
         return None
     if parse_address(entries[index]) != peer:
-        raise UnknownAddress("the server has taken another address from X-Forwarded-For than proxies does")
+        raise UnknownAddress("the server trusts other senders of X-Forwarded-For than proxies does, as with *")
     return index
 
 
@@ -119,9 +127,8 @@ def _check_reported(head: Request, reported: str, entries: list[str]) -> None:
 
 
 def _check_is_no_proxy(key: str, entries_before: list[str]) -> None:
-    """A private address that has forwarded for another is a proxy. Only in development does loopback forward for itself."""
-    is_loopback = is_same_host(key, "127.0.0.1")
-    if is_private(key) and not all(is_loopback and is_same_host(key, address_key(entry)) for entry in entries_before):
+    """A private address that has forwarded for another is a proxy. nginx's real_ip module only repeats the client."""
+    if is_private(key) and not all(is_same_host(key, address_key(entry)) for entry in entries_before):
         raise UnknownAddress(_UNTRUSTED)
 
 
