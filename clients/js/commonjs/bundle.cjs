@@ -1457,6 +1457,7 @@ var Fallback = class {
         if (status === 200) memory.remember(name, EXEMPT);
       } else if (header !== void 0) {
         memory.remember(name, header);
+        if (result.overridden) return;
         if (this.#headers.size >= HEADERS_MAX) this.#headers.clear();
         this.#headers.set(policy, header).set(`${policy} ${result.plan ?? ""}`, header);
       }
@@ -1591,6 +1592,8 @@ var isPrivate = /* @__PURE__ */ __name((address) => isLoopback(address) || PRIVA
 var PROXIES_MAX = 16;
 var FORWARDING_HEADERS = ["x-forwarded-for", "forwarded", "x-real-ip"];
 var REMEDY = "set the client's option proxies, or ONCEWARD_PROXIES, to the number of proxies in front of this app or to their address ranges, and let each proxy append to X-Forwarded-For";
+var NOT_FORWARDED = "a request has no X-Forwarded-For although proxies is set. Unless it came directly, as a health check does, all clients of your proxy share one limit: let the proxy append to that header";
+var hasWarned = false;
 function proxiesOf(option) {
   const given = option === void 0 ? variable("ONCEWARD_PROXIES")?.trim() || void 0 : option;
   if (given === void 0) return void 0;
@@ -1616,7 +1619,13 @@ function rangeOf(text) {
 __name(rangeOf, "rangeOf");
 function clientKey(connection, proxies) {
   const reported = proxies === void 0 ? connection.reported : connection.peer;
-  if (proxies === 0 || FORWARDING_HEADERS.every((name) => connection.header(name) === void 0)) return addressKey(reported);
+  if (proxies === 0 || FORWARDING_HEADERS.every((name) => connection.header(name) === void 0)) {
+    if (typeof proxies === "number" && proxies > 0 && !hasWarned) {
+      hasWarned = true;
+      console.warn(`onceward: ${NOT_FORWARDED}`);
+    }
+    return addressKey(reported);
+  }
   const entries = (connection.header("x-forwarded-for") ?? "").split(",").map((entry) => withoutPort(entry.trim())).filter(Boolean);
   if (typeof proxies === "number") return keyOfEntry(entries, entries.length - proxies);
   if (proxies) {
@@ -1631,7 +1640,7 @@ function clientKey(connection, proxies) {
   }
   const address = reported ?? "127.0.0.1";
   if (isPrivate(address)) {
-    const isSame2 = /* @__PURE__ */ __name((other) => isLoopback(address) ? isLoopback(other) : addressKey(other) === addressKey(address), "isSame");
+    const isSame2 = isSameHostAs(address);
     const named = FORWARDING_HEADERS.map((name) => connection.header(name)).join().toLowerCase().split(/[,;]/).map((part) => part.trim().replace(/^for=|"/g, ""));
     if (!named.some(isSame2)) throw unknown("a proxy has forwarded it, and all of that proxy's clients would share one limit");
     expectClient(entries, entries.findLastIndex(isSame2));
@@ -1640,8 +1649,7 @@ function clientKey(connection, proxies) {
 }
 __name(clientKey, "clientKey");
 function mayBeForged(connection, entries) {
-  const senders = entries.length === 0 ? [] : [...entries.slice(1), connection.peer ?? ""];
-  return senders.some((sender) => !isPrivate(sender) && isAddress(sender)) && connection.trustsEverybody;
+  return entries.slice(1).some((sender) => !isPrivate(sender) && isAddress(sender)) && connection.trustsEverybody;
 }
 __name(mayBeForged, "mayBeForged");
 function keyOfEntry(entries, at) {
@@ -1651,9 +1659,10 @@ function keyOfEntry(entries, at) {
 }
 __name(keyOfEntry, "keyOfEntry");
 function expectClient(entries, at) {
-  if (at > 0 && isPrivate(entries[at]) && !entries.slice(0, at + 1).every(isLoopback)) throw unknown("it has come through more proxies than are configured");
+  if (at > 0 && isPrivate(entries[at]) && !entries.slice(0, at).every(isSameHostAs(entries[at]))) throw unknown("it has come through more proxies than are configured");
 }
 __name(expectClient, "expectClient");
+var isSameHostAs = /* @__PURE__ */ __name((address) => (other) => isLoopback(address) ? isLoopback(other) : addressKey(other) === addressKey(address), "isSameHostAs");
 var unknown = /* @__PURE__ */ __name((why) => new UnknownAddress(`the address of this request's client is unknown, because ${why}: ${REMEDY}`), "unknown");
 function clientAddress(connection, proxies) {
   if (proxies === void 0 && !connection.reportsAddress) throw unknown("this runtime reports none");
@@ -4660,7 +4669,7 @@ var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" |
 // src/middleware/rate-claims.js
 var RATES_MAX = 1e3;
 var ratesOfClients = /* @__PURE__ */ new WeakMap();
-function claimRates(nodes, { policies, slots, reserves, scope }) {
+function claimRates(nodes, { policies, slots, reserves, scope }, hasAsyncSetup) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
   if (rates.length === 0) return () => {
   };
@@ -4680,7 +4689,7 @@ function claimRates(nodes, { policies, slots, reserves, scope }) {
     return state;
   });
   for (const state of states) state.latest = claim;
-  void Promise.resolve().then(() => claim.isFresh = false);
+  if (!hasAsyncSetup) void Promise.resolve().then(() => claim.isFresh = false);
   const log = rareLog("warn");
   let isUsed = false;
   return () => {
@@ -4710,11 +4719,12 @@ var Limiter = class {
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
+   * @param {{ hasAsyncSetup?: boolean }} [framework] Fastify loads each plugin in a turn of its own.
    */
-  constructor(onceward, limit, options) {
+  constructor(onceward, limit, options, { hasAsyncSetup = false } = {}) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options);
+    this.#onUse = claimRates(this.#nodes, this.#options, hasAsyncSetup);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
@@ -4940,7 +4950,7 @@ __export(fastify_exports, {
   rateLimit: () => rateLimit2
 });
 function rateLimit2(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, { hasAsyncSetup: true });
   return async (request, reply) => {
     const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) send2(reply, verdict);

@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { setImmediate as later } from "node:timers/promises";
+import Fastify from "fastify";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
@@ -102,6 +103,12 @@ for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, for
     }
   });
 }
+
+test("two plugins of Fastify with the same rate need a scope", async () => {
+  const [app, onceward] = [Fastify(), fake()];
+  for (const path of ["/login", "/reset"]) app.register(async (plugin) => plugin.post(path, { onRequest: forFastify.rateLimit(onceward, "5/hour") }, () => ""));
+  await assert.rejects(async () => await app.ready(), /another limiter has the rate 5\/hour/);
+});
 
 test("a limiter with the same rate that is made later shares the buckets, which is logged if both are in use", async (t) => {
   const [lines, onceward] = [logged(t), fake()];

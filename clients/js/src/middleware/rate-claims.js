@@ -33,9 +33,10 @@ const ratesOfClients = new WeakMap();
  * Throws if another limiter of the client has just been made with one of these rates, unless both name a scope.
  * @param {Nodes} nodes
  * @param {Checked} options
+ * @param {boolean} hasAsyncSetup Whether the framework yields during its setup. Then "just" lasts until the first request.
  * @returns {() => void} The limiter calls it for each request.
  */
-export function claimRates(nodes, { policies, slots, reserves, scope }) {
+export function claimRates(nodes, { policies, slots, reserves, scope }, hasAsyncSetup) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
   if (rates.length === 0) return () => {};
   const known = ratesOfClients.get(nodes) ?? new Map();
@@ -58,7 +59,7 @@ export function claimRates(nodes, { policies, slots, reserves, scope }) {
     return state;
   });
   for (const state of states) state.latest = claim;
-  void Promise.resolve().then(() => (claim.isFresh = false));
+  if (!hasAsyncSetup) void Promise.resolve().then(() => (claim.isFresh = false));
   const log = rareLog("warn");
   let isUsed = false;
   return () => {

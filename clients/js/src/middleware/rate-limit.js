@@ -47,11 +47,12 @@ export class Limiter {
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
+   * @param {{ hasAsyncSetup?: boolean }} [framework] Fastify loads each plugin in a turn of its own.
    */
-  constructor(onceward, limit, options) {
+  constructor(onceward, limit, options, { hasAsyncSetup = false } = {}) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options);
+    this.#onUse = claimRates(this.#nodes, this.#options, hasAsyncSetup);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
