@@ -14,11 +14,7 @@ use axum::{
     routing::post,
 };
 use futures::{StreamExt, future::join_all, stream};
-use onceward_client::{
-    Cost, Limit, Onceward,
-    middleware::{Idempotency, RateLimit},
-    testing::FakeCluster,
-};
+use onceward_client::{Cost, Limit, Onceward, middleware::RateLimit, testing::FakeCluster};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tower::ServiceExt;

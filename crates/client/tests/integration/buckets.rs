@@ -2,11 +2,10 @@
 
 use std::thread;
 
-use axum::{Json, Router, extract::Request, http::StatusCode, routing::get};
+use axum::{Router, routing::get};
 use onceward_client::{Onceward, middleware::RateLimit, testing::FakeCluster};
-use serde_json::{Value, json};
 
-use crate::{WAIT_MAX, app, client, mock::DEAD_URL, options::panic_message, ping, serve, status};
+use crate::{WAIT_MAX, app, client, mock::DEAD_URL, options::panic_message, status};
 
 #[test]
 fn second_layer_with_an_equal_rate_needs_a_scope() {

@@ -1,14 +1,7 @@
 //! Tests of the middleware layers: in combination with other layers, after a client disconnects, and with requests that
 //! they reject.
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     Router,

@@ -12,7 +12,7 @@ use onceward_client::{
 };
 use onceward_core::limits::{PolicyName, Rate, bounds::BURST_MAX};
 
-use crate::{app, client, mock::DEAD_URL, status};
+use crate::{app, client, mock::DEAD_URL};
 
 /// Runs `set_up`, and returns its panic message if it panics.
 pub fn panic_message<T>(set_up: impl FnOnce() -> T) -> Option<String> {
