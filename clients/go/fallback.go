@@ -42,7 +42,9 @@ func (p knownPolicies) learnNumbers(i item, result Result, header string, isAdmi
 		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{IsExempt: true})
 	case !isUntouched && header != "":
 		memoryOfProcess.Remember(p.bucketOf(i), fallback.Result{Header: header})
-		p.recordHeader(i, header)
+		if !result.Overridden {
+			p.recordHeader(i.Policy, result.Plan, header)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +52,31 @@ func TestInAnOutageEachKeyKeepsTheNumbersOfItsPlanOrOverride(t *testing.T) {
 		same(t, []any{story.key, story.want}, story.key, admitted(client, onceward.RateLimitOptions{Limits: []string{policy}}, story.key, story.plan))
 	}
 	same(t, []any{5, 1}, log.count("limited by each process"), log.count("pass unchecked"))
+}
+
+func TestInAnOutageANewKeyGetsNeitherAnOverrideNorAnAssignedPlanOfAnother(t *testing.T) {
+	policy := newName()
+	states := []struct {
+		limit  int
+		fields string
+	}{{2, `"plan": null`}, {5, `"plan": "pro"`}, {7, `"overridden": true`}, {8, `"plan": "pro", "overridden": true`}}
+	var calls atomic.Int64
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		state := states[calls.Add(1)-1]
+		w.Header().Set("RateLimit-Policy", fmt.Sprintf(`"%s";q=%d;w=86400`, policy, state.limit))
+		fmt.Fprintf(w, `{"results": [{"allowed": true, "limit": %d, "remaining": 1, %s}]}`, state.limit, state.fields)
+	}))
+	client := clientOf(node.URL)
+	for _, key := range []string{"ann", "assigned", "big", "big pro"} {
+		must(client.Check(ctx, policy, key))
+	}
+	node.Close()
+	for _, story := range []struct {
+		key, plan string
+		want      int
+	}{{"assigned", "", 5}, {"big", "", 7}, {"big pro", "", 8}, {"new", "", 2}, {"new pro", "pro", 5}, {"new team", "team", 5}} {
+		same(t, []any{story.key, story.want}, story.key, admitted(client, onceward.RateLimitOptions{Limits: []string{policy}}, story.key, story.plan))
+	}
 }
 
 func TestInAnOutageABanStillHolds(t *testing.T) {

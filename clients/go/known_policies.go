@@ -17,7 +17,7 @@ type knownPolicies struct {
 
 type policyID struct {
 	cluster, name string
-	// With isPlan, the id is that of the checks that ask for this plan, or for none.
+	// With isPlan, the id is that of the results that have this plan, or none.
 	isPlan bool
 	plan   string
 }
@@ -26,7 +26,7 @@ type knownPolicy struct {
 	// onUnavailable is "allow", "deny" or "local", and empty before the first result. A shadow allows.
 	onUnavailable string
 	isRate        bool
-	// header is the RateLimit-Policy header of the last result that has counted something.
+	// header is the RateLimit-Policy header of the last result that has counted something without an override.
 	header string
 }
 
@@ -56,8 +56,8 @@ func (p knownPolicies) headerOf(i item) string {
 	return policyID{p.cluster, i.Policy, true, i.Plan}.get().header
 }
 
-func (p knownPolicies) recordHeader(i item, header string) {
-	for _, id := range [...]policyID{{cluster: p.cluster, name: i.Policy}, {p.cluster, i.Policy, true, i.Plan}} {
+func (p knownPolicies) recordHeader(name, plan, header string) {
+	for _, id := range [...]policyID{{cluster: p.cluster, name: name}, {p.cluster, name, true, plan}} {
 		id.update(func(known knownPolicy) knownPolicy {
 			known.header = header
 			return known

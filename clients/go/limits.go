@@ -55,6 +55,9 @@ type Result struct {
 	Period   *Period `json:"period"`
 	DeniedBy string  `json:"denied_by"`
 
+	// Overridden is true if the key has an override of its own.
+	Overridden bool `json:"overridden"`
+
 	// A Shadow allows everything, and WouldRefuse is its verdict.
 	Shadow      bool `json:"shadow"`
 	WouldRefuse bool `json:"would_refuse"`
