@@ -35,12 +35,19 @@ func AddressKey(address string) string {
 // responds with 503.
 func (c *Client) ClientAddress(r *http.Request) string {
 	if key, isKnown := c.proxies.clientKey(r); isKnown {
+		if c.proxies.count > 0 && len(forwardingOf(r.Header)) == 0 && !hasWarnedOfNoForwarding.Swap(true) {
+			c.log().WarnContext(r.Context(), "onceward: a request has no X-Forwarded-For although proxies is set. Unless it came directly, "+
+				"as a health check does, all clients of your proxy share one limit: let the proxy append to that header")
+		}
 		return key
 	} else if hasFailed, ok := runningKeys.Load(r); ok {
 		hasFailed.(*atomic.Bool).Store(true)
 	}
 	return UnknownAddress
 }
+
+// hasWarnedOfNoForwarding keeps health checks from filling the log.
+var hasWarnedOfNoForwarding atomic.Bool
 
 // runningKeys has an *atomic.Bool for each *http.Request whose Key is running. A context can't carry it, because Key must
 // get the request itself: a form that it parsed in a copy would be lost.

@@ -7,6 +7,7 @@ package onceward
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/netip"
 	"os"
@@ -67,9 +68,9 @@ func (p proxies) clientKey(r *http.Request) (key string, isKnown bool) {
 		reported = router.Address(r)
 	}
 	key = AddressKey(reported)
-	forwarding := slices.Concat(r.Header["X-Forwarded-For"], r.Header["Forwarded"], r.Header["X-Real-Ip"])
+	forwarding, isPeerLost := forwardingOf(r.Header), p.isSet && isRewritten(r.RemoteAddr)
 	if len(forwarding) == 0 || (p.isSet && p.count == 0 && p.ranges == nil) {
-		return key, true
+		return key, !isPeerLost
 	}
 	ip, entries := ipOf(reported), forwardedFor(r.Header)
 	if key == noAddress {
@@ -83,7 +84,7 @@ func (p proxies) clientKey(r *http.Request) (key string, isKnown bool) {
 		for index > 0 && p.contains(entries[index]) {
 			index--
 		}
-		if key == noAddress || p.contains(ip) {
+		if key == noAddress || isPeerLost || p.contains(ip) {
 			return keyOfEntry(entries, index)
 		} else if slices.Contains(entries, ip) {
 			// Earlier middleware may have replaced the peer by one of the entries.
@@ -103,6 +104,17 @@ func (p proxies) clientKey(r *http.Request) (key string, isKnown bool) {
 		last--
 	}
 	return key, slices.ContainsFunc(addressesIn(forwarding), isSame) && !isUncountedProxy(entries, last)
+}
+
+// isRewritten returns whether middleware has replaced the peer, perhaps by a forged address. net/http sets "IP:port".
+func isRewritten(remoteAddr string) bool {
+	_, _, err := net.SplitHostPort(remoteAddr)
+	return err != nil && ipOf(remoteAddr).IsValid()
+}
+
+// forwardingOf returns the values of all headers in which proxies name a client.
+func forwardingOf(header http.Header) []string {
+	return slices.Concat(header["X-Forwarded-For"], header["Forwarded"], header["X-Real-Ip"])
 }
 
 // forwardedFor returns the entries of X-Forwarded-For. One that is no IP address is the zero value.
@@ -131,16 +143,20 @@ func keyOfEntry(entries []netip.Addr, index int) (key string, isKnown bool) {
 }
 
 // isUncountedProxy returns whether an entry is a private address that has forwarded for another. Loopback behind loopback
-// is a developer's machine.
+// is a developer's machine, and nginx's real_ip repeats a client's own address.
 func isUncountedProxy(entries []netip.Addr, index int) bool {
-	return index > 0 && isPrivate(entries[index]) && slices.ContainsFunc(entries[:index+1], func(ip netip.Addr) bool { return !ip.IsLoopback() })
+	isAnother := func(ip netip.Addr) bool {
+		return ip != entries[index] && !(ip.IsLoopback() && entries[index].IsLoopback())
+	}
+	return index > 0 && isPrivate(entries[index]) && slices.ContainsFunc(entries[:index], isAnother)
 }
 
 // mayBeForged returns whether a sender on the internet may have written the first entry, and the router believes every
 // sender. To learn that, it asks the router about a sample whose senders are addresses that nobody has (RFC 5737).
+// A public peer is no such sign, because it may be a proxy that overwrites the header.
 func mayBeForged(r *http.Request, entries []netip.Addr) bool {
 	isPublic := func(ip netip.Addr) bool { return ip.IsValid() && !isPrivate(ip) }
-	if len(entries) == 0 || !(isPublic(ipOf(r.RemoteAddr)) || slices.ContainsFunc(entries[1:], isPublic)) {
+	if len(entries) == 0 || !slices.ContainsFunc(entries[1:], isPublic) {
 		return false
 	}
 	sample := r.Clone(r.Context())
