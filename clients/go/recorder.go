@@ -40,6 +40,8 @@ type recorder struct {
 	// isUnkept is true if body doesn't have the whole response.
 	isUnkept                            bool
 	isStreaming, isReplaced, isHijacked bool
+	// hasWritten is true after any Write, even an empty one.
+	hasWritten bool
 	// hasInterim is true after a status like 103.
 	hasInterim bool
 	// mustAbort is true if a stream has begun that must not pass for a whole response.
@@ -66,7 +68,7 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 	next.ServeHTTP(rec, r)
 	hasReturned = true
 
-	if rec.status == 0 && !rec.isHijacked {
+	if (rec.status == 0 && !rec.isHijacked) || rec.isStatusDoubted() {
 		rec.endWithoutStatus()
 		return
 	}
@@ -94,6 +96,7 @@ func (r *recorder) Write(data []byte) (int, error) {
 		return r.ResponseWriter.Write(data)
 	}
 	r.WriteHeader(http.StatusOK)
+	r.hasWritten = true
 	if size := len(r.body) + len(data); !r.isUnkept && size > storedBytesMax && !r.attempt.hasOpenReceipt() {
 		r.giveUpKeeping()
 	} else if !r.isUnkept && size > uncommittedBytesMax {
@@ -214,7 +217,7 @@ func (r *recorder) release() {
 	current := r.Header().Clone()
 	replaceHeader(r.Header(), r.head)
 	r.stream.WriteHeader(r.status)
-	if len(r.body) > 0 {
+	if r.hasWritten {
 		// If the client has left, its retry gets the response.
 		_, _ = r.stream.Write(r.body)
 	}

@@ -7,23 +7,32 @@ package onceward
 import (
 	"errors"
 	"net/http"
+	"runtime/debug"
+	"slices"
+	"sync"
 )
 
 type (
 	// adapterWriter is the writer that the adapter for Gin passes to the middleware.
 	adapterWriter interface{ HasHandlerError() bool }
 	ginWriter     interface{ WriteHeaderNow() }
-	ginEngine     interface{ SetTrustedProxies([]string) error }
 	echoWriter    interface{ Before(func()) }
 )
 
 var errGinWithoutAdapter = errors.New("with a Database in Gin, register the middleware with oncewardgin.Wrap: " +
 	"otherwise a handler can send its response before the commit")
 
-// refuseWholeEngine panics for Gin's engine, which sends 200 after a panic that looks like a broken connection.
-func refuseWholeEngine(next http.Handler, middleware string) {
-	_, isEngine := next.(ginEngine)
-	require(!isEngine, "%s can't wrap a whole Gin engine, which can turn a panic into a 200: use engine.Use(oncewardgin.Wrap(…))", middleware)
+// hasGin returns whether the program contains Gin.
+var hasGin = sync.OnceValue(func() bool {
+	build, ok := debug.ReadBuildInfo()
+	return ok && slices.ContainsFunc(build.Deps, func(module *debug.Module) bool { return module.Path == "github.com/gin-gonic/gin" })
+})
+
+// mayHidePanic returns whether the handler may be a Gin engine, which any wrapper can hide. After a panic that looks like a
+// broken connection, an engine sends the status and the headers that were set before, or 200, and never calls Write.
+func mayHidePanic(w http.ResponseWriter) bool {
+	_, isAdapted := routerWriter(w).(adapterWriter)
+	return !isAdapted && hasGin()
 }
 
 // routerWriter returns the nearest writer of Gin or Echo among w and those that it wraps, or nil.

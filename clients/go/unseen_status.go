@@ -4,7 +4,10 @@ package onceward
 // its router's own writer, returned an error that the router writes later, or given up at its deadline. The middleware can't
 // tell these apart, so it takes none of them for a success.
 
-import "net/http"
+import (
+	"errors"
+	"net/http"
+)
 
 func (c *Client) logUnseenStatus(r *http.Request, effect string) {
 	if c.loggedUnwritten.isDue(logEvery) {
@@ -13,24 +16,43 @@ func (c *Client) logUnseenStatus(r *http.Request, effect string) {
 	}
 }
 
-// endWithoutStatus ends the attempt of a handler that has returned without a status.
+func (c *Client) logDoubtedStatus(r *http.Request, effect string) {
+	if c.loggedUnwritten.isDue(logEvery) {
+		c.log().ErrorContext(r.Context(), "onceward: a success has no body, as after a panic that Gin has hidden, so "+effect+". In Gin, register "+
+			"the middleware with engine.Use(oncewardgin.Wrap(…)). In other handlers, write a body, or call Write(nil)", "method", r.Method, "path", r.URL.Path)
+	}
+}
+
+// isStatusDoubted returns whether a success may be what Gin has made of a panic. A handler may set another success than 200
+// before it panics. That is doubted only if its work can be rolled back.
+func (r *recorder) isStatusDoubted() bool {
+	isSuspect := r.status == http.StatusOK || (r.status/100 == 2 && r.attempt.hasOpenReceipt())
+	return isSuspect && !r.hasWritten && !r.isStreaming && mayHidePanic(r.ResponseWriter)
+}
+
+// endWithoutStatus ends the attempt of a handler that has returned without a status, or with one that is doubted.
 func (r *recorder) endWithoutStatus() {
 	attempt, request, w := r.attempt, r.stream.request, r.ResponseWriter
 	hasFailed, hasError := false, hasHandlerError(w)
 	attempt.direct(func(d *directives) { d.mayBeDone, hasFailed = !hasError, d.failure != nil })
+	isDoubted, log := r.status != 0, attempt.held.client.logUnseenStatus
+	if isDoubted {
+		log = attempt.held.client.logDoubtedStatus
+	}
 	r.status, r.head = http.StatusInternalServerError, r.earlier
 	switch {
 	case hasFailed || request.Context().Err() != nil || (hasError && attempt.held.tx != nil):
 		// The reason is known, and the client gets a 500 or the problem of its failure.
 	case attempt.held.tx != nil:
-		attempt.held.client.logUnseenStatus(request, "its receipt is rolled back")
-		if routerWriter(w) == nil {
-			// The handler may have told its client of a success, through a writer that the middleware doesn't know.
-			defer abortResponse(w)
+		log(request, "its receipt is rolled back")
+		if !isDoubted && routerWriter(w) == nil {
+			r.finish()
+			r.failOrAbort()
+			return
 		}
 	default:
 		if !hasError {
-			attempt.held.client.logUnseenStatus(request, "its retries get 409")
+			log(request, "its retries get 409")
 		}
 		// The router knows what the first client gets.
 		if instead := attempt.finish(notKept(r.status)); instead == nil {
@@ -42,4 +64,21 @@ func (r *recorder) endWithoutStatus() {
 	}
 	r.finish()
 	r.release()
+}
+
+// failOrAbort sends an empty 500. But the handler may have told its client of a success, through a writer that the middleware
+// doesn't know. So the response is broken off unless the head is certainly this one: net/http then refuses a byte of body.
+func (r *recorder) failOrAbort() {
+	w := r.ResponseWriter
+	if r.isStreaming, r.isReplaced = true, true; w.Header().Get("Content-Length") != "" {
+		abortResponse(w)
+	}
+	replaceHeader(w.Header(), r.earlier)
+	w.Header().Set("Content-Length", "0")
+	// net/http doesn't reuse a connection after a refused write.
+	w.Header().Set("Connection", "close")
+	w.WriteHeader(http.StatusInternalServerError)
+	if _, err := w.Write([]byte{' '}); !errors.Is(err, http.ErrContentLength) {
+		abortResponse(w)
+	}
 }

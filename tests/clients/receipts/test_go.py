@@ -107,7 +107,7 @@ def test_once_commits_with_its_receipt_or_not_at_all(kind, postgres, started):
 def test_a_handler_without_a_status_commits_nothing_and_reports_no_success(kind, postgres, started, tmp_path):
     app = started(App(kind, postgres(kind), (tmp_path / "log").open("a")))
     for path, orders, status in [
-        ("pay", {"then": "say nothing"}, None if kind == "golang" else 500),
+        ("pay", {"then": "say nothing"}, 500),
         ("pay", {"then": "reset"}, None if kind == "golang" else 500),
         ("echo-with-own-adapter", {"then": "say nothing"}, 500),
         ("echo-with-own-writer", {"then": "declare a length"}, 500),

@@ -171,17 +171,3 @@ func TestAPlainLimitLeavesGinsRequestAsItsHandlersHaveSetIt(t *testing.T) {
 	engine.POST("/", func(c *gin.Context) { c.Request = httptest.NewRequest("POST", "http://replaced/", nil) })
 	expect(t, engine, "/", "200 replaced")
 }
-
-func TestAWholeEngineIsRefusedWhereAHiddenPanicWouldBeASuccess(t *testing.T) {
-	with := newLayers(t, io.Discard)
-	for _, middleware := range []routers.Middleware{with.keyed, with.resets} {
-		func() {
-			defer func() {
-				if refusal := fmt.Sprint(recover()); !strings.Contains(refusal, "oncewardgin.Wrap") {
-					t.Errorf("the panic is %s", refusal)
-				}
-			}()
-			middleware(gin.New())
-		}()
-	}
-}
