@@ -3,6 +3,8 @@
 import asyncio
 import itertools
 import socket
+import subprocess
+import sys
 import threading
 from contextlib import asynccontextmanager
 from typing import Annotated
@@ -278,14 +280,14 @@ def engine(tmp_path):
 
 
 @under_uvicorn
-@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL"])
+@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL", "task, unseen"])
 def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, engine, serve, kind):
     rows, has_response = [], threading.Semaphore(0)
 
     def session(idempotency_key: Annotated[str, Header()]):
         with Session(engine) as session:
-            # Before tasks, only a transaction of SQLAlchemy counts. This one writes before the attempt begins.
-            if "task" in kind:
+            # This writes before the attempt begins. An unseen transaction is one of another library.
+            if "task" in kind and "unseen" not in kind:
                 session.execute(text("INSERT INTO orders VALUES (1)")) if "SQL" in kind else session.add(Order())
             yield
             assert idempotency_key == "good", "the commit fails"
@@ -293,6 +295,9 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
 
     def task():
         assert has_response.acquire(timeout=100) and kind != "failing task"
+        if "unseen" in kind:
+            with Session(engine) as own:
+                own.commit()
 
     @keyed_router.post("/", status_code=201)
     def pay(request: Request, tasks: BackgroundTasks):
@@ -316,8 +321,8 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
 @pytest.mark.parametrize(
     ("work", "task"),
     [
-        *(("nothing", task) for task in ("added", "of the response", "made before")),
-        *((work, "added") for work in ("count", "commit and refresh", "left to the task")),
+        *(("commit", task) for task in ("added", "of the response", "made before")),
+        *((work, "added") for work in ("commit and refresh", "commit and round", "commit in Core", "left to the task")),
     ],
 )
 def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, cluster, engine, serve, ending, work, task):
@@ -339,13 +344,17 @@ def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, 
     @keyed_router.post("/")
     def pay(request: Request, tasks: BackgroundTasks, session: Annotated[Session, Depends(opened)]):
         request.state.onceward.publish("paid", {})
-        if work == "count":
-            session.scalar(select(func.count()).where(Order.id.in_([1, 2])))
-        elif work != "nothing":
+        if work == "commit in Core":
+            with engine.begin() as connection:
+                connection.execute(text("INSERT INTO orders VALUES (1)"))
+        else:
             session.add(order := Order())
+            if work != "left to the task":
+                session.commit()
         if work == "commit and refresh":
-            session.commit()
             session.refresh(order)
+        elif work == "commit and round":
+            session.scalar(select(func.round(func.count())).where(Order.id.in_([1, 2])))
         if task == "added":
             return tasks.add_task(run, session)
         return Response(background=made_before if task == "made before" else BackgroundTask(run))
@@ -355,6 +364,42 @@ def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, 
     ending.callback(may_end.set)
     assert (post_key(http, "k"), has_begun.wait(100), cluster.messages) == (200, True, {"ann": [("paid", {})]})
     assert post_key(http, "k") == 200
+
+
+BEFORE_A_TASK = """
+from fastapi import BackgroundTasks, Depends, FastAPI, Request
+from fastapi.testclient import TestClient
+from onceward_client import AsyncOnceward, asgi
+from onceward_client.testing import FakeCluster
+
+def opened():
+    yield
+
+app, cluster = FastAPI(), FakeCluster()
+app.add_middleware(asgi.Idempotency, AsyncOnceward("http://fake", transport=cluster), account=lambda _: "ann")
+
+@app.post("/", dependencies=[{dependency}])
+def pay(request: Request, tasks: BackgroundTasks):
+    request.state.onceward.publish("paid", {{}})
+    tasks.add_task(lambda: print(len(cluster.messages)))
+
+import {module}
+TestClient(app).post("/", headers={{"idempotency-key": "k"}})
+print(len(cluster.messages))
+"""
+
+
+@pytest.mark.parametrize(
+    ("module", "dependency", "events"),
+    [
+        ("json", "Depends(opened)", "1"),
+        ("sqlite3", "Depends(opened)", "0"),
+        ("sqlite3", "Depends(opened, scope='function')", "1"),
+    ],
+)
+def test_a_task_comes_first_only_if_a_driver_may_have_a_transaction(module: str, dependency: str, events: str) -> None:
+    code = BEFORE_A_TASK.format(module=module, dependency=dependency)
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == [events, "1"]
 
 
 @under_uvicorn

@@ -14,6 +14,7 @@ import pytest
 from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import StreamingResponse
 from kit import messages, onceward
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from wallets import Debit, Shop
@@ -194,6 +195,30 @@ def test_a_failed_task_without_a_receipt_is_rolled_back_if_its_handler_has_commi
             call.session.commit()
 
     assert shop.outcome("fastapi closes", commit_twice) == (200, None, ("4242", 100, [1, 2]))
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_postgresql_tells_whether_a_select_after_the_commit_has_written(shop: Shop, writes: bool) -> None:
+    ref, app, before_task = shop.new_wallet(), FastAPI(), []
+    routes = Routes(shop.client)
+    routes.install(app)
+
+    async def opened() -> Any:
+        async with AsyncSession(shop._async) as session:
+            yield session
+            await session.commit()
+
+    database = Depends(opened)
+
+    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref))])
+    async def pay(request: Request, tasks: BackgroundTasks, session: AsyncSession = database) -> None:
+        await session.commit()
+        await session.execute(text("SELECT lo_create(0)" if writes else "SELECT round(count(*)) FROM pg_class"))
+        request.state.onceward.publish("paid", {"n": 1})
+        tasks.add_task(lambda: before_task.extend(messages(ref)))
+
+    post_to(shop, app)
+    assert (before_task, messages(ref)) == ([] if writes else [{"n": 1}], [{"n": 1}])
 
 
 IN_DJANGO = """

@@ -10,7 +10,7 @@ from typing import Any
 from .._attempts import BODY_BYTES_MAX
 from .._log import log
 from .._nodes import Nodes
-from ..receipts._commits import current_commits, watch_commits
+from ..receipts._commits import current_commits, has_driver, watch_commits
 from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .asgi_startup import is_starlette
@@ -197,6 +197,8 @@ class HeldResponse:
         self._commits.has_committed = False
         #: Whether dependencies may get the error of a task. Until the handler's work is committed, they would roll that back.
         self._lets_errors_pass = True
+        #: Whether the response waits for a transaction of SQLAlchemy, which a task may commit.
+        self._waits_for_session = False
         #: Whether the response is known to come from Starlette, which returns right after its clean-up and its tasks.
         self.is_of_starlette = False
         self.has_tasks = self.is_committed_by_task = False
@@ -249,9 +251,8 @@ class HeldResponse:
                 return
             attempt._leave_fence()
         elif waits and not can_wait:
-            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
-            is_stream = last.get("more_body") and not self.has_tasks
-            waits = self._commits.is_open() or (is_stream and has_late_exit(route_of(attempt._request.raw)))
+            self._waits_for_session = self._commits.is_open()
+            waits = self._waits_for_session or self._may_commit_unseen(last)
             self._lets_errors_pass = self._commits.has_committed and not waits
         if not waits:
             return await self.finish()
@@ -259,12 +260,24 @@ class HeldResponse:
         if not can_wait:
             await self._pass_on(last, None)
 
+    def _may_commit_unseen(self, last: Message) -> bool:
+        """Whether a dependency may yet commit a transaction that SQLAlchemy's events don't show."""
+        scope = self._attempt._request.raw
+        if not self.has_tasks:
+            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
+            return bool(last.get("more_body")) and has_late_exit(route_of(scope))
+        if self._commits.has_committed:
+            return False
+        # Middleware that copies the scope hides the route.
+        return ((route := route_of(scope)) is None or has_late_exit(route)) and has_driver()
+
     async def run_task(self, task: Task) -> None:
         """Runs a background task. One that comes before the response belongs to a sub-request."""
         if not self._start:
             return await task()
         if self._last is not None and not self.is_sent:
             # The task was made before the attempt.
+            self.has_tasks = True
             await self._respond(self._last, can_wait=False)
         self._attempt._leave_fence()
         if self._lets_errors_pass:
@@ -281,7 +294,7 @@ class HeldResponse:
 
         running[own], token = self.ended, follower.set(None)
         # A task may commit the request's session, and go on for long.
-        self._commits.on_last_commit = store if self._last is not None and self._key_handler.database is None else None
+        self._commits.on_last_commit = store if self._last is not None and self._waits_for_session else None
         try:
             await task()
         except (Exception, asyncio.CancelledError) as error:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from contextvars import ContextVar
 from functools import cache
+from types import ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from ._statements import may_write, normalized
+from ._statements import Effect, effect_of, is_write, normalized
 
 _current: ContextVar[Commits | None] = ContextVar("onceward_commits", default=None)
 
@@ -42,6 +44,13 @@ def current_commits() -> Commits:
     return _current.get() or Commits()
 
 
+def has_driver() -> bool:
+    """Whether the process has imported asyncpg, or a database driver with the `apilevel` of PEP 249."""
+    modules = (module for module in sys.modules.copy().values() if issubclass(type(module), ModuleType))
+    # An ordinary access would load a lazy module.
+    return "asyncpg" in sys.modules or any("apilevel" in object.__getattribute__(module, "__dict__") for module in modules)
+
+
 @cache
 def _listen() -> None:
     from sqlalchemy import Engine, event
@@ -50,7 +59,8 @@ def _listen() -> None:
     event.listen(Session, "after_commit", note_commit)
     event.listen(Session, "after_transaction_create", _note_session)
     event.listen(Engine, "begin", _note_begin)
-    event.listen(Engine, "before_cursor_execute", _note_statement)
+    event.listen(Engine, "commit", _note_connection_commit)
+    event.listen(Engine, "after_cursor_execute", _note_statement)
 
 
 def note_commit(session: Any) -> None:
@@ -70,6 +80,28 @@ def _note_begin(connection: object) -> None:
         commits.writers.discard(connection)
 
 
-def _note_statement(connection: object, _cursor: object, statement: str, *_: object) -> None:
-    if (commits := _current.get()) and connection not in commits.writers and may_write(normalized(statement)):
+def _note_connection_commit(_connection: object) -> None:
+    if commits := _current.get():
+        commits.has_committed = True
+
+
+def _note_statement(connection: Any, _cursor: object, statement: str, _values: object, context: Any, _many: bool) -> None:
+    if (commits := _current.get()) is None or connection in commits.writers:
+        return
+    if (effect := effect_of(words := normalized(statement))) is Effect.UNKNOWN and not is_write(words):
+        # The functions of a streamed query run only once its rows are fetched.
+        is_streamed = context is not None and context.execution_options.get("stream_results")
+        if _has_only_read(connection, may_ask=commits.has_committed and not is_streamed):
+            return
+    if effect >= Effect.UNKNOWN:
         commits.writers.add(connection)
+
+
+def _has_only_read(connection: Any, may_ask: bool) -> bool:
+    """For a query that may call a function. Asking costs a round trip, and matters little before the request's first commit."""
+    if connection.dialect.name == "postgresql" and may_ask:
+        # A transaction gets its id with its first write. The driver's cursor calls no listener.
+        with closing(connection.connection.cursor()) as cursor:
+            cursor.execute("SELECT 1 WHERE txid_current_if_assigned() IS NULL")
+            return bool(cursor.fetchall())
+    return bool(connection.dialect.name == "sqlite")

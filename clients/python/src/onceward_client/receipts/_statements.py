@@ -19,10 +19,6 @@ SELECT ARRAY(SELECT proname::text FROM pg_proc WHERE oid >= 16384 AND provolatil
 )
 """
 _PLAIN = re.compile(r"[( ]*(SELECT|UPDATE|DELETE|LOCK|SET|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*$")
-# The keywords, types and built-in functions that usual queries have before a parenthesis.
-_HARMLESS = re.compile(
-    "SELECT|FROM|JOIN|ON|WHERE|AND|OR|NOT|IN|ANY|EXISTS|AS|BY|OVER|CAST|VARCHAR|NUMERIC|COUNT|SUM|MIN|MAX|AVG|COALESCE|LOWER|UPPER|NOW"
-)
 
 
 class Effect(IntEnum):
@@ -63,13 +59,6 @@ def is_write(words: str) -> bool:
     """Whether the statement exists to change rows. A SELECT doesn't, even if it locks them or calls a function."""
     verbs = "INSERT|UPDATE|DELETE|MERGE|REPLACE|TRUNCATE|CALL|DO"
     return re.match(rf"(WITH .*[()] ?)?({verbs}) ", words) is not None
-
-
-def may_write(words: str) -> bool:
-    """Tells it from the text alone, so a call of any unusual function counts."""
-    if (effect := effect_of(words)) is not Effect.UNKNOWN:
-        return effect is Effect.WRITES
-    return is_write(words) or not all(map(_HARMLESS.fullmatch, re.findall(r'(\w+)"? ?\(', words)))
 
 
 def may_have_written(statements: Iterable[str], run: Callable[[str], Rows]) -> bool:
