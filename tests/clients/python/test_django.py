@@ -3,7 +3,9 @@
 import asyncio
 import itertools
 import uuid
+from collections.abc import Callable
 from types import SimpleNamespace
+from typing import Any
 
 import django_settings  # noqa: F401
 import httpx
@@ -250,6 +252,19 @@ def test_the_decorators_see_the_user_and_the_response_of_ninja(site, decorators,
     assert [post(201), post(201), post(201, "bob")] == [(201, 1, "5"), (201, 1, "4"), (201, 2, "5")]
     assert [post(402), post(402)] == [(402, {"detail": "3"}, "3"), (402, {"detail": "3"}, "2")]
     assert ([post(200)[0], post(200)[0], post(201)[0]], next(numbers)) == ([500, 500, 429], 5)
+
+
+def test_a_raw_body_may_exceed_the_setting_of_django(site: Callable[..., Any], decorators: Any) -> None:
+    keyed = decorators.idempotent(account=ann, max_body_bytes=100)
+    views = {
+        "read": keyed(lambda request: HttpResponse(request.resolver_match.url_name.encode() + request.read())),
+        "body": keyed(lambda request: HttpResponse(request.body)),
+    }
+    send = site(views, DATA_UPLOAD_MAX_MEMORY_SIZE=10)
+    first, retry, other = (send("POST", "/read", headers=KEYED, content="a" * 50 + last) for last in "aab")
+    assert (first.text, retry.headers.get("idempotent-replayed"), other.status_code) == ("read" + "a" * 51, "true", 422)
+    assert send("POST", "/read", headers={"idempotency-key": "long"}, content="a" * 101).status_code == 413
+    assert send("POST", "/body", headers={"idempotency-key": "body"}, content="a" * 50).status_code == 400
 
 
 def test_an_upload_that_was_read_and_not_kept_is_refused(site):

@@ -19,12 +19,17 @@ IDEMPOTENCY = "import fastapi; asgi.Idempotency(None, client, account=str)"
 ROUTES = "from onceward_client.fastapi import Routes; Routes(client).idempotent(account=str)"
 RECEIPTS = "import sqlalchemy; wsgi.Idempotency(str, blocking, account=str, database=str)"
 SWEEP = "import sqlalchemy.orm; blocking.sweep(sqlalchemy.orm.Session())"
+BLOCKS = """
+from django.conf import settings; settings.configure(ONCEWARD={"nodes": ["http://fake"]})
+from onceward_client.django import idempotent; idempotent(account=str, database="default")
+"""
 BYPASS = "Connection._commit_impl(self.connection,"
 UNWRAPPED = "__import__('inspect').unwrap(type(self.pool).connect)(self.pool)"
 #: A file, a text and its replacement, and a setup. Most changes keep all names, and only bypass one of them.
 CHANGES = {
     "background tasks": ("starlette/background.py", "await task()", "await task.func()", IDEMPOTENCY),
     "dependencies": ("fastapi/dependencies/utils.py", "use_cache=use_cache", "use_cache=True", ROUTES),
+    "atomic blocks": ("django/db/transaction.py", "atomic_blocks.append(self)", "atomic_blocks += [self]", BLOCKS),
     "a commit that": ("sqlalchemy/engine/base.py", "self.connection._commit_impl(", BYPASS, SWEEP),
     "a block around": ("sqlalchemy/engine/util.py", "_trans_subject", "renamed", RECEIPTS),
     "scoped_session": ("sqlalchemy/orm/scoping.py", "self.registry.clear()", "self.registry.registry.clear()", RECEIPTS),
@@ -62,9 +67,10 @@ for kind, names in (Session, "after_begin after_commit do_orm_execute"), (Engine
     assert errors_of(listeners + RECEIPTS) == ""
 
 
-def test_only_the_binding_of_sqlalchemy_reads_a_frame_or_swaps_a_class() -> None:
+def test_only_the_bindings_of_orms_read_a_frame_or_swap_a_class() -> None:
     pattern = re.compile(r"_getframe|currentframe|walk_stack|walk_tb|\.f_[a-z]+\b|[a-z]{2}_frame\b|__class__|__mro__")
-    assert {path.parent.name for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())} == {"_sqlalchemy"}
+    found = [path for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())]
+    assert [path.name for path in found if path.parent.name != "_sqlalchemy"] == ["_django_blocks.py"]
 
 
 def test_the_app_for_receipts_refuses_a_django_without_composite_keys() -> None:

@@ -39,6 +39,7 @@ from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
 from ._middleware.rate_limit import Limiter, LimitOptions
 from .receipts._django import DjangoTransaction
+from .receipts._django_blocks import check_blocks
 from .receipts._sweeper import stop_sweeping, sweep_in_background
 
 if TYPE_CHECKING:
@@ -171,6 +172,7 @@ def client_address(request: Any) -> str:
 def _key_handler(onceward: Client, options: Mapping[str, Any], layer: Layer | None = None) -> KeyHandler:
     key_handler = KeyHandler.of(onceward._nodes, options, _adapted(onceward, options), layer)
     if isinstance(key_handler.database, str):
+        check_blocks()
         _aliases.add(key_handler.database)
         # Commands import the views, too. A server may do so only during its first request.
         request_finished.connect(_start_sweeps)
@@ -256,12 +258,10 @@ def _keyed(onceward: Client, key_handler: KeyHandler, head: Request, inner: Inne
 def _once(onceward: Client, key_handler: KeyHandler, claim: Claim, inner: Inner) -> Steps[HttpResponseBase]:
     request = claim.request.raw
     outer = OuterTransactions(key_handler) if isinstance(onceward, Onceward) else None
-    attempt = yield from key_handler.begin(claim, body_of(request))
+    attempt = yield from key_handler.begin(claim, body_of(request, key_handler.max_body_bytes))
     if isinstance(attempt, Reply):
         return response_of(attempt)
     state_of(claim.request)[ATTEMPT] = attempt
-    if isinstance(attempt, ReceiptedAttempt):
-        attempt._receipt.transaction.precedes_view = getattr(request, "resolver_match", None) is None
     # A retry may come from a client that reads no compressed responses.
     request.META["HTTP_ACCEPT_ENCODING"] = "identity"
     django_request(request).headers = HttpHeaders(request.META)

@@ -90,6 +90,7 @@ def raising(make):
 BLOCKS = {
     "bare": transaction.atomic,
     "alias": transaction.atomic(using="default"),
+    "no savepoint": transaction.atomic(savepoint=False),
 }
 
 
@@ -100,8 +101,6 @@ def writing(request):
                 Payment.objects.create(ref="1")
             case "get_or_create":
                 Payment.objects.get_or_create(ref="1")
-            case "no savepoint":
-                transaction.atomic(savepoint=False)(Payment.objects.create)(ref="1")
             case "no row":
                 Payment.objects.filter(ref="none").update(amount=1)
             case "failed statement":
@@ -261,8 +260,7 @@ class Cases(TransactionTestCase):
                 self.assertEqual(keyed, (statuses, rows * (2 if statuses == {401} else 1)), url)
 
     def test_a_required_key_keeps_only_what_the_view_commits_itself(self):
-        expected = {"plain": 0, "no savepoint": 0, "failed block": 0, "get_or_create": 1, "block": 1, **dict.fromkeys(BLOCKS, 1)}
-        for how, rows in expected.items():
+        for how, rows in {"plain": 0, "get_or_create": 0, "failed block": 0, "block": 1, **dict.fromkeys(BLOCKS, 1)}.items():
             statuses = [self.post(f"/required?how={how}", how).status_code for _ in range(2)]
             self.assertEqual((statuses, Payment.objects.all().delete()[0]), ([403, 403], rows), how)
 
@@ -280,9 +278,9 @@ class Cases(TransactionTestCase):
     def test_the_block_of_the_setting_is_not_the_views_own(self):
         options = {"account": lambda _: "ann", "database": "default", "required": True}
         with self.settings(MIDDLEWARE=["onceward_client.django.Idempotency"], ONCEWARD_IDEMPOTENCY=options):
-            for url, has_setting, rows in ("/setting", True, 0), ("/own", False, 1):
+            for url, has_setting, rows in ("/setting", True, 0), ("/own", True, 1), ("/own", False, 1):
                 with patch.dict(connection.settings_dict, ATOMIC_REQUESTS=has_setting):
-                    status = self.post(f"{url}?how=plain", url).status_code
+                    status = self.post(f"{url}?how=plain", f"{url} {has_setting}").status_code
                 self.assertEqual((status, Payment.objects.all().delete()[0]), (403, rows), url)
 
 

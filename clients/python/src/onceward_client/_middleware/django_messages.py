@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
@@ -19,7 +20,7 @@ from django.utils.encoding import force_bytes
 
 from .._attempts import BODY_BYTES_MAX
 from .._calls import Steps
-from .._multipart import Body, form_parts
+from .._multipart import Body, form_parts, read_up_to
 from .._nodes import Nodes
 from .admission import Admission, WatchedBody
 from .hang_ups import wait_for_clean_up, with_late_cancellation
@@ -48,7 +49,7 @@ def response_of(reply: Reply) -> HttpResponse:
     return response
 
 
-def body_of(given: Any) -> Body:
+def body_of(given: Any, bytes_max: int) -> Body:
     """Reads the body of Django's request or REST framework's, and leaves it readable for the view."""
     request = django_request(given)
     if not isinstance(request, WSGIRequest | ASGIRequest):
@@ -60,7 +61,7 @@ def body_of(given: Any) -> Body:
         return bytes(request.body)
     except UnreadablePostError:
         return b""
-    except (RawPostDataException, RequestDataTooBig):
+    except (RawPostDataException, RequestDataTooBig) as error:
         # The check of the CSRF token, for example, has parsed the form. And only in a parsed form, files don't count toward
         # DATA_UPLOAD_MAX_MEMORY_SIZE.
         if given is not request and not isinstance(given.data, QueryDict):
@@ -68,8 +69,24 @@ def body_of(given: Any) -> Body:
         fields = [(name, value) for form in (given.POST, given.FILES) for name, values in form.lists() for value in values]
         length = request.META.get("CONTENT_LENGTH") or _EMPTY_FORM_BYTES_MAX + 1
         if not fields and (request.content_type != "multipart/form-data" or int(length) > _EMPTY_FORM_BYTES_MAX):
+            # The setting doesn't limit a view that reads the stream. That is empty if a parser has read it.
+            if isinstance(error, RequestDataTooBig) and (body := _read_and_rewind(request, bytes_max + 1)):
+                return body
             raise
         return form_parts(fields, _describe)
+
+
+def _read_and_rewind(request: Any, wanted: int) -> bytes:
+    """Only its constructor gives a request a stream. The public attributes keep the values that middleware has given them."""
+    body, kept = b"", {name: value for name, value in vars(request).items() if not name.startswith("_")}
+    with suppress(UnreadablePostError):
+        body = read_up_to(request, wanted)
+    if isinstance(request, ASGIRequest):
+        ASGIRequest.__init__(request, request.scope, io.BytesIO(body))
+    else:
+        WSGIRequest.__init__(request, {**request.environ, "wsgi.input": io.BytesIO(body)})
+    vars(request).update(kept)
+    return body
 
 
 def _describe(file: Any) -> tuple[Any, Any, Any]:

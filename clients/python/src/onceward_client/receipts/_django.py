@@ -15,7 +15,7 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
-from ._django_blocks import is_in_block
+from ._django_blocks import check_blocks, is_in_block, is_in_own_block, watch_blocks
 from ._fence import check_fences
 from ._statements import is_write, may_have_written, normalized, savepoint_in
 from ._table import in_schema
@@ -33,6 +33,7 @@ class DjangoTransaction(Transaction):
     def __init__(self, alias: str, is_async: bool, is_in_request: bool) -> None:
         if alias not in connections:
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
+        check_blocks()
         super().__init__(connections[alias].vendor)
         self._alias, self._is_async, self._is_in_request = alias, is_async, is_in_request
         self.database = alias
@@ -65,6 +66,7 @@ class DjangoTransaction(Transaction):
         self._was_used = len(connections.settings) == 1
         self._watching.enter_context(self._connection.execute_wrapper(self._note_statement))
         self._watching.callback(setattr, self._connection, _AT_WORK, getattr(self._connection, _AT_WORK, None))
+        self._depth = watch_blocks(self._connection)
         _watch_cursors(self._connection)
         setattr(self._connection, _AT_WORK, self)
         # A task that outlives its request gets a new connection.
@@ -126,9 +128,8 @@ class DjangoTransaction(Transaction):
         self._has_commits |= self._is_in_own_block()
 
     def _is_in_own_block(self) -> bool:
-        """Whether the work is in an `atomic` block that would commit. Only its savepoint shows, so `get_or_create` counts."""
-        may_be_of_setting = self._settings["ATOMIC_REQUESTS"] and (self.is_inner or self.precedes_view)
-        return bool(self._at_savepoint) and not may_be_of_setting
+        """Whether the work is in an `atomic` block of its own that would commit."""
+        return is_in_own_block(self._connection, self._depth) and not (self.is_inner and self._settings["ATOMIC_REQUESTS"])
 
     def has_commits(self) -> bool:
         own = [words for words, is_own_block in self._unsure if is_own_block]

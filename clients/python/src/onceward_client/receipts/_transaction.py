@@ -29,8 +29,6 @@ class Transaction(ABC):
     schema = ""
     #: Whether the application has a transaction around it.
     is_inner = False
-    #: Whether middleware has begun it, so that the framework may yet open a transaction for the view inside it.
-    precedes_view = False
     #: Whether it was begun again during the work.
     was_interrupted = False
 
