@@ -92,11 +92,11 @@ async fn stored_policy_is_enforced_as_its_results_stated_it() {
     let banned = |ms: u64| json!({ "limit": 2, "reason": "banned", "retry_after_ms": ms });
     let limit = |key| Limit::new(&policy, key);
     for (limit, result) in [
-        (limit("overridden"), counted(7)),
         (limit("banned"), banned(3_600_000)),
         (limit("pardoned"), banned(0)),
         (limit("usual"), counted(3)),
-        (limit("paying").plan("pro"), counted(5)),
+        (limit("paying"), json!({ "allowed": true, "limit": 5, "remaining": 4, "plan": "pro" })),
+        (limit("overridden"), json!({ "allowed": true, "limit": 7, "remaining": 6, "overridden": true })),
         (limit("exempt"), json!({ "allowed": true, "limit": 4, "remaining": 4 })),
         (limit("exempt").cost(0), json!({ "allowed": true, "limit": 4, "remaining": 4 })),
         (limit("peeking").cost(0), json!({ "allowed": true, "limit": 4, "remaining": 4 })),
