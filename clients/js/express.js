@@ -15,7 +15,7 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./express.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (/** @type {Request<any, any, any, any>} */ request, response, next) => {
     const admitted = limiter.admit(request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);

@@ -15,7 +15,7 @@ export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./fastify.js").rateLimit} */
 export function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, { hasAsyncSetup: true });
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (request, reply) => {
     const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) send(reply, verdict);

@@ -22,7 +22,7 @@ export function rateLimit(onceward, limit, options) {
   if (options?.key === undefined && !nodesOf(onceward).proxies) {
     throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
   }
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch(request, verdict, () => handler(request, ...rest));

@@ -27,7 +27,7 @@ export function rateLimit(onceward, limit, options) {
   if (options?.key === undefined && nodesOf(onceward).proxies === undefined) {
     throw new TypeError("Hono has no client address on most runtimes: give the limit a function key, or set the client's option proxies or ONCEWARD_PROXIES");
   }
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));

@@ -4668,36 +4668,50 @@ var isEstimate = /* @__PURE__ */ __name((value) => typeof value === "function" |
 
 // src/middleware/rate-claims.js
 var RATES_MAX = 1e3;
-var ratesOfClients = /* @__PURE__ */ new WeakMap();
-function claimRates(nodes, { policies, slots, reserves, scope }, hasAsyncSetup) {
+var FRAMES_MAX = 10;
+var claimsOfClients = /* @__PURE__ */ new WeakMap();
+function claimRates(nodes, { policies, slots, reserves, scope }, maker) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
   if (rates.length === 0) return () => {
   };
-  const known = ratesOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
-  ratesOfClients.set(nodes, known);
-  if (known.size >= RATES_MAX) known.clear();
-  const claim = { hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
-  const states = rates.map((rate) => {
-    const state = known.get(nameOfRate(rate)) ?? { hasServed: false };
-    known.set(nameOfRate(rate), state);
-    const { latest: first, hasServed } = state;
-    if (first === void 0 || first.hasScope && claim.hasScope) return state;
+  const claims = claimsOfClients.get(nodes) ?? /* @__PURE__ */ new Map();
+  claimsOfClients.set(nodes, claims);
+  const claim = { origin: originOfCall(maker), hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
+  for (const rate of rates) {
+    const first = claims.get(nameOfRate(rate));
+    if (first === void 0 || first.hasScope && claim.hasScope || isMadeAgain(first, claim)) continue;
     const remedy = first.hasPolicy || claim.hasPolicy ? `${MOVE_RATE}, or use one limiter in both places` : 'give each its own scope, like { scope: "login" }, or the same scope if they should share';
-    const conflict = `another limiter has the rate ${rate} too, so both count in the same buckets: ${remedy}`;
-    if (first.isFresh && !hasServed) throw new RangeError(conflict);
-    first.rival = conflict;
-    return state;
-  });
-  for (const state of states) state.latest = claim;
-  if (!hasAsyncSetup) void Promise.resolve().then(() => claim.isFresh = false);
-  const log = rareLog("warn");
-  let isUsed = false;
-  return () => {
-    if (isUsed && claim.rival) log(claim.rival);
-    if (!isUsed) for (const state of states) state.hasServed = isUsed = true;
-  };
+    throw new RangeError(`another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: ${remedy}`);
+  }
+  if (claims.size >= RATES_MAX) claims.clear();
+  for (const rate of rates) claims.set(nameOfRate(rate), claim);
+  const age = /* @__PURE__ */ __name(() => void (claim.isFresh = false), "age");
+  void Promise.resolve().then(age);
+  return age;
 }
 __name(claimRates, "claimRates");
+function isMadeAgain({ origin: earlier, hasScope, isFresh }, { origin, ...second }) {
+  const isEdited = origin.file === earlier.file && (origin.version === void 0 || origin.version !== earlier.version);
+  const isReloaded = !isFresh && (isEdited || origin.isEval);
+  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
+  return isReloaded || isSameCall && hasScope === second.hasScope;
+}
+__name(isMadeAgain, "isMadeAgain");
+function originOfCall(maker) {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  const trace = {};
+  Reflect.set(Error, "prepareStackTrace", (_, frames2) => frames2);
+  Reflect.set(Error, "stackTraceLimit", FRAMES_MAX);
+  Error.captureStackTrace?.(trace, maker);
+  const frames = Array.isArray(trace.stack) ? trace.stack : [];
+  Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  const fileOf2 = /* @__PURE__ */ __name((frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0], "fileOf");
+  const lines = frames.map((frame) => `${fileOf2(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
+  const [caller] = frames;
+  return { file: fileOf2(caller), version: caller?.getScriptHash?.() || void 0, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
+}
+__name(originOfCall, "originOfCall");
 
 // src/middleware/rate-limit.js
 var KEY_BYTES_MAX = 512;
@@ -4719,12 +4733,12 @@ var Limiter = class {
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
-   * @param {{ hasAsyncSetup?: boolean }} [framework] Fastify loads each plugin in a turn of its own.
+   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options, { hasAsyncSetup = false } = {}) {
+  constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options, hasAsyncSetup);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
@@ -4911,7 +4925,7 @@ __name(bucketOf, "bucketOf");
 
 // express.js
 function rateLimit(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit);
   return (request, response, next) => {
     const admitted = limiter.admit(request).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
@@ -4950,7 +4964,7 @@ __export(fastify_exports, {
   rateLimit: () => rateLimit2
 });
 function rateLimit2(onceward, limit, options) {
-  const limiter = new Limiter(onceward, limit, options, { hasAsyncSetup: true });
+  const limiter = new Limiter(onceward, limit, options, rateLimit2);
   return async (request, reply) => {
     const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) send2(reply, verdict);
@@ -5128,7 +5142,7 @@ function rateLimit3(onceward, limit, options) {
   if (options?.key === void 0 && !nodesOf(onceward).proxies) {
     throw new TypeError("a Request has no client address: give the limit a function key, or name the proxies in front of the app in the client's option proxies or in ONCEWARD_PROXIES");
   }
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit3);
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(recognize(request));
     return verdict instanceof Reply ? verdict.toResponse() : await watch2(request, verdict, () => handler(request, ...rest));
@@ -5172,7 +5186,7 @@ function rateLimit4(onceward, limit, options) {
   if (options?.key === void 0 && nodesOf(onceward).proxies === void 0) {
     throw new TypeError("Hono has no client address on most runtimes: give the limit a function key, or set the client's option proxies or ONCEWARD_PROXIES");
   }
-  const limiter = new Limiter(onceward, limit, options);
+  const limiter = new Limiter(onceward, limit, options, rateLimit4);
   return async (context, next) => {
     const verdict = await limiter.admit(recognizeContext(context));
     if (verdict instanceof Reply) setResponse(context, verdict.toResponse(context.res.headers));

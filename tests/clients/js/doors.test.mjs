@@ -6,7 +6,6 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { setImmediate as later } from "node:timers/promises";
-import Fastify from "fastify";
 import { Onceward } from "onceward-client";
 import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
@@ -80,7 +79,7 @@ test("with one URL, a check that a failed leader has left undecided is sent once
 });
 
 for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, forHono, forFetch })) {
-  test(`a second limiter ${name} with the same rate needs a scope`, () => {
+  test(`a second limiter ${name} with the same rate needs a scope`, async () => {
     for (const [first, second, isRefused] of [
       [["5/15min", { resets: [302], scope: "" }], ["5/15min"], true],
       [["5/15min", { resets: [302], scope: "login" }], ["5/15min"], false],
@@ -95,29 +94,25 @@ for (const [name, { rateLimit }] of Object.entries({ forExpress, forFastify, for
       [["5/15min"], ["6/15min"], false],
       [["api"], ["api"], false],
     ]) {
-      const onceward = fake();
-      rateLimit(onceward, first[0], { key, ...first[1] });
-      const setUp = () => rateLimit(onceward, second[0], { key, ...second[1] });
-      if (isRefused) assert.throws(setUp, /another limiter has the rate.*scope/);
-      else setUp();
+      // Fastify's plugins and the routes of Next.js are set up in later turns of the event loop.
+      for (const pauses of [false, true]) {
+        const onceward = fake();
+        rateLimit(onceward, first[0], { key, ...first[1] });
+        if (pauses) await later();
+        const setUp = () => rateLimit(onceward, second[0], { key, ...second[1] });
+        if (isRefused) assert.throws(setUp, /doors\.test\.mjs.*scope/);
+        else setUp();
+      }
     }
   });
 }
 
-test("two plugins of Fastify with the same rate need a scope", async () => {
-  const [app, onceward] = [Fastify(), fake()];
-  for (const path of ["/login", "/reset"]) app.register(async (plugin) => plugin.post(path, { onRequest: forFastify.rateLimit(onceward, "5/hour") }, () => ""));
-  await assert.rejects(async () => await app.ready(), /another limiter has the rate 5\/hour/);
-});
-
-test("a limiter with the same rate that is made later shares the buckets, which is logged if both are in use", async (t) => {
-  const [lines, onceward] = [logged(t), fake()];
-  const first = routeOf(onceward, "3/15min");
+test("a function that makes the limiters of two routes is refused too", async () => {
+  const onceward = fake();
+  const limit = (options) => forExpress.rateLimit(onceward, "5/15min", { key, ...options });
+  assert.throws(() => [limit(), limit()], /scope/);
   await later();
-  const second = routeOf(onceward, "3/15min");
-  assert.deepEqual([await first(), await second(), await second(), lines], [200, 200, 200, []]);
-  assert.equal(await first(), 429);
-  assert.match(lines.join(), /another limiter has the rate 3\/15min.*scope/);
+  assert.throws(() => limit({ resets: [302], scope: "" }), /scope/);
 });
 
 test("a rate with resets needs a scope, and a stored policy doesn't", () => {
@@ -158,16 +153,15 @@ test("an app with its own client may be built any number of times, from anywhere
   routeOf(new Onceward(nodes), "9/15min");
 });
 
-test("a limiter that a factory or each request makes again keeps its buckets", async (t) => {
-  const [lines, onceward] = [logged(t), fake()];
+test("a limiter that a factory or each request makes again keeps its buckets", async () => {
+  const onceward = fake();
   const build = () => forFetch.rateLimit(onceward, "4/hour", { key: () => "ann" })(() => new Response());
   const handle = async () => (await build()(new Request("http://app"))).status;
-  const apps = [build()];
+  const apps = Array.from({ length: 3 }, build);
   await later();
   apps.push(build());
-  assert.equal((await apps[0](new Request("http://app"))).status + (await apps[1](new Request("http://app"))).status, 400);
+  assert.equal((await apps[0](new Request("http://app"))).status + (await apps[3](new Request("http://app"))).status, 400);
   assert.deepEqual(await Promise.all([handle(), handle(), handle()]), [200, 200, 429]);
-  assert.deepEqual(lines, []);
 });
 
 test("a module is reloaded, with or without an edit", async (t) => {
@@ -180,4 +174,6 @@ test("a module is reloaded, with or without an edit", async (t) => {
     writeFileSync(file, `import { rateLimit } from "onceward-client/fetch";${edit}\nrateLimit(onceward, "5/hour", { key: String });`);
     await import(`${file}?${version}`);
   }
+  assert.throws(() => forFetch.rateLimit(onceward, "5/hour", { key }), /route\.mjs:4.*scope/);
+  new Function("rateLimit", 'rateLimit(onceward, "5/hour", { key: String })')(forFetch.rateLimit);
 });

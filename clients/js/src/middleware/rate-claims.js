@@ -4,10 +4,8 @@
 // else about them is the same in all processes and releases of an application.
 //
 // An application also makes the same limiter again: in a factory that its tests call, for each request, or when a module is
-// reloaded. So only limiters that are made in one go are refused. A later one shares the buckets, which can only make a
-// limit stricter, and that is logged if the earlier one stays in use.
+// reloaded. That is recognized by where the call comes from.
 
-import { rareLog } from "../log.js";
 import { isRate, nameOfRate } from "../rates.js";
 import { MOVE_RATE } from "./limit-options.js";
 
@@ -15,56 +13,91 @@ import { MOVE_RATE } from "./limit-options.js";
 /** @import { Checked } from "./limit-options.js" */
 
 /**
- * `isFresh` holds until the code that has made the limiter yields. `rival` describes the next limiter with its rate.
- * @typedef {{ hasScope: boolean, hasPolicy: boolean, isFresh: boolean, rival?: string }} Claim
+ * The place that has made a limiter. `version` is the hash of its file, which only Node.js and Workers tell.
+ * @typedef {{ file: string, version?: string, isEval: boolean, line: string, stack: string }} Origin
+ */
+
+/**
+ * `isFresh` holds until the code that has made the limiter yields, or the limiter gets a request.
+ * @typedef {{ origin: Origin, hasScope: boolean, hasPolicy: boolean, isFresh: boolean }} Claim
  */
 
 /** How many rates of a client are remembered. A limiter that is made for each request may have any rate. */
 const RATES_MAX = 1_000;
+const FRAMES_MAX = 10;
 
 /**
- * For each rate whose keys have no prefix: its latest limiter, and whether any has had a request. Copies of this package
- * don't share it, because Next.js makes a limiter of a common module once in each bundle.
- * @type {WeakMap<Nodes, Map<string, { latest?: Claim, hasServed: boolean }>>}
+ * The latest limiter of each rate whose keys have no prefix. Copies of this package don't share it, because Next.js makes a
+ * limiter of a common module once in each bundle.
+ * @type {WeakMap<Nodes, Map<string, Claim>>}
  */
-const ratesOfClients = new WeakMap();
+const claimsOfClients = new WeakMap();
 
 /**
- * Throws if another limiter of the client has just been made with one of these rates, unless both name a scope.
+ * Throws if another limiter of the client has one of these rates, unless both name a scope.
  * @param {Nodes} nodes
  * @param {Checked} options
- * @param {boolean} hasAsyncSetup Whether the framework yields during its setup. Then "just" lasts until the first request.
+ * @param {Function} maker The function that the application has called.
  * @returns {() => void} The limiter calls it for each request.
  */
-export function claimRates(nodes, { policies, slots, reserves, scope }, hasAsyncSetup) {
+export function claimRates(nodes, { policies, slots, reserves, scope }, maker) {
   const rates = scope ? [] : [...policies, ...reserves].filter(isRate);
   if (rates.length === 0) return () => {};
-  const known = ratesOfClients.get(nodes) ?? new Map();
-  ratesOfClients.set(nodes, known);
-  if (known.size >= RATES_MAX) known.clear();
+  const claims = claimsOfClients.get(nodes) ?? new Map();
+  claimsOfClients.set(nodes, claims);
   /** @type {Claim} */
-  const claim = { hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
-  const states = rates.map((rate) => {
-    const state = known.get(nameOfRate(rate)) ?? { hasServed: false };
-    known.set(nameOfRate(rate), state);
-    const { latest: first, hasServed } = state;
-    if (first === undefined || (first.hasScope && claim.hasScope)) return state;
+  const claim = { origin: originOfCall(maker), hasScope: scope === "", hasPolicy: ![...policies, ...slots, ...reserves].every(isRate), isFresh: true };
+  for (const rate of rates) {
+    const first = claims.get(nameOfRate(rate));
+    if (first === undefined || (first.hasScope && claim.hasScope) || isMadeAgain(first, claim)) continue;
     const remedy =
       first.hasPolicy || claim.hasPolicy
         ? `${MOVE_RATE}, or use one limiter in both places`
         : 'give each its own scope, like { scope: "login" }, or the same scope if they should share';
-    const conflict = `another limiter has the rate ${rate} too, so both count in the same buckets: ${remedy}`;
-    if (first.isFresh && !hasServed) throw new RangeError(conflict);
-    first.rival = conflict;
-    return state;
-  });
-  for (const state of states) state.latest = claim;
-  if (!hasAsyncSetup) void Promise.resolve().then(() => (claim.isFresh = false));
-  const log = rareLog("warn");
-  let isUsed = false;
-  return () => {
-    // A limiter that is made for one request may be overtaken by the next before it runs.
-    if (isUsed && claim.rival) log(claim.rival);
-    if (!isUsed) for (const state of states) state.hasServed = isUsed = true;
-  };
+    throw new RangeError(`another limiter has the rate ${rate} too (${first.origin.line}), so both would count in the same buckets: ${remedy}`);
+  }
+  if (claims.size >= RATES_MAX) claims.clear();
+  for (const rate of rates) claims.set(nameOfRate(rate), claim);
+  const age = () => void (claim.isFresh = false);
+  void Promise.resolve().then(age);
+  return age;
+}
+
+/**
+ * @param {Claim} first
+ * @param {Claim} second
+ * @returns {boolean}
+ */
+function isMadeAgain({ origin: earlier, hasScope, isFresh }, { origin, ...second }) {
+  const isEdited = origin.file === earlier.file && (origin.version === undefined || origin.version !== earlier.version);
+  // Next.js reloads a module of a bundle with `eval`, under another name.
+  const isReloaded = !isFresh && (isEdited || origin.isEval);
+  // A function of the application that makes the limiters of several routes is called from several places in one go.
+  const isSameCall = isFresh ? origin.stack === earlier.stack : origin.line === earlier.line;
+  return isReloaded || (isSameCall && hasScope === second.hasScope);
+}
+
+/**
+ * Uses V8's stack trace API (https://v8.dev/docs/stack-trace-api), which Bun has too. Without it, all origins are equal.
+ * @param {Function} maker
+ * @returns {Origin}
+ */
+function originOfCall(maker) {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  /** @type {{ stack?: unknown }} */
+  const trace = {};
+  // `Reflect.set` doesn't throw if `Error` is frozen.
+  Reflect.set(Error, "prepareStackTrace", (/** @type {unknown} */ _, /** @type {unknown} */ frames) => frames);
+  Reflect.set(Error, "stackTraceLimit", FRAMES_MAX);
+  Error.captureStackTrace?.(trace, maker);
+  /** @type {NodeJS.CallSite[]} */
+  const frames = Array.isArray(trace.stack) ? trace.stack : [];
+  Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  // Development servers add a query to the name of a module that they reload.
+  /** @type {(frame?: NodeJS.CallSite) => string} */
+  const fileOf = (frame) => (frame?.getScriptNameOrSourceURL?.() ?? frame?.getFileName() ?? "").split("?")[0];
+  const lines = frames.map((frame) => `${fileOf(frame)}:${frame.getLineNumber()}:${frame.getColumnNumber()}`);
+  const [caller] = frames;
+  return { file: fileOf(caller), version: caller?.getScriptHash?.() || undefined, isEval: Boolean(caller?.isEval()), line: lines[0] ?? "", stack: lines.join() };
 }

@@ -47,12 +47,12 @@ export class Limiter {
    * @param {Onceward} onceward
    * @param {string | string[]} limit
    * @param {LimitOptions<R> | undefined} options
-   * @param {{ hasAsyncSetup?: boolean }} [framework] Fastify loads each plugin in a turn of its own.
+   * @param {Function} maker The adapter's function that the application has called.
    */
-  constructor(onceward, limit, options, { hasAsyncSetup = false } = {}) {
+  constructor(onceward, limit, options, maker) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
-    this.#onUse = claimRates(this.#nodes, this.#options, hasAsyncSetup);
+    this.#onUse = claimRates(this.#nodes, this.#options, maker);
     const { timeoutMs } = this.#options;
     this.#sendOptions = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, triesAllNodes: true };
   }
