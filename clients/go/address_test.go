@@ -28,8 +28,6 @@ func TestAnAddressWithoutAPortIsNotThePeer(t *testing.T) {
 		{"10.0.0.0/24", "198.51.100.66, 203.0.113.9, 10.0.0.2", "203.0.113.9"},
 		{"10.0.0.0/24", "unknown", UnknownAddress},
 		{"10.0.0.0/24", "", UnknownAddress},
-		{"0", "203.0.113.9", UnknownAddress},
-		{"0", "", UnknownAddress},
 		{"1", "203.0.113.9", "203.0.113.9"},
 		{"1", "", UnknownAddress},
 	} {
@@ -38,6 +36,10 @@ func TestAnAddressWithoutAPortIsNotThePeer(t *testing.T) {
 				t.Errorf("%+v from %s: got %q", c, forged, key)
 			}
 		}
+	}
+	// Serverless adapters report the client in the same way.
+	if key, _ := addressOf(t, "0", "203.0.113.9", "198.51.100.66"); key != "203.0.113.9" {
+		t.Errorf("without proxies: got %q", key)
 	}
 }
 

@@ -30,8 +30,6 @@ type endingWriter struct {
 	hasLeftEarly bool
 	// hasBody is true after the first byte of the body, and once the connection is the handler's own.
 	hasBody, hasFlushed bool
-	// hasWritten is true after any Write, even an empty one.
-	hasWritten bool
 }
 
 // serveAndSettle runs a handler, and calls settle even if it panics. The status is 0 if it is unknown.
@@ -41,9 +39,6 @@ func (l *limiter) serveAndSettle(w http.ResponseWriter, r *http.Request, next ht
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
-			status = 0
-		} else if l.Resets != nil && status == http.StatusOK && !ending.hasWritten && !ending.hasFlushed && mayHidePanic(w) {
-			l.client.logDoubtedStatus(r, "it counts for its limit, and resets nothing")
 			status = 0
 		}
 		// A handler may fail because its client has left.
@@ -107,7 +102,6 @@ func (w *endingWriter) WriteHeader(status int) {
 
 func (w *endingWriter) Write(data []byte) (int, error) {
 	w.noteStatus(http.StatusOK)
-	w.hasWritten = true
 	if len(w.lastByte) > 0 && len(data) > 0 {
 		return 0, http.ErrContentLength
 	}

@@ -19,7 +19,7 @@ import (
 // The context of a request with a key is not cancelled when its client hangs up. It keeps its values and its deadline.
 //
 // Each handler must write a status or a body. Otherwise its receipt is rolled back, and without one its retries get 409.
-// In a program that contains Gin, a 200 must also call Write, as must any 2xx with a receipt, except behind Gin's adapter.
+// In a program that contains Gin, a 200 with a receipt must also call Write, except behind an adapter.
 func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http.Handler {
 	k := &keyLayer{client: c}
 	k.IdempotencyOptions, k.shared = options.checked()

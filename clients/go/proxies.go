@@ -68,7 +68,7 @@ func (p proxies) clientKey(r *http.Request) (key string, isKnown bool) {
 		reported = router.Address(r)
 	}
 	key = AddressKey(reported)
-	forwarding, isPeerLost := forwardingOf(r.Header), p.isSet && isRewritten(r.RemoteAddr)
+	forwarding, isPeerLost := forwardingOf(r.Header), (p.count > 0 || p.ranges != nil) && isRewritten(r.RemoteAddr)
 	if len(forwarding) == 0 || (p.isSet && p.count == 0 && p.ranges == nil) {
 		return key, !isPeerLost
 	}

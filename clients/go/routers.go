@@ -29,10 +29,9 @@ var hasGin = sync.OnceValue(func() bool {
 })
 
 // mayHidePanic returns whether the handler may be a Gin engine, which any wrapper can hide. After a panic that looks like a
-// broken connection, an engine sends the status and the headers that were set before, or 200, and never calls Write.
+// broken connection, an engine sends 200, and never calls Write. Within a router, the handler is no engine.
 func mayHidePanic(w http.ResponseWriter) bool {
-	_, isAdapted := routerWriter(w).(adapterWriter)
-	return !isAdapted && hasGin()
+	return routerWriter(w) == nil && hasGin()
 }
 
 // routerWriter returns the nearest writer of Gin or Echo among w and those that it wraps, or nil.

@@ -18,16 +18,14 @@ func (c *Client) logUnseenStatus(r *http.Request, effect string) {
 
 func (c *Client) logDoubtedStatus(r *http.Request, effect string) {
 	if c.loggedUnwritten.isDue(logEvery) {
-		c.log().ErrorContext(r.Context(), "onceward: a success has no body, as after a panic that Gin has hidden, so "+effect+". In Gin, register "+
-			"the middleware with engine.Use(oncewardgin.Wrap(…)). In other handlers, write a body, or call Write(nil)", "method", r.Method, "path", r.URL.Path)
+		c.log().ErrorContext(r.Context(), "onceward: a 200 has no body, as after a panic that Gin has hidden, so "+effect+". In Gin, register "+
+			"the middleware with engine.Use(oncewardgin.Wrap(…)). In other handlers, respond with 204 or a body", "method", r.Method, "path", r.URL.Path)
 	}
 }
 
-// isStatusDoubted returns whether a success may be what Gin has made of a panic. A handler may set another success than 200
-// before it panics. That is doubted only if its work can be rolled back.
+// isStatusDoubted returns whether a receipt's 200 may be what Gin has made of a panic.
 func (r *recorder) isStatusDoubted() bool {
-	isSuspect := r.status == http.StatusOK || (r.status/100 == 2 && r.attempt.hasOpenReceipt())
-	return isSuspect && !r.hasWritten && !r.isStreaming && mayHidePanic(r.ResponseWriter)
+	return r.status == http.StatusOK && r.attempt.hasOpenReceipt() && !r.hasWritten && !r.isStreaming && mayHidePanic(r.ResponseWriter)
 }
 
 // endWithoutStatus ends the attempt of a handler that has returned without a status, or with one that is doubted.

@@ -64,14 +64,13 @@ func TestAPanicThatAnEngineHidesIsNoSuccess(t *testing.T) {
 	engine.Use(gin.RecoveryWithWriter(io.Discard), func(c *gin.Context) { debit(c.Request) })
 	engine.POST("/reset", reset)
 	engine.POST("/typed", func(c *gin.Context) { c.Header("Content-Type", "application/json") }, reset)
-	engine.POST("/created", func(c *gin.Context) { c.Status(201) }, reset)
 	engine.POST("/paid", func(c *gin.Context) { c.JSON(200, 17) })
 	mux.Handle("/", engine)
 	for _, app := range []http.Handler{mux, engine} {
 		var log strings.Builder
 		var database ledger
 		receipts := database.receipts(newLayers(t, &log))(app)
-		for _, path := range []string{"/reset", "/typed", "/created"} {
+		for _, path := range []string{"/reset", "/typed"} {
 			expect(t, receipts, path, "500", "500")
 		}
 		database.expect(t, 0)
@@ -79,14 +78,10 @@ func TestAPanicThatAnEngineHidesIsNoSuccess(t *testing.T) {
 		if database.expect(t, 1); !strings.Contains(log.String(), "oncewardgin.Wrap") {
 			t.Errorf("the log has no advice: %s", &log)
 		}
-		with := newLayers(t, io.Discard)
-		expect(t, with.keyed(app), "/reset", "200", "409")
-		expect(t, with.resets(app), "/paid", "200", "200", "200")
-		expect(t, with.resets(app), "/reset", "200", "200", "429")
 	}
 }
 
-func TestAnEmptySuccessCountsBehindWrapOrAfterAWrite(t *testing.T) {
+func TestOtherEmptySuccessesCount(t *testing.T) {
 	var database ledger
 	with, engine := newLayers(t, io.Discard), gin.New()
 	receipts := database.receipts(with)
@@ -96,7 +91,13 @@ func TestAnEmptySuccessCountsBehindWrapOrAfterAWrite(t *testing.T) {
 	for _, path := range []string{"/1", "/2", "/3"} {
 		expect(t, with.resets(receipts(plain)), path, "200", "again 200")
 	}
-	database.expect(t, 4)
+	status := func(code int) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { debit(r); w.WriteHeader(code) })
+	}
+	expect(t, receipts(status(204)), "/deleted", "204", "again 204")
+	expect(t, with.keyed(status(200)), "/keyed", "200", "again 200")
+	expect(t, with.resets(status(200)), "/login", "200", "200", "200")
+	database.expect(t, 5)
 }
 
 func TestAReceiptWithoutAStatusGets500UnlessAnotherWriterHasResponded(t *testing.T) {
