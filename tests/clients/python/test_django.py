@@ -267,6 +267,24 @@ def test_a_raw_body_may_exceed_the_setting_of_django(site: Callable[..., Any], d
     assert send("POST", "/body", headers={"idempotency-key": "body"}, content="a" * 50).status_code == 400
 
 
+def test_a_raw_body_may_exceed_the_setting_in_rest_framework(site: Callable[..., Any], decorators: Any) -> None:
+    from rest_framework.decorators import api_view
+
+    view = decorators.idempotent(account=ann, max_body_bytes=100)(lambda request: HttpResponse(request.stream.read()))
+    send, headers = site({"": api_view(["POST"])(view)}, DATA_UPLOAD_MAX_MEMORY_SIZE=10), {"content-type": "application/pdf"}
+    first, retry, other = (send("POST", "/", headers=KEYED | headers, content="a" * 50 + last) for last in "aab")
+    assert (first.text, retry.headers.get("idempotent-replayed"), other.status_code) == ("a" * 51, "true", 422)
+    assert send("POST", "/", headers={"idempotency-key": "long"} | headers, content="a" * 101).status_code == 413
+
+
+def test_json_over_the_setting_is_refused_each_time_in_rest_framework(site: Callable[..., Any], decorators: Any) -> None:
+    from rest_framework.decorators import api_view
+
+    view = decorators.idempotent(account=ann)(lambda request: HttpResponse(request.data))
+    send = site({"": api_view(["POST"])(view)}, DATA_UPLOAD_MAX_MEMORY_SIZE=10)
+    assert [send("POST", "/", headers=KEYED, json="a" * 50).status_code for _ in range(2)] == [400, 400]
+
+
 def test_an_upload_that_was_read_and_not_kept_is_refused(site):
     ran = []
     send = site({"": ran.append}, MIDDLEWARE=[f"{__name__}.read_stream", KEYS], ONCEWARD_IDEMPOTENCY={"account": ann})

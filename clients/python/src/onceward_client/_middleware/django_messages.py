@@ -28,6 +28,7 @@ from .messages import Reply, Request
 
 # A multipart body without a field has only its closing boundary, of up to 70 characters.
 _EMPTY_FORM_BYTES_MAX = 80
+_FORMS = ("multipart/form-data", "application/x-www-form-urlencoded")
 
 
 def django_request(given: Any) -> Any:
@@ -62,6 +63,10 @@ def body_of(given: Any, bytes_max: int) -> Body:
     except UnreadablePostError:
         return b""
     except (RawPostDataException, RequestDataTooBig) as error:
+        # The setting doesn't limit a view that reads the stream. That is empty if a parser has read it.
+        is_too_big = isinstance(error, RequestDataTooBig)
+        if is_too_big and request.content_type not in _FORMS and (body := _read_and_rewind(request, bytes_max + 1)):
+            return body
         # The check of the CSRF token, for example, has parsed the form. And only in a parsed form, files don't count toward
         # DATA_UPLOAD_MAX_MEMORY_SIZE.
         if given is not request and not isinstance(given.data, QueryDict):
@@ -69,8 +74,8 @@ def body_of(given: Any, bytes_max: int) -> Body:
         fields = [(name, value) for form in (given.POST, given.FILES) for name, values in form.lists() for value in values]
         length = request.META.get("CONTENT_LENGTH") or _EMPTY_FORM_BYTES_MAX + 1
         if not fields and (request.content_type != "multipart/form-data" or int(length) > _EMPTY_FORM_BYTES_MAX):
-            # The setting doesn't limit a view that reads the stream. That is empty if a parser has read it.
-            if isinstance(error, RequestDataTooBig) and (body := _read_and_rewind(request, bytes_max + 1)):
+            # Django parses only the form of a POST.
+            if is_too_big and (body := _read_and_rewind(request, bytes_max + 1)):
                 return body
             raise
         return form_parts(fields, _describe)

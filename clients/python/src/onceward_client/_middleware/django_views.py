@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
-from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
+from django.core.exceptions import BadRequest, PermissionDenied, RequestDataTooBig, SuspiciousOperation
 from django.core.handlers.exception import response_for_exception
 from django.db import connections, transaction
 from django.http import Http404, HttpRequest, HttpResponseBase
@@ -35,7 +35,11 @@ def respond(nodes: Nodes, request: Any, view: Callable[[], Any]) -> Steps[HttpRe
     except Exception as error:
         note_exception(state := vars(django_request(request)))
         if api_view is not None:
-            response = api_view.handle_exception(error)
+            try:
+                response = api_view.handle_exception(error)
+            except RequestDataTooBig:
+                # REST framework leaves this error of its parsers to Django, which responds with 400.
+                response = yield Work(partial(in_mode(nodes, _error_response), django_request(request), error))
         elif isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation):
             response = yield Work(partial(in_mode(nodes, _error_response), request, error))
         else:
