@@ -3,11 +3,12 @@
 import asyncio
 import itertools
 import socket
-import subprocess
-import sys
+import sqlite3
 import threading
-from contextlib import asynccontextmanager
-from typing import Annotated
+from collections.abc import Iterator
+from contextlib import asynccontextmanager, closing
+from types import SimpleNamespace
+from typing import Annotated, Any
 from urllib.parse import parse_qs
 
 import httpx
@@ -280,22 +281,22 @@ def engine(tmp_path):
 
 
 @under_uvicorn
-@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL", "task, unseen"])
+@pytest.mark.parametrize("kind", ["plain", "stream", "long stream", "task", "failing task", "task after SQL", "task, other"])
 def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, cluster, engine, serve, kind):
     rows, has_response = [], threading.Semaphore(0)
 
     def session(idempotency_key: Annotated[str, Header()]):
         with Session(engine) as session:
-            # This writes before the attempt begins. An unseen transaction is one of another library.
-            if "task" in kind and "unseen" not in kind:
+            # This writes before the attempt begins. An object with `commit` stands for another library.
+            if "task" in kind and "other" not in kind:
                 session.execute(text("INSERT INTO orders VALUES (1)")) if "SQL" in kind else session.add(Order())
-            yield
+            yield SimpleNamespace(commit=lambda: None) if "other" in kind else None
             assert idempotency_key == "good", "the commit fails"
             rows.append(idempotency_key)
 
     def task():
         assert has_response.acquire(timeout=100) and kind != "failing task"
-        if "unseen" in kind:
+        if "other" in kind:
             with Session(engine) as own:
                 own.commit()
 
@@ -321,7 +322,8 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
 @pytest.mark.parametrize(
     ("work", "task"),
     [
-        *(("commit", task) for task in ("added", "of the response", "made before")),
+        *(("nothing", task) for task in ("added", "of the response", "made before")),
+        *((work, "added") for work in ("count", "autocommit")),
         *((work, "added") for work in ("commit and refresh", "commit and round", "commit in Core", "left to the task")),
     ],
 )
@@ -347,7 +349,11 @@ def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, 
         if work == "commit in Core":
             with engine.begin() as connection:
                 connection.execute(text("INSERT INTO orders VALUES (1)"))
-        else:
+        elif work == "count":
+            session.scalar(select(func.count()).where(Order.id.in_([1, 2])))
+        elif work == "autocommit":
+            session.connection(execution_options={"isolation_level": "AUTOCOMMIT"}).execute(text("INSERT INTO orders VALUES (1)"))
+        elif work != "nothing":
             session.add(order := Order())
             if work != "left to the task":
                 session.commit()
@@ -366,40 +372,76 @@ def test_a_kill_during_a_background_task_would_lose_no_event(app, keyed_router, 
     assert post_key(http, "k") == 200
 
 
-BEFORE_A_TASK = """
-from fastapi import BackgroundTasks, Depends, FastAPI, Request
-from fastapi.testclient import TestClient
-from onceward_client import AsyncOnceward, asgi
-from onceward_client.testing import FakeCluster
+class Collection:
+    """Like pymongo's, it has every attribute, and no truth value."""
 
-def opened():
-    yield
+    def __getattr__(self, _name: str) -> "Collection":
+        return self
 
-app, cluster = FastAPI(), FakeCluster()
-app.add_middleware(asgi.Idempotency, AsyncOnceward("http://fake", transport=cluster), account=lambda _: "ann")
+    def __call__(self) -> None:
+        raise TypeError
 
-@app.post("/", dependencies=[{dependency}])
-def pay(request: Request, tasks: BackgroundTasks):
-    request.state.onceward.publish("paid", {{}})
-    tasks.add_task(lambda: print(len(cluster.messages)))
-
-import {module}
-TestClient(app).post("/", headers={{"idempotency-key": "k"}})
-print(len(cluster.messages))
-"""
+    __bool__ = __call__
 
 
-@pytest.mark.parametrize(
-    ("module", "dependency", "events"),
-    [
-        ("json", "Depends(opened)", "1"),
-        ("sqlite3", "Depends(opened)", "0"),
-        ("sqlite3", "Depends(opened, scope='function')", "1"),
-    ],
-)
-def test_a_task_comes_first_only_if_a_driver_may_have_a_transaction(module: str, dependency: str, events: str) -> None:
-    code = BEFORE_A_TASK.format(module=module, dependency=dependency)
-    assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == [events, "1"]
+@pytest.mark.parametrize("commits", [True, False])
+@pytest.mark.parametrize("way", ["connection", "cursor", "override", "nested", "function", "no database"])
+def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
+    app: FastAPI, keyed_router: APIRouter, cluster: Any, engine: Any, way: str, commits: bool
+) -> None:
+    connection, before_task = sqlite3.connect(engine.url.database, check_same_thread=False), []
+
+    def opened() -> Iterator[object]:
+        with connection:
+            yield {"cursor": connection.cursor(), "no database": Collection()}.get(way, connection)
+
+    def outer(_: Annotated[object, Depends(opened, use_cache=False)]) -> None:
+        pass
+
+    used = Depends({"override": current_user, "nested": outer}.get(way, opened), scope="function" if way == "function" else None)
+    if way == "override":
+        app.dependency_overrides[current_user] = opened
+
+    @keyed_router.post("/", dependencies=[used])
+    def pay(request: Request, tasks: BackgroundTasks) -> None:
+        connection.execute("INSERT INTO orders VALUES (1)")
+        # This says nothing about the other connection.
+        with Session(engine) as session:
+            session.commit()
+        if commits:
+            connection.commit()
+        request.state.onceward.publish("paid", {})
+        tasks.add_task(lambda: before_task.append(len(cluster.messages)))
+
+    app.include_router(keyed_router)
+    with closing(connection):
+        assert asyncio.run(in_process(app).post("/", headers=KEYED)).status_code == 200
+    assert (before_task, len(cluster.messages)) == ([int(commits or way in ("function", "no database"))], 1)
+
+
+def test_a_commit_that_fails_while_middleware_holds_the_response_publishes_nothing(
+    app: FastAPI, fake_async: Any, cluster: Any
+) -> None:
+    async def opened() -> Any:
+        yield SimpleNamespace(commit=lambda: None)
+        raise ValueError("the commit fails")
+
+    @app.post("/", dependencies=[Depends(opened)])
+    def pay(request: Request, tasks: BackgroundTasks) -> None:
+        request.state.onceward.publish("paid", {})
+        tasks.add_task(int)
+
+    async def holding(scope: Any, receive: Any, send: Any) -> None:
+        messages = asyncio.Queue()
+        try:
+            await app(scope, receive, messages.put)
+        finally:
+            while not messages.empty():
+                await send(messages.get_nowait())
+
+    with pytest.raises(ValueError, match="the commit fails"):
+        asyncio.run(in_process(asgi.Idempotency(holding, fake_async, account=ann)).post("/", headers=KEYED))
+    assert cluster.messages == {}
 
 
 @under_uvicorn
@@ -449,7 +491,7 @@ def test_a_shutdown_during_a_background_task_stores_the_response(app, keyed_rout
 
     @asynccontextmanager
     async def session():
-        yield
+        yield SimpleNamespace(commit=lambda: None)
         rows.append(1)
 
     async def task():

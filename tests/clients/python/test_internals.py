@@ -24,11 +24,13 @@ from django.conf import settings; settings.configure(ONCEWARD={"nodes": ["http:/
 from onceward_client.django import idempotent; idempotent(account=str, database="default")
 """
 BYPASS = "Connection._commit_impl(self.connection,"
-UNWRAPPED = "__import__('inspect').unwrap(type(self.pool).connect)(self.pool)"
+UNWRAP = "__import__('inspect').unwrap"
+UNWRAPPED = f"{UNWRAP}(type(self.pool).connect)(self.pool)"
 #: A file, a text and its replacement, and a setup. Most changes keep all names, and only bypass one of them.
 CHANGES = {
     "background tasks": ("starlette/background.py", "await task()", "await task.func()", IDEMPOTENCY),
     "dependencies": ("fastapi/dependencies/utils.py", "use_cache=use_cache", "use_cache=True", ROUTES),
+    "yield": ("fastapi/dependencies/utils.py", "await _solve_generator(", f"await {UNWRAP}(_solve_generator)(", IDEMPOTENCY),
     "atomic blocks": ("django/db/transaction.py", "atomic_blocks.append(self)", "atomic_blocks += [self]", BLOCKS),
     "a commit that": ("sqlalchemy/engine/base.py", "self.connection._commit_impl(", BYPASS, SWEEP),
     "a block around": ("sqlalchemy/engine/util.py", "_trans_subject", "renamed", RECEIPTS),

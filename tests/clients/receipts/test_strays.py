@@ -9,7 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
 
+import asyncpg
 import httpx
+import psycopg
 import pytest
 from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import StreamingResponse
@@ -197,28 +199,61 @@ def test_a_failed_task_without_a_receipt_is_rolled_back_if_its_handler_has_commi
     assert shop.outcome("fastapi closes", commit_twice) == (200, None, ("4242", 100, [1, 2]))
 
 
-@pytest.mark.parametrize("writes", [False, True])
-def test_postgresql_tells_whether_a_select_after_the_commit_has_written(shop: Shop, writes: bool) -> None:
+def is_stored_before_task(shop: Shop, opened: Callable[[], Any]) -> bool:
     ref, app, before_task = shop.new_wallet(), FastAPI(), []
     routes = Routes(shop.client)
     routes.install(app)
 
-    async def opened() -> Any:
-        async with AsyncSession(shop._async) as session:
-            yield session
-            await session.commit()
-
-    database = Depends(opened)
-
-    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref))])
-    async def pay(request: Request, tasks: BackgroundTasks, session: AsyncSession = database) -> None:
-        await session.commit()
-        await session.execute(text("SELECT lo_create(0)" if writes else "SELECT round(count(*)) FROM pg_class"))
+    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref)), Depends(opened)])
+    async def pay(request: Request, tasks: BackgroundTasks) -> None:
         request.state.onceward.publish("paid", {"n": 1})
         tasks.add_task(lambda: before_task.extend(messages(ref)))
 
-    post_to(shop, app)
-    assert (before_task, messages(ref)) == ([] if writes else [{"n": 1}], [{"n": 1}])
+    assert (post_to(shop, app).status_code, messages(ref)) == (200, [{"n": 1}])
+    return bool(before_task)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("work", ["read", "write", "autocommit"])
+def test_postgresql_tells_whether_a_session_has_an_uncommitted_write(shop: Shop, work: str, is_async: bool) -> None:
+    def run(session: Session) -> None:
+        session.connection(execution_options={"isolation_level": "AUTOCOMMIT"} if work == "autocommit" else {})
+        session.execute(text("SELECT round(count(*)) FROM pg_class" if work == "read" else "SELECT lo_create(0)"))
+
+    def opened() -> Any:
+        with Session(shop.engine) as session:
+            run(session)
+            yield session
+            session.commit()
+
+    async def opened_async() -> Any:
+        async with AsyncSession(shop._async) as session:
+            await session.run_sync(run)
+            yield session
+            await session.commit()
+
+    assert is_stored_before_task(shop, opened_async if is_async else opened) == (work != "write")
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("kind", ["connection", "cursor", "asyncpg"])
+def test_a_driver_tells_whether_its_transaction_is_open(shop: Shop, kind: str, commits: bool) -> None:
+    url = shop.engine.url.set(drivername="postgresql").render_as_string(hide_password=False)
+
+    def opened() -> Any:
+        with psycopg.connect(url) as connection:
+            cursor = connection.execute("SELECT lo_create(0)")
+            if commits:
+                connection.commit()
+            yield cursor if kind == "cursor" else connection
+
+    async def opened_async() -> Any:
+        async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as connection:
+            await connection.execute("BEGIN; SELECT lo_create(0);" + "COMMIT" * commits)
+            yield connection
+            await connection.execute("COMMIT")
+
+    assert is_stored_before_task(shop, opened_async if kind == "asyncpg" else opened) == commits
 
 
 IN_DJANGO = """

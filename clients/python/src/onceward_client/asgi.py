@@ -16,6 +16,7 @@ from ._middleware.asgi_startup import Layer, deferring_errors, is_starlette, mou
 from ._middleware.buckets import check_middleware, check_resets, limiters_inside
 from ._middleware.cors import layers
 from ._middleware.fastapi_routes import check_dependencies
+from ._middleware.fastapi_yields import watch_yields
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import Claim, KeyHandler
 from ._middleware.key_settings import IdempotencyOptions
@@ -102,6 +103,7 @@ class Idempotency(Layer):
         self._key_handler = KeyHandler.of(onceward._nodes, given, given, partial(_cors_of, app))
         self._describe, self._inner = of_keys(options), next(filter(is_starlette, layers(app)), None)
         watch_tasks()
+        watch_yields()
         check_dependencies()
         extend_document(self._inner, self._describe)
 

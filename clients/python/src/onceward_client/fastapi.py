@@ -25,6 +25,7 @@ from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets, check_route
 from ._middleware.client_address import UnknownAddress
 from ._middleware.fastapi_routes import IS_OURS, check_dependencies, dependencies_of, route_of, with_included
+from ._middleware.fastapi_yields import watch_yields
 from ._middleware.fingerprint import BODY_IS_GONE
 from ._middleware.hang_ups import with_late_disconnect
 from ._middleware.idempotency import KeyHandler
@@ -111,6 +112,7 @@ class Routes:
         key_handler = KeyHandler.of(self._onceward._nodes, given, resolved)
         self._key_headers.add(key_handler.key_header.lower().encode())
         watch_tasks()
+        watch_yields()
         if key_handler.database is not None:
             self._with_receipts.append(key_handler)
         # It ends just before a session's dependency with the default scope, and sees the errors of those that end earlier.

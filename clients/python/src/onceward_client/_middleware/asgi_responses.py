@@ -10,7 +10,7 @@ from typing import Any
 from .._attempts import BODY_BYTES_MAX
 from .._log import log
 from .._nodes import Nodes
-from ..receipts._commits import current_commits, has_driver, watch_commits
+from ..receipts._commits import current_commits, watch_commits
 from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .asgi_startup import is_starlette
@@ -180,7 +180,7 @@ class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
 
     It is stored after the application's clean-up, which may commit. But the client can't wait for background tasks or a long
-    stream. Then it is stored at once, unless a transaction may be open: in that case, the client gets it first.
+    stream. Then it is stored at once, unless a transaction is open: in that case, the client gets it first.
     """
 
     def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
@@ -190,7 +190,7 @@ class HeldResponse:
         self._last: Message | None = None
         self._start: Message = {}
         self._body = bytearray()
-        self._finished, self._storing = asyncio.Event(), asyncio.Lock()
+        self._finished, self._storing, self._looking = asyncio.Event(), asyncio.Lock(), asyncio.Lock()
         self._is_replaced = False
         self._commits = current_commits()
         # A commit before the attempt, as of the authentication, says nothing about the handler's work.
@@ -199,6 +199,7 @@ class HeldResponse:
         self._lets_errors_pass = True
         #: Whether the response waits for a transaction of SQLAlchemy, which a task may commit.
         self._waits_for_session = False
+        self._has_asked = self._has_transaction = False
         #: Whether the response is known to come from Starlette, which returns right after its clean-up and its tasks.
         self.is_of_starlette = False
         self.has_tasks = self.is_committed_by_task = False
@@ -251,8 +252,10 @@ class HeldResponse:
                 return
             attempt._leave_fence()
         elif waits and not can_wait:
-            self._waits_for_session = self._commits.is_open()
-            waits = self._waits_for_session or self._may_commit_unseen(last)
+            await self._look_for_transactions()
+            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
+            is_streaming = bool(last.get("more_body")) and not self.has_tasks
+            waits = self._has_transaction or (is_streaming and has_late_exit(route_of(attempt._request.raw)))
             self._lets_errors_pass = self._commits.has_committed and not waits
         if not waits:
             return await self.finish()
@@ -260,19 +263,20 @@ class HeldResponse:
         if not can_wait:
             await self._pass_on(last, None)
 
-    def _may_commit_unseen(self, last: Message) -> bool:
-        """Whether a dependency may yet commit a transaction that SQLAlchemy's events don't show."""
-        scope = self._attempt._request.raw
-        if not self.has_tasks:
-            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
-            return bool(last.get("more_body")) and has_late_exit(route_of(scope))
-        if self._commits.has_committed:
-            return False
-        # Middleware that copies the scope hides the route.
-        return ((route := route_of(scope)) is None or has_late_exit(route)) and has_driver()
+    async def _look_for_transactions(self) -> None:
+        """One that was open when a task began still counts later, because it may have been rolled back since."""
+        async with self._looking:
+            # After the first time, a task or a dependency may be using the connections.
+            if not self._has_asked:
+                self._has_asked = True
+                await self._commits.ask()
+            self._waits_for_session |= self._commits.has_writes()
+            self._has_transaction |= self._commits.is_open()
 
     async def run_task(self, task: Task) -> None:
-        """Runs a background task. One that comes before the response belongs to a sub-request."""
+        """Runs a background task. One that comes before the response belongs to a sub-request, or middleware holds that back."""
+        if self._last is None and not self.is_sent and self._key_handler.database is None:
+            await self._look_for_transactions()
         if not self._start:
             return await task()
         if self._last is not None and not self.is_sent:

@@ -1,16 +1,17 @@
-"""Notes whether the work of a request without a receipt waits for a commit, as far as SQLAlchemy's events tell."""
+"""Notes whether the work of a request without a receipt waits for a commit, in SQLAlchemy or in what a dependency has yielded."""
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable
 from contextlib import closing
 from contextvars import ContextVar
 from functools import cache
-from types import ModuleType
 from typing import Any
 from weakref import WeakSet
 
+from ._drivers import has_transaction
 from ._statements import Effect, effect_of, is_write, normalized
 
 _current: ContextVar[Commits | None] = ContextVar("onceward_commits", default=None)
@@ -22,14 +23,26 @@ class Commits:
         #: It is called after a commit that leaves nothing open, in the thread that commits.
         self.on_last_commit: Callable[[], object] | None = None
         self.sessions: WeakSet[Any] = WeakSet()
-        #: The connections whose last transaction may have written.
+        self.connections: WeakSet[Any] = WeakSet()
+        #: The connections whose last transaction may have written, by its statements or by the answer of `ask`.
         self.writers: WeakSet[Any] = WeakSet()
+        #: The values of FastAPI's dependencies that have yet to exit.
+        self.yielded: dict[object, object] = {}
 
-    def is_open(self) -> bool:
-        """A transaction that has only read doesn't count, as after `commit()` and `refresh()`."""
+    async def ask(self) -> None:
+        """Lets PostgreSQL say which transactions have written. Nothing else should be using their connections."""
+        for connection in list(self.connections):
+            if connection.dialect.name == "postgresql" and connection.in_transaction():
+                (self.writers.add if await _has_written(connection) else self.writers.discard)(connection)
+
+    def has_writes(self) -> bool:
+        """Whether SQLAlchemy has an uncommitted write. A transaction that has only read doesn't count."""
         sessions = list(self.sessions)
         has_changes = any(one.new or one.deleted or any(map(one.is_modified, one.dirty)) for one in sessions)
-        return has_changes or any(connection.in_transaction() for connection in list(self.writers))
+        return has_changes or any(map(_is_in_transaction, list(self.writers)))
+
+    def is_open(self) -> bool:
+        return self.has_writes() or any(map(has_transaction, list(self.yielded.values())))
 
 
 def watch_commits() -> None:
@@ -44,11 +57,8 @@ def current_commits() -> Commits:
     return _current.get() or Commits()
 
 
-def has_driver() -> bool:
-    """Whether the process has imported asyncpg, or a database driver with the `apilevel` of PEP 249."""
-    modules = (module for module in sys.modules.copy().values() if issubclass(type(module), ModuleType))
-    # An ordinary access would load a lazy module.
-    return "asyncpg" in sys.modules or any("apilevel" in object.__getattribute__(module, "__dict__") for module in modules)
+def watched_commits() -> Commits | None:
+    return _current.get()
 
 
 @cache
@@ -77,6 +87,7 @@ def _note_session(session: Any, _transaction: object) -> None:
 
 def _note_begin(connection: object) -> None:
     if commits := _current.get():
+        commits.connections.add(connection)
         commits.writers.discard(connection)
 
 
@@ -85,23 +96,37 @@ def _note_connection_commit(_connection: object) -> None:
         commits.has_committed = True
 
 
-def _note_statement(connection: Any, _cursor: object, statement: str, _values: object, context: Any, _many: bool) -> None:
+def _note_statement(connection: Any, _cursor: object, statement: str, *_: object) -> None:
     if (commits := _current.get()) is None or connection in commits.writers:
         return
-    if (effect := effect_of(words := normalized(statement))) is Effect.UNKNOWN and not is_write(words):
-        # The functions of a streamed query run only once its rows are fetched.
-        is_streamed = context is not None and context.execution_options.get("stream_results")
-        if _has_only_read(connection, may_ask=commits.has_committed and not is_streamed):
-            return
-    if effect >= Effect.UNKNOWN:
+    commits.connections.add(connection)
+    # No function of SQLite writes.
+    least = Effect.WRITES if connection.dialect.name == "sqlite" else Effect.UNKNOWN
+    if effect_of(words := normalized(statement)) >= least or is_write(words):
         commits.writers.add(connection)
 
 
-def _has_only_read(connection: Any, may_ask: bool) -> bool:
-    """For a query that may call a function. Asking costs a round trip, and matters little before the request's first commit."""
-    if connection.dialect.name == "postgresql" and may_ask:
+def _is_in_transaction(connection: Any) -> bool:
+    """Under autocommit, only the driver knows that there is none."""
+    if not connection.in_transaction():
+        return False
+    return bool(connection.invalidated) or has_transaction(connection.connection.driver_connection, if_unknown=True)
+
+
+async def _has_written(connection: Any) -> bool:
+    def ask(_session: object = None) -> bool:
         # A transaction gets its id with its first write. The driver's cursor calls no listener.
         with closing(connection.connection.cursor()) as cursor:
-            cursor.execute("SELECT 1 WHERE txid_current_if_assigned() IS NULL")
+            cursor.execute("SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL")
             return bool(cursor.fetchall())
-    return bool(connection.dialect.name == "sqlite")
+
+    try:
+        if not connection.dialect.is_async:
+            return await asyncio.to_thread(ask)
+        from sqlalchemy.ext.asyncio import AsyncSession
+
+        # Any session's `run_sync` lets blocking code use an asynchronous driver.
+        return await AsyncSession().run_sync(ask)
+    except Exception:
+        # The transaction or its connection has failed, so the response must wait for what the dependency makes of that.
+        return True

@@ -1,0 +1,39 @@
+"""Asks a database's connection or cursor whether it has an open transaction, by the public interfaces of the drivers."""
+
+from __future__ import annotations
+
+from inspect import isroutine
+from typing import Any
+
+from .._libraries import is_instance
+
+# SQLAlchemy's events tell more about these, namely whether they have written.
+_OF_SQLALCHEMY = {
+    "sqlalchemy": "Connection Transaction",
+    "sqlalchemy.orm": "Session SessionTransaction scoped_session",
+    "sqlalchemy.ext.asyncio": "AsyncConnection AsyncTransaction AsyncSession AsyncSessionTransaction async_scoped_session",
+}
+_IDLE = 0
+
+
+def has_transaction(value: object, if_unknown: bool = False) -> bool:
+    """A value that fails to answer counts as open."""
+    if any(is_instance(value, module, name) for module, names in _OF_SQLALCHEMY.items() for name in names.split()):
+        return False
+    try:
+        if (answer := _answer_of(value)) is None:
+            answer = _answer_of(getattr(value, "connection", None))
+    except Exception:
+        return True
+    return if_unknown if answer is None else answer
+
+
+def _answer_of(value: Any) -> bool | None:
+    """The types of the attributes count, because some objects have every attribute, as pymongo's databases do."""
+    if isinstance(status := getattr(getattr(value, "info", None), "transaction_status", None), int):
+        return status != _IDLE
+    if isroutine(getattr(value, "is_in_transaction", None)):
+        return bool(value.is_in_transaction())
+    if isinstance(flag := getattr(value, "in_transaction", None), bool):
+        return flag
+    return True if isroutine(getattr(value, "commit", None)) else None
