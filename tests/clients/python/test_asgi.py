@@ -419,6 +419,25 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
     assert (before_task, len(cluster.messages)) == ([int(commits or way in ("function", "no database"))], 1)
 
 
+@pytest.mark.parametrize("value", [None, (object(), object())])
+def test_a_hidden_commit_that_fails_after_a_task_publishes_nothing(
+    app: FastAPI, keyed_router: APIRouter, cluster: Any, value: object
+) -> None:
+    async def opened() -> Any:
+        yield value
+        raise ValueError("the commit fails")
+
+    @keyed_router.post("/", dependencies=[Depends(opened)])
+    def pay(request: Request, tasks: BackgroundTasks) -> None:
+        request.state.onceward.publish("paid", {})
+        tasks.add_task(int)
+
+    app.include_router(keyed_router)
+    with pytest.raises(ValueError, match="the commit fails"):
+        asyncio.run(in_process(app).post("/", headers=KEYED))
+    assert cluster.messages == {}
+
+
 def test_a_commit_that_fails_while_middleware_holds_the_response_publishes_nothing(
     app: FastAPI, fake_async: Any, cluster: Any
 ) -> None:

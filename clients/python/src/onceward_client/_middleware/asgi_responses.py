@@ -252,10 +252,12 @@ class HeldResponse:
                 return
             attempt._leave_fence()
         elif waits and not can_wait:
-            await self._look_for_transactions()
             # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
-            is_streaming = bool(last.get("more_body")) and not self.has_tasks
-            waits = self._has_transaction or (is_streaming and has_late_exit(route_of(attempt._request.raw)))
+            # The stream may be using its connection, which could then answer no question.
+            waits = bool(last.get("more_body")) and not self.has_tasks and has_late_exit(route_of(attempt._request.raw))
+            if not waits:
+                await self._look_for_transactions()
+                waits = self._has_transaction
             self._lets_errors_pass = self._commits.has_committed and not waits
         if not waits:
             return await self.finish()

@@ -17,6 +17,7 @@ from typing import Any
 from .._libraries import unsupported
 from ..receipts._commits import current_commits, watch_commits, watched_commits
 from .asgi_messages import Message
+from .fastapi_routes import IS_OURS
 
 
 def watch_yields() -> None:
@@ -37,7 +38,8 @@ def _wrap() -> None:
     @wraps(solve)
     async def solve_noted(*arguments: Any, **named: Any) -> Any:
         value = await solve(*arguments, **named)
-        if (commits := watched_commits()) and (stack := named.get("stack")) is not None:
+        is_ours = hasattr(getattr(named.get("dependant"), "call", named.get("call")), IS_OURS)
+        if not is_ours and (commits := watched_commits()) and (stack := named.get("stack")) is not None:
             commits.yielded[use := object()] = value
             stack.callback(commits.yielded.pop, use)
         return value

@@ -11,7 +11,7 @@ from functools import cache
 from typing import Any
 from weakref import WeakSet
 
-from ._drivers import has_transaction
+from ._drivers import has_transaction, is_driver_loaded
 from ._statements import Effect, effect_of, is_write, normalized
 
 _current: ContextVar[Commits | None] = ContextVar("onceward_commits", default=None)
@@ -42,7 +42,9 @@ class Commits:
         return has_changes or any(map(_is_in_transaction, list(self.writers)))
 
     def is_open(self) -> bool:
-        return self.has_writes() or any(map(has_transaction, list(self.yielded.values())))
+        # A value that says nothing, even `None`, may hide a transaction, unless the request has committed through SQLAlchemy.
+        if_unknown = bool(self.yielded) and not self.has_committed and is_driver_loaded()
+        return self.has_writes() or any(has_transaction(value, if_unknown) for value in list(self.yielded.values()))
 
 
 def watch_commits() -> None:

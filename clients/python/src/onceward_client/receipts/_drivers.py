@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from inspect import isroutine
+from types import ModuleType
 from typing import Any
 
 from .._libraries import is_instance
@@ -26,6 +28,13 @@ def has_transaction(value: object, if_unknown: bool = False) -> bool:
     except Exception:
         return True
     return if_unknown if answer is None else answer
+
+
+def is_driver_loaded() -> bool:
+    """Whether the process can have a transaction at all. PEP 249 gives each driver's module the variable `apilevel`."""
+    modules = (module for module in sys.modules.copy().values() if issubclass(type(module), ModuleType))
+    # An ordinary access would load a lazy module.
+    return "asyncpg" in sys.modules or any("apilevel" in object.__getattribute__(module, "__dict__") for module in modules)
 
 
 def _answer_of(value: Any) -> bool | None:
