@@ -169,6 +169,11 @@ def event_types():
         assert shows(svix(call, "old", **fields(call, flag)), fields(call, flag)) == svix("event_type.get", "old")
         svix.refuses(call, "feature_flags", "old", description="", feature_flags=["a", "b"])
     svix.refuses("event_type.create", "feature_flags", name="x", description="", feature_flags=["a", "b"])
+    for name, value in [("feature_flags_query", "a"), ("description_translations", {"de": "alt"})]:
+        svix.refuses("event_type.create", name, name="x", description="", **{name: value})
+        for call in ["event_type.upsert", "event_type.patch"]:
+            svix.refuses(call, name, "old", description="", **{name: value})
+    svix.refuses("event_type.list", "archive_status", archive_status="archived")
     svix("event_type.create", name="a", description="", schemas={"1": {"examples": [{"n": 0}, {"n": 1}]}})
     svix("event_type.create", name="b", description="")
     pages("event_type.list", ordered=True)
@@ -207,6 +212,9 @@ def endpoints(resource, *owner):
     assert svix(f"{resource}.get_headers", *path).headers == {"x-a": "1"}
     svix(f"{resource}.set_headers", *path, headers={"x-b": "2", "x-c": "3"})
     assert svix(f"{resource}.get_headers", *path).headers == {"x-b": "2", "x-c": "3"}
+    if owner:
+        for call, place in [("endpoint.create", owner), ("endpoint.upsert", path), ("endpoint.patch", path)]:
+            svix.refuses(call, "channels_query", *place, url=url("/"), channels_query="a")
     given = fields("put", 6, False)
     assert shows(svix(f"{resource}.upsert", *path, **given), given) == svix(f"{resource}.get", *path)
     if owner:

@@ -30,12 +30,16 @@ pub fn trim_trailing_slash(uri: &mut Uri) {
 }
 
 /// The unsupported parts of Svix's API: a path prefix, in which `*` matches any segment, and the feature's name.
-const UNSUPPORTED: [(&str, &str); 17] = [
+const UNSUPPORTED: [(&str, &str); 22] = [
     ("/api/v1/app/*/autoconfig", "autoconfig"),
     ("/api/v1/app/*/destination", "destinations"),
     ("/api/v1/app/*/endpoint/*/attempt-stats", "attempt-stats"),
+    ("/api/v1/app/*/endpoint/*/mtls", "mTLS"),
+    ("/api/v1/app/*/endpoint/*/oauth", "this call for OAuth; set the endpoint's field oauth instead"),
     ("/api/v1/app/*/endpoint/*/transformation", "transformations"),
     ("/api/v1/app/*/integration", "integrations"),
+    ("/api/v1/app/*/mcp-events", "MCP events"),
+    ("/api/v1/app/*/msg/batch", "batches of messages"),
     ("/api/v1/app/*/msg/bulk-expunge", "bulk-expunge"),
     ("/api/v1/app/*/msg/expunge-all-contents", "expunge-all-contents"),
     ("/api/v1/app/*/msg/precheck/active", "precheck"),
@@ -45,6 +49,7 @@ const UNSUPPORTED: [(&str, &str); 17] = [
     ("/api/v1/auth/stream-portal-access", "streams"),
     ("/api/v1/connector", "connectors"),
     ("/api/v1/environment", "environments"),
+    ("/api/v1/event-type/export", "the export of event types"),
     ("/api/v1/stats/usage", "usage statistics"),
     ("/api/v1/stream", "streams"),
     ("/ingest/api/v1", "ingest"),

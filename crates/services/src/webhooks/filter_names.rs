@@ -2,8 +2,9 @@
 //! are ignored. But a list that ignored a filter would cover more than the caller asked for.
 
 /// The names of all filters of lists, and of the iterator, after [`normalize`].
-const FILTERS: [&str; 13] = [
+const FILTERS: [&str; 14] = [
     "after",
+    "archivestatu",
     "before",
     "channel",
     "endpointid",
