@@ -27,6 +27,7 @@ func (c *Client) Idempotency(options IdempotencyOptions) func(http.Handler) http
 		c.keepSwept(k.shared.database)
 	}
 	return func(next http.Handler) http.Handler {
+		refuseWholeEngine(next, "Idempotency")
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { k.serve(w, r, next) })
 	}
 }

@@ -32,6 +32,9 @@ func (c *Client) RateLimit(options RateLimitOptions) func(http.Handler) http.Han
 			"Leave out Scope, and use a policy for each purpose", "scope", l.Scope)
 	}
 	return func(next http.Handler) http.Handler {
+		if l.Resets != nil {
+			refuseWholeEngine(next, "a limit with Resets")
+		}
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { l.serve(w, r, next) })
 	}
 }

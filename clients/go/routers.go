@@ -16,11 +16,18 @@ type (
 	// adapterWriter is the writer that the adapter for Gin passes to the middleware.
 	adapterWriter interface{ HasHandlerError() bool }
 	ginWriter     interface{ WriteHeaderNow() }
+	ginEngine     interface{ SetTrustedProxies([]string) error }
 	echoWriter    interface{ Before(func()) }
 )
 
 var errGinWithoutAdapter = errors.New("with a Database in Gin, register the middleware with oncewardgin.Wrap: " +
 	"otherwise a handler can send its response before the commit")
+
+// refuseWholeEngine panics for Gin's engine, which sends a success after a panic that looks like a broken connection.
+func refuseWholeEngine(next http.Handler, middleware string) {
+	_, isEngine := next.(ginEngine)
+	require(!isEngine, "%s can't wrap a whole Gin engine, which can turn a panic into a 200: use engine.Use(oncewardgin.Wrap(…))", middleware)
+}
 
 // hasGin returns whether the program contains Gin.
 var hasGin = sync.OnceValue(func() bool {
@@ -29,7 +36,7 @@ var hasGin = sync.OnceValue(func() bool {
 })
 
 // mayHidePanic returns whether the handler may be a Gin engine, which any wrapper can hide. After a panic that looks like a
-// broken connection, an engine sends 200, and never calls Write. Within a router, the handler is no engine.
+// broken connection, an engine sends 200, and never calls Write. An adapter's own router is not doubted.
 func mayHidePanic(w http.ResponseWriter) bool {
 	return routerWriter(w) == nil && hasGin()
 }

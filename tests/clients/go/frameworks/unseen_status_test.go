@@ -3,6 +3,7 @@ package frameworks
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -66,7 +67,7 @@ func TestAPanicThatAnEngineHidesIsNoSuccess(t *testing.T) {
 	engine.POST("/typed", func(c *gin.Context) { c.Header("Content-Type", "application/json") }, reset)
 	engine.POST("/paid", func(c *gin.Context) { c.JSON(200, 17) })
 	mux.Handle("/", engine)
-	for _, app := range []http.Handler{mux, engine} {
+	for _, app := range []http.Handler{mux, http.HandlerFunc(engine.ServeHTTP)} {
 		var log strings.Builder
 		var database ledger
 		receipts := database.receipts(newLayers(t, &log))(app)
@@ -78,6 +79,20 @@ func TestAPanicThatAnEngineHidesIsNoSuccess(t *testing.T) {
 		if database.expect(t, 1); !strings.Contains(log.String(), "oncewardgin.Wrap") {
 			t.Errorf("the log has no advice: %s", &log)
 		}
+	}
+}
+
+func TestAWholeEngineIsRefused(t *testing.T) {
+	with := newLayers(t, io.Discard)
+	for _, middleware := range []func(http.Handler) http.Handler{with.keyed, with.resets} {
+		func() {
+			defer func() {
+				if refusal := fmt.Sprint(recover()); !strings.Contains(refusal, "oncewardgin.Wrap") {
+					t.Errorf("the panic is %s", refusal)
+				}
+			}()
+			middleware(gin.New())
+		}()
 	}
 }
 
