@@ -552,6 +552,7 @@
   setup: cost
   steps: [{headers: {x-cost: "1"}, gets: 201}]
   while_down:
+    - {headers: {x-cost: "11"}, gets: 429 rate_limited, json: {reason: rate}, has: {retry-after: null}}
     - {headers: {x-cost: "7"}, gets: 201}
     - {headers: {x-cost: "4"}, gets: 429 rate_limited}
     - {headers: {x-cost: "3"}, gets: 201}

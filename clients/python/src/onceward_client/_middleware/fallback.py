@@ -102,4 +102,6 @@ def _result(terms: _Terms, count: Count, cost: int, now: float) -> dict[str, Any
     if cost <= remaining:
         return result | {"allowed": True, "retry_after_ms": 0}
     reason = "no_plan" if wait_ms is None else "banned" if terms.refused_until else "rate"
+    if reason == "rate" and cost > terms.limit:
+        wait_ms = None
     return result | {"allowed": False, "retry_after_ms": wait_ms, "reason": reason}
