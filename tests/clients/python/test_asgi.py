@@ -287,10 +287,10 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
 
     def session(idempotency_key: Annotated[str, Header()]):
         with Session(engine) as session:
-            # This writes before the attempt begins. An object with `commit` stands for another library.
+            # This writes before the attempt begins. An object with `commit` and `cursor` stands for another driver.
             if "task" in kind and "other" not in kind:
                 session.execute(text("INSERT INTO orders VALUES (1)")) if "SQL" in kind else session.add(Order())
-            yield SimpleNamespace(commit=lambda: None) if "other" in kind else None
+            yield SimpleNamespace(commit=lambda: None, cursor=lambda: None) if "other" in kind else None
             assert idempotency_key == "good", "the commit fails"
             rows.append(idempotency_key)
 
@@ -442,7 +442,7 @@ def test_a_commit_that_fails_while_middleware_holds_the_response_publishes_nothi
     app: FastAPI, fake_async: Any, cluster: Any
 ) -> None:
     async def opened() -> Any:
-        yield SimpleNamespace(commit=lambda: None)
+        yield SimpleNamespace(commit=lambda: None, cursor=lambda: None)
         raise ValueError("the commit fails")
 
     @app.post("/", dependencies=[Depends(opened)])
@@ -510,7 +510,7 @@ def test_a_shutdown_during_a_background_task_stores_the_response(app, keyed_rout
 
     @asynccontextmanager
     async def session():
-        yield SimpleNamespace(commit=lambda: None)
+        yield SimpleNamespace(commit=lambda: None, cursor=lambda: None)
         rows.append(1)
 
     async def task():
@@ -550,7 +550,6 @@ def test_a_failed_commit_that_becomes_a_refusal_publishes_nothing(app, keyed_rou
     def pay(request: Request):
         request.state.onceward.publish(request.state.onceward.key, {})
         if request.state.onceward.key == "declined":
-            request.state.onceward.keep()
             raise HTTPException(402)
 
     app.include_router(keyed_router)

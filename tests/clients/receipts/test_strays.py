@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from types import SimpleNamespace
 from typing import Any
 
 import asyncpg
@@ -254,6 +255,48 @@ def test_a_driver_tells_whether_its_transaction_is_open(shop: Shop, kind: str, c
             await connection.execute("COMMIT")
 
     assert is_stored_before_task(shop, opened_async if kind == "asyncpg" else opened) == commits
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("kind", ["unit of work", "raw connection"])
+def test_a_wrapper_hides_no_commit_and_no_open_transaction(shop: Shop, kind: str, commits: bool) -> None:
+    def opened() -> Any:
+        with Session(shop.engine) as session, closing(shop.engine.raw_connection()) as raw:
+            if kind == "unit of work":
+                session.execute(text("SELECT lo_create(0)"))
+                value = SimpleNamespace(commit=session.commit)
+            else:
+                raw.cursor().execute("SELECT lo_create(0)")
+                value = raw
+            if commits:
+                value.commit()
+            yield value
+            value.commit()
+
+    assert is_stored_before_task(shop, opened) == commits
+
+
+def test_a_long_stream_may_keep_its_connection_busy(shop: Shop) -> None:
+    ref, app = shop.new_wallet(), FastAPI()
+    routes = Routes(shop.client)
+    routes.install(app)
+
+    def opened() -> Any:
+        with Session(shop.engine) as session:
+            yield session
+
+    session_of_request = Depends(opened)
+
+    @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref))])
+    def export(session: Any = session_of_request) -> StreamingResponse:
+        def rows() -> Any:
+            cursor = session.connection().connection.cursor()
+            with cursor.copy("COPY (SELECT generate_series(1, 4), repeat('x', 99997)) TO STDOUT") as copy:
+                yield from map(bytes, copy)
+
+        return StreamingResponse(rows())
+
+    assert len(post_to(shop, app).content) == 400_000
 
 
 IN_DJANGO = """

@@ -19,7 +19,7 @@ from starlette.websockets import WebSocketState
 from ._client import AsyncOnceward, async_client
 from ._middleware.admission import ATTEMPT, COST, note_exception
 from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
-from ._middleware.asgi_responses import NOTES_EXCEPTIONS, attempted, leased, refuse_handshake, to_its_end, with_headers
+from ._middleware.asgi_responses import attempted, leased, refuse_handshake, to_its_end, with_headers
 from ._middleware.asgi_startup import Layer, deferring_errors, mount_path
 from ._middleware.attempt import Attempt
 from ._middleware.buckets import Buckets, check_route
@@ -142,7 +142,6 @@ class Routes:
         return _dependency(depend, dependencies, of_keys(options))
 
     async def _watch_handler(self, connection: HTTPConnection) -> AsyncIterator[None]:
-        connection.scope[NOTES_EXCEPTIONS] = True
         try:
             yield
         except BaseException:

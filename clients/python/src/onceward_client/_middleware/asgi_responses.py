@@ -15,17 +15,12 @@ from .admission import ATTEMPT, HANDLING, Admission
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .asgi_startup import is_starlette
 from .attempt import Attempt
-from .fastapi_routes import dependencies_of, has_late_exit, route_of
 from .hang_ups import wait_for_clean_up
 from .idempotency import KeyHandler
 from .limit_headers import NAMES, merged
 from .messages import Headers, Reply
 from .starlette_hooks import Task, close_streams, follower, running, streams
 
-#: The scope has this name if a dependency notes the exceptions of its route.
-NOTES_EXCEPTIONS = "onceward.notes_exceptions"
-
-_MAY_BE_OF_CLEAN_UP = 'may have failed in a dependency with scope="function", and has not called keep(),'
 _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
 _BODIES = ("http.response.body", "websocket.http.response.body")
 _LIMIT_HEADERS = {name.encode() for name in NAMES}
@@ -223,7 +218,9 @@ class HeldResponse:
         if self._finished.is_set() or message["type"] not in ("http.response.start", "http.response.body"):
             return await self._send(message)
         if message["type"] == "http.response.start":
-            self._check_events(message["status"])
+            # A dependency that exits before the response may have replaced the handler's success.
+            if self._commits.has_failed_exit and message["status"] >= 400:
+                self._attempt._drop_messages("has failed in its clean-up")
             self._start = {**message, "headers": list(message.get("headers", ()))}
             return
         self._body += message.get("body", b"")
@@ -232,14 +229,6 @@ class HeldResponse:
         self._last = message
         returns_soon = self.is_of_starlette or is_starlette(self._attempt._request.raw.get("app"))
         await self._respond(message, can_wait=returns_soon and not (self.has_tasks or message.get("more_body")))
-
-    def _check_events(self, status: int) -> None:
-        """A dependency that exits before the response may replace a success, and nothing tells its error from the handler's."""
-        attempt, scope = self._attempt, self._attempt._request.raw
-        may_have_raised = attempt._has_raised if NOTES_EXCEPTIONS in scope else status >= 400
-        is_in_doubt = attempt._messages and may_have_raised and status < 500 and not attempt._is_kept
-        if is_in_doubt and any(getattr(used, "scope", None) == "function" for used in dependencies_of(route_of(scope))):
-            attempt._drop_messages(_MAY_BE_OF_CLEAN_UP)
 
     async def _respond(self, last: Message, can_wait: bool) -> None:
         """Stores the response, or leaves that to the application's return."""
@@ -254,7 +243,7 @@ class HeldResponse:
         elif waits and not can_wait:
             # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
             # The stream may be using its connection, which could then answer no question.
-            waits = bool(last.get("more_body")) and not self.has_tasks and has_late_exit(route_of(attempt._request.raw))
+            waits = bool(last.get("more_body")) and not self.has_tasks and bool(self._commits.yielded)
             if not waits:
                 await self._look_for_transactions()
                 waits = self._has_transaction

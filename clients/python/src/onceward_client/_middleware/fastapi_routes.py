@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections.abc import Iterable, Iterator
 from functools import cache
@@ -38,13 +37,6 @@ def dependencies_of(route: object) -> Iterator[Any]:
             yield from below(used)
 
     return below(getattr(route, "dependant", None))
-
-
-def has_late_exit(route: object) -> bool:
-    """Whether one of the application's dependencies has code after a `yield`, which runs once the response is sent."""
-    calls = (used.call for used in dependencies_of(route) if getattr(used, "scope", None) != "function")
-    functions = (inspect.unwrap(one) for call in calls if not hasattr(call, IS_OURS) for one in (call, type(call).__call__))
-    return any(inspect.isgeneratorfunction(one) or inspect.isasyncgenfunction(one) for one in functions)
 
 
 def check_dependencies() -> None:

@@ -1,6 +1,7 @@
-"""Notes the values that FastAPI's dependencies yield in a request with a key, because one may have an open transaction.
+"""Notes the values that FastAPI's dependencies yield in a request with a key, and whether their exits fail.
 
-FastAPI has no hook for that, so this wraps the function that enters such a dependency, or the one that overrides it.
+A value may have an open transaction, which the exit commits. FastAPI has no hook for that, so this wraps the function that
+enters such a dependency, or the one that overrides it.
 """
 
 from __future__ import annotations
@@ -37,11 +38,22 @@ def _wrap() -> None:
 
     @wraps(solve)
     async def solve_noted(*arguments: Any, **named: Any) -> Any:
-        value = await solve(*arguments, **named)
-        is_ours = hasattr(getattr(named.get("dependant"), "call", named.get("call")), IS_OURS)
-        if not is_ours and (commits := watched_commits()) and (stack := named.get("stack")) is not None:
-            commits.yielded[use := object()] = value
-            stack.callback(commits.yielded.pop, use)
+        call, commits = getattr(named.get("dependant"), "call", named.get("call")), watched_commits()
+        if commits is None or hasattr(call, IS_OURS) or (stack := named.get("stack")) is None:
+            return await solve(*arguments, **named)
+        use, has_succeeded = object(), False
+
+        def before_exit(_kind: object, error: BaseException | None, _traceback: object) -> None:
+            nonlocal has_succeeded
+            has_succeeded = error is None
+            del commits.yielded[use]
+
+        def after_exit(_kind: object, error: BaseException | None, _traceback: object) -> None:
+            commits.has_failed_exit |= has_succeeded and error is not None
+
+        stack.push(after_exit)
+        value = commits.yielded[use] = await solve(*arguments, **named)
+        stack.push(before_exit)
         return value
 
     setattr(module, name, solve_noted)

@@ -28,6 +28,8 @@ class Commits:
         self.writers: WeakSet[Any] = WeakSet()
         #: The values of FastAPI's dependencies that have yet to exit.
         self.yielded: dict[object, object] = {}
+        #: Whether one of those dependencies has raised an error of its own in its exit, as when its commit fails.
+        self.has_failed_exit = False
 
     async def ask(self) -> None:
         """Lets PostgreSQL say which transactions have written. Nothing else should be using their connections."""

@@ -23,7 +23,9 @@ def has_transaction(value: object, if_unknown: bool = False) -> bool:
     if any(is_instance(value, module, name) for module, names in _OF_SQLALCHEMY.items() for name in names.split()):
         return False
     try:
-        if (answer := _answer_of(value)) is None:
+        # SQLAlchemy's pool wraps a connection, and a cursor has one.
+        answer = _answer_of(getattr(value, "driver_connection", value))
+        if answer is None:
             answer = _answer_of(getattr(value, "connection", None))
     except Exception:
         return True
@@ -45,4 +47,5 @@ def _answer_of(value: Any) -> bool | None:
         return bool(value.is_in_transaction())
     if isinstance(flag := getattr(value, "in_transaction", None), bool):
         return flag
-    return True if isroutine(getattr(value, "commit", None)) else None
+    # PEP 249 gives a connection no way to tell.
+    return True if all(isroutine(getattr(value, name, None)) for name in ("commit", "cursor")) else None
