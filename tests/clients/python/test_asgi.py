@@ -385,7 +385,7 @@ class Collection:
 
 
 @pytest.mark.parametrize("commits", [True, False])
-@pytest.mark.parametrize("way", ["connection", "cursor", "override", "nested", "function", "no database"])
+@pytest.mark.parametrize("way", ["connection", "cursor", "override", "nested", "function", "no database", "unknown"])
 def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
     app: FastAPI, keyed_router: APIRouter, cluster: Any, engine: Any, way: str, commits: bool
 ) -> None:
@@ -393,7 +393,7 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
 
     def opened() -> Iterator[object]:
         with connection:
-            yield {"cursor": connection.cursor(), "no database": Collection()}.get(way, connection)
+            yield {"cursor": connection.cursor(), "no database": httpx.Client(), "unknown": Collection()}.get(way, connection)
 
     def outer(_: Annotated[object, Depends(opened, use_cache=False)]) -> None:
         pass
@@ -416,7 +416,8 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
     app.include_router(keyed_router)
     with closing(connection):
         assert asyncio.run(in_process(app).post("/", headers=KEYED)).status_code == 200
-    assert (before_task, len(cluster.messages)) == ([int(commits or way in ("function", "no database"))], 1)
+    is_stored_first = (commits and way != "unknown") or way in ("function", "no database")
+    assert (before_task, len(cluster.messages)) == ([int(is_stored_first)], 1)
 
 
 @pytest.mark.parametrize("value", [None, (object(), object())])
@@ -544,7 +545,7 @@ def test_a_shutdown_during_a_background_task_stores_the_response(app, keyed_rout
 def test_a_failed_commit_that_becomes_a_refusal_publishes_nothing(app, keyed_router, cluster, serve):
     def session(idempotency_key: Annotated[str, Header()]):
         yield
-        raise HTTPException(409)
+        raise HTTPException(303 if idempotency_key == "redirected" else 409)
 
     @keyed_router.post("/", dependencies=[Depends(session, scope="function")])
     def pay(request: Request):
@@ -554,7 +555,8 @@ def test_a_failed_commit_that_becomes_a_refusal_publishes_nothing(app, keyed_rou
 
     app.include_router(keyed_router)
     http = serve(app)
-    assert ([post_key(http, key) for key in ("paid", "declined")], cluster.messages) == ([409, 402], {"ann": [("declined", {})]})
+    statuses = [post_key(http, key) for key in ("paid", "redirected", "declined")]
+    assert (statuses, cluster.messages) == ([409, 303, 402], {"ann": [("declined", {})]})
 
 
 @under_uvicorn

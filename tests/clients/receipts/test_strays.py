@@ -259,7 +259,7 @@ def test_a_driver_tells_whether_its_transaction_is_open(shop: Shop, kind: str, c
 
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("kind", ["unit of work", "raw connection"])
-def test_a_wrapper_hides_no_commit_and_no_open_transaction(shop: Shop, kind: str, commits: bool) -> None:
+def test_a_wrapper_hides_no_open_transaction(shop: Shop, kind: str, commits: bool) -> None:
     def opened() -> Any:
         with Session(shop.engine) as session, closing(shop.engine.raw_connection()) as raw:
             if kind == "unit of work":
@@ -273,10 +273,12 @@ def test_a_wrapper_hides_no_commit_and_no_open_transaction(shop: Shop, kind: str
             yield value
             value.commit()
 
-    assert is_stored_before_task(shop, opened) == commits
+    # Nothing shows what else a unit of work has to commit.
+    assert is_stored_before_task(shop, opened) == (commits and kind == "raw connection")
 
 
-def test_a_long_stream_may_keep_its_connection_busy(shop: Shop) -> None:
+@pytest.mark.parametrize("kind", ["yielded", "with a task", "its own"])
+def test_a_long_stream_may_keep_its_connection_busy(shop: Shop, kind: str) -> None:
     ref, app = shop.new_wallet(), FastAPI()
     routes = Routes(shop.client)
     routes.install(app)
@@ -285,15 +287,18 @@ def test_a_long_stream_may_keep_its_connection_busy(shop: Shop) -> None:
         with Session(shop.engine) as session:
             yield session
 
-    session_of_request = Depends(opened)
+    session_of_request = Depends((lambda: Session(shop.engine)) if kind == "its own" else opened)
 
     @app.post("/", dependencies=[Depends(routes.idempotent(account=lambda _: ref))])
-    def export(session: Any = session_of_request) -> StreamingResponse:
+    def export(tasks: BackgroundTasks, session: Any = session_of_request) -> StreamingResponse:
         def rows() -> Any:
             cursor = session.connection().connection.cursor()
             with cursor.copy("COPY (SELECT generate_series(1, 4), repeat('x', 99997)) TO STDOUT") as copy:
                 yield from map(bytes, copy)
+            session.close()
 
+        if kind == "with a task":
+            tasks.add_task(int)
         return StreamingResponse(rows())
 
     assert len(post_to(shop, app).content) == 400_000

@@ -219,7 +219,7 @@ class HeldResponse:
             return await self._send(message)
         if message["type"] == "http.response.start":
             # A dependency that exits before the response may have replaced the handler's success.
-            if self._commits.has_failed_exit and message["status"] >= 400:
+            if self._commits.has_failed_exit:
                 self._attempt._drop_messages("has failed in its clean-up")
             self._start = {**message, "headers": list(message.get("headers", ()))}
             return
@@ -241,10 +241,10 @@ class HeldResponse:
                 return
             attempt._leave_fence()
         elif waits and not can_wait:
-            # The client of a long stream has no whole response before the clean-up, so that may wait for any dependency.
-            # The stream may be using its connection, which could then answer no question.
-            waits = bool(last.get("more_body")) and not self.has_tasks and bool(self._commits.yielded)
-            if not waits:
+            if last.get("more_body"):
+                # The stream may yet write, and may keep its connection too busy for a question.
+                waits = bool(self._commits.yielded) or self._commits.has_writes()
+            else:
                 await self._look_for_transactions()
                 waits = self._has_transaction
             self._lets_errors_pass = self._commits.has_committed and not waits

@@ -44,9 +44,14 @@ class Commits:
         return has_changes or any(map(_is_in_transaction, list(self.writers)))
 
     def is_open(self) -> bool:
-        # A value that says nothing, even `None`, may hide a transaction, unless the request has committed through SQLAlchemy.
-        if_unknown = bool(self.yielded) and not self.has_committed and is_driver_loaded()
-        return self.has_writes() or any(has_transaction(value, if_unknown) for value in list(self.yielded.values()))
+        return self.has_writes() or any(map(self._may_commit, list(self.yielded.values())))
+
+    def _may_commit(self, value: object) -> bool:
+        """Whether the exit of the dependency that has yielded this value may have something to commit."""
+        if isinstance(value, str | int | dict | None):
+            # Such a dependency can only hide the transaction of a library that finds its own connection.
+            return not self.has_committed and is_driver_loaded()
+        return has_transaction(value)
 
 
 def watch_commits() -> None:
@@ -114,7 +119,7 @@ def _is_in_transaction(connection: Any) -> bool:
     """Under autocommit, only the driver knows that there is none."""
     if not connection.in_transaction():
         return False
-    return bool(connection.invalidated) or has_transaction(connection.connection.driver_connection, if_unknown=True)
+    return bool(connection.invalidated) or has_transaction(connection.connection.driver_connection)
 
 
 async def _has_written(connection: Any) -> bool:

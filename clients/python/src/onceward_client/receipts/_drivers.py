@@ -9,8 +9,10 @@ from typing import Any
 
 from .._libraries import is_instance
 
-# SQLAlchemy's events tell more about these, namely whether they have written.
-_OF_SQLALCHEMY = {
+# HTTP clients have no transaction, and SQLAlchemy's events tell whether its objects have written.
+_NOT_ASKED = {
+    "httpx": "Client AsyncClient",
+    "httpx2": "Client AsyncClient",
     "sqlalchemy": "Connection Transaction",
     "sqlalchemy.orm": "Session SessionTransaction scoped_session",
     "sqlalchemy.ext.asyncio": "AsyncConnection AsyncTransaction AsyncSession AsyncSessionTransaction async_scoped_session",
@@ -18,9 +20,9 @@ _OF_SQLALCHEMY = {
 _IDLE = 0
 
 
-def has_transaction(value: object, if_unknown: bool = False) -> bool:
-    """A value that fails to answer counts as open."""
-    if any(is_instance(value, module, name) for module, names in _OF_SQLALCHEMY.items() for name in names.split()):
+def has_transaction(value: object) -> bool:
+    """A value that can't tell counts as open."""
+    if any(is_instance(value, module, name) for module, names in _NOT_ASKED.items() for name in names.split()):
         return False
     try:
         # SQLAlchemy's pool wraps a connection, and a cursor has one.
@@ -29,7 +31,7 @@ def has_transaction(value: object, if_unknown: bool = False) -> bool:
             answer = _answer_of(getattr(value, "connection", None))
     except Exception:
         return True
-    return if_unknown if answer is None else answer
+    return answer is not False
 
 
 def is_driver_loaded() -> bool:
@@ -45,7 +47,4 @@ def _answer_of(value: Any) -> bool | None:
         return status != _IDLE
     if isroutine(getattr(value, "is_in_transaction", None)):
         return bool(value.is_in_transaction())
-    if isinstance(flag := getattr(value, "in_transaction", None), bool):
-        return flag
-    # PEP 249 gives a connection no way to tell.
-    return True if all(isroutine(getattr(value, name, None)) for name in ("commit", "cursor")) else None
+    return flag if isinstance(flag := getattr(value, "in_transaction", None), bool) else None
