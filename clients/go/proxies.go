@@ -20,8 +20,8 @@ import (
 
 const proxiesMax = 16
 
-var errUnknownAddress = errors.New("the address of this request's client is unknown, because the proxies that have forwarded it " +
-	"don't match this app's set-up: set Config.Proxies, or ONCEWARD_PROXIES, to the number of proxies in front of the app or to " +
+var errUnknownAddress = errors.New("the address of this request's client is unknown, because a proxy has forwarded it in a way that " +
+	"doesn't match this app's set-up: set Config.Proxies, or ONCEWARD_PROXIES, to the number of proxies in front of the app or to " +
 	"their address ranges, and let each proxy append to X-Forwarded-For")
 
 // proxies is the option Proxies. If it is set, it has either ranges or a count.
