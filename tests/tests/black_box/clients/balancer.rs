@@ -63,10 +63,11 @@ async fn behind_haproxy_a_flood_is_admitted_only_if_all_nodes_are_down() {
     require!(PYTHON, JAVASCRIPT, GO, "haproxy");
     let mut cluster = Cluster::builder().start().await;
     let proxy = HaProxy::start(&cluster).await;
-    // No node admits a blocked key, even from its local share, so only the middleware can let a request pass. Under
-    // `on_unavailable: deny` it never would, so the policy has the default.
+    // No node admits a blocked key, so only the middleware can let a request pass. It does so in an outage under
+    // `allow`. Under the default, its own 429 would hide that it has mistaken a flood for an outage.
     let blocked = Value::from_iter((0..KEYS).map(|key| (key.to_string(), "deny")));
-    cluster.api(1).put_policy_until_in_force("scarce", json!({ "rate": "1/h", "overrides": blocked })).await;
+    let policy = json!({ "rate": "1/h", "overrides": blocked, "on_unavailable": "allow" });
+    cluster.api(1).put_policy_until_in_force("scarce", policy).await;
     let javascript = javascript_project(ROOT.as_ref()).await;
     let start = |name| App::start(name, &cluster, vec![proxy.url.clone()], javascript.path());
     let apps = join_all(["flask", "fastapi", "express", "axum", "go"].map(start)).await;

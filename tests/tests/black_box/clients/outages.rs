@@ -46,7 +46,7 @@ pub async fn the_other_nodes_are_killed_too(cluster: &mut Cluster, apps: &[App],
         join_all(apps.iter().map(a_policy_that_denies_does_not_fail_open)).await;
         cluster.kill(others[1]);
         apps.iter().for_each(|app| app.bank.release("stranded"));
-        join_all(apps.iter().map(limits_fail_open_by_default_and_idempotency_keys_never_do)).await;
+        join_all(apps.iter().map(limits_fall_back_and_idempotency_keys_are_refused)).await;
     })
     .await;
     cluster.start_all();
@@ -70,7 +70,7 @@ async fn a_policy_that_denies_does_not_fail_open(app: &App) {
     app.expect(&eventually(&format!("{} refuses", app.name), refusal).await, 503, "unavailable");
 }
 
-async fn limits_fail_open_by_default_and_idempotency_keys_never_do(app: &App) {
+async fn limits_fall_back_and_idempotency_keys_are_refused(app: &App) {
     app.expect(&send(app.ping("user").header("x-user", app.name)).await, 200, "");
     for request in [app.ping("closed"), app.payment("unchecked", "")] {
         let refused = send(request).await;
