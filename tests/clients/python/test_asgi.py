@@ -295,10 +295,10 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
             rows.append(idempotency_key)
 
     def task():
-        assert has_response.acquire(timeout=100) and kind != "failing task"
         if "other" in kind:
             with Session(engine) as own:
-                own.commit()
+                return own.commit()
+        assert has_response.acquire(timeout=100) and kind != "failing task"
 
     @keyed_router.post("/", status_code=201)
     def pay(request: Request, tasks: BackgroundTasks):
@@ -314,7 +314,7 @@ def test_nothing_is_stored_before_a_dependency_has_committed(app, keyed_router, 
         has_response.release()
         statuses.append(post_key(http, key))
     # Without a key too, such a response leaves before the commit.
-    assert statuses == [500 if kind in ("plain", "stream") else 201, 500, 201, 409 if "long" in kind else 201]
+    assert statuses == [500 if kind in ("plain", "stream", "task, other") else 201, 500, 201, 409 if "long" in kind else 201]
     assert (rows, cluster.messages) == (["good"], {"ann": [("paid", {"key": "good"})]})
 
 
@@ -418,6 +418,62 @@ def test_a_task_comes_first_only_if_a_yielded_connection_has_a_transaction(
         assert asyncio.run(in_process(app).post("/", headers=KEYED)).status_code == 200
     is_stored_first = (commits and way != "unknown") or way in ("function", "no database")
     assert (before_task, len(cluster.messages)) == ([int(is_stored_first)], 1)
+
+
+@pytest.mark.parametrize("has_event", [True, False])
+@pytest.mark.parametrize("work", ["committed", "committed in part", "open"])
+@pytest.mark.parametrize("yields", ["nothing", "session", "engine", "unknown"])
+def test_no_caller_has_a_response_while_a_kill_would_lose_its_event(app, keyed_router, cluster, engine, yields, work, has_event):
+    session, sent, at_task = Session(engine), [], []
+
+    def opened():
+        with session:
+            yield {"session": session, "engine": engine, "unknown": Collection()}.get(yields)
+            session.commit()
+
+    @keyed_router.post("/", dependencies=[Depends(opened)])
+    def pay(request: Request, tasks: BackgroundTasks):
+        session.add(Order())
+        if work != "open":
+            session.commit()
+        if work == "committed in part":
+            session.add(Order())
+        if has_event:
+            request.state.onceward.publish("paid", {})
+        tasks.add_task(lambda: at_task.extend([bool(sent), bool(cluster.messages)]))
+
+    async def watched(scope, receive, send):
+        await app(scope, receive, lambda message: sent.append(message) or send(message))
+
+    app.include_router(keyed_router)
+    assert asyncio.run(in_process(watched).post("/", headers=KEYED)).status_code == 200
+    is_stored = has_event and work == "committed" and yields != "unknown"
+    # A kill rolls an open transaction back, unless the dependency hides what else it has committed.
+    has_nothing_to_lose = not has_event or (work == "open" and yields != "unknown")
+    assert (at_task, len(cluster.messages)) == ([is_stored or has_nothing_to_lose, is_stored], has_event)
+
+
+def test_a_long_stream_with_an_event_ends_only_once_it_is_stored(app, keyed_router, cluster):
+    events_at_end = []
+
+    def opened():
+        yield Collection()
+
+    @keyed_router.post("/", dependencies=[Depends(opened)])
+    def pay(request: Request):
+        request.state.onceward.publish("paid", {})
+        return StreamingResponse(iter([b"a" * 300_000, b"b"]), background=BackgroundTask(int))
+
+    async def watched(scope, receive, send):
+        async def send_watched(message):
+            if message.get("more_body") is False:
+                events_at_end.append(len(cluster.messages))
+            await send(message)
+
+        await app(scope, receive, send_watched)
+
+    app.include_router(keyed_router)
+    assert (len(asyncio.run(in_process(watched).post("/", headers=KEYED)).content), events_at_end) == (300_001, [1])
 
 
 @pytest.mark.parametrize("value", [None, (object(), object())])

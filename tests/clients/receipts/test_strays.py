@@ -14,6 +14,7 @@ import asyncpg
 import httpx
 import psycopg
 import pytest
+import redis
 from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import StreamingResponse
 from kit import messages, onceward
@@ -255,6 +256,20 @@ def test_a_driver_tells_whether_its_transaction_is_open(shop: Shop, kind: str, c
             await connection.execute("COMMIT")
 
     assert is_stored_before_task(shop, opened_async if kind == "asyncpg" else opened) == commits
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "async psycopg", "pool", "redis"])
+def test_what_has_written_nothing_delays_no_event(shop: Shop, kind: str) -> None:
+    url = shop.engine.url.set(drivername="postgresql").render_as_string(hide_password=False)
+
+    async def opened() -> Any:
+        async with await psycopg.AsyncConnection.connect(url) as awaited, asyncpg.create_pool(url, min_size=1) as pool:
+            with psycopg.connect(url) as blocking:
+                blocking.execute("SELECT 1")
+                await awaited.execute("SELECT 1")
+                yield {"psycopg": blocking, "async psycopg": awaited, "pool": pool, "redis": redis.Redis()}[kind]
+
+    assert is_stored_before_task(shop, opened)
 
 
 @pytest.mark.parametrize("commits", [False, True])

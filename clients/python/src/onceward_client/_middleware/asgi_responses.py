@@ -25,6 +25,11 @@ _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.st
 _BODIES = ("http.response.body", "websocket.http.response.body")
 _LIMIT_HEADERS = {name.encode() for name in NAMES}
 
+_DELAYED = (
+    "%s %r responds only after its background tasks, because it has events and a dependency may yet commit: give its "
+    'dependencies with yield scope="function"'
+)
+
 # An event loop keeps only weak references to its tasks.
 _tasks: set[asyncio.Task[None]] = set()
 
@@ -175,7 +180,8 @@ class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left.
 
     It is stored after the application's clean-up, which may commit. But the client can't wait for background tasks or a long
-    stream. Then it is stored at once, unless a transaction is open: in that case, the client gets it first.
+    stream. Then it is stored at once, unless a transaction may be open. In that case, the client gets it first, but only if a
+    kill can't leave committed work without its events.
     """
 
     def __init__(self, key_handler: KeyHandler, attempt: Attempt, body: bytes | None, receive: Receive, send: Send) -> None:
@@ -183,6 +189,8 @@ class HeldResponse:
         self._request_body, self._receive, self._send = body, receive, send
         #: The last message of a response that is not stored yet.
         self._last: Message | None = None
+        #: The end of a long stream, while it waits for the same.
+        self._end: Message | None = None
         self._start: Message = {}
         self._body = bytearray()
         self._finished, self._storing, self._looking = asyncio.Event(), asyncio.Lock(), asyncio.Lock()
@@ -215,7 +223,11 @@ class HeldResponse:
     async def send(self, message: Message) -> None:
         if self._is_replaced:
             return
-        if self._finished.is_set() or message["type"] not in ("http.response.start", "http.response.body"):
+        is_end = message["type"] == "http.response.body" and not message.get("more_body")
+        if is_end and self.is_sent and self._last is not None and self.has_tasks and self._must_be_stored_first():
+            self._end = message
+            return
+        if self.is_sent or message["type"] not in ("http.response.start", "http.response.body"):
             return await self._send(message)
         if message["type"] == "http.response.start":
             # A dependency that exits before the response may have replaced the handler's success.
@@ -251,8 +263,15 @@ class HeldResponse:
         if not waits:
             return await self.finish()
         attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
-        if not can_wait:
+        if not can_wait and (last.get("more_body") or not self._must_be_stored_first()):
             await self._pass_on(last, None)
+
+    def _must_be_stored_first(self) -> bool:
+        """Whether the client has to wait for the tasks. Otherwise it could have a response whose events a kill loses."""
+        if self._key_handler.database is not None or not self._attempt._messages or not self._commits.may_outlast_a_kill():
+            return False
+        self._key_handler.warnings.once(_DELAYED, self._attempt._request.method, self._attempt._request.path)
+        return True
 
     async def _look_for_transactions(self) -> None:
         """One that was open when a task began still counts later, because it may have been rolled back since."""
@@ -309,6 +328,9 @@ class HeldResponse:
             reply = await self._run(self._key_handler.finish(self._attempt, status, headers, body))
             if not self.is_sent:
                 await self._pass_on(message, reply)
+            elif self._end is not None and reply is None:
+                with suppress(OSError):
+                    await self._send(self._end)
 
     async def _pass_on(self, last: Message, reply: Reply | None) -> None:
         self._is_replaced = reply is not None

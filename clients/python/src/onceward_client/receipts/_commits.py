@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
-from contextlib import closing
 from contextvars import ContextVar
 from functools import cache
 from typing import Any
 from weakref import WeakSet
 
-from ._drivers import has_transaction, is_driver_loaded
+from ._drivers import has_only_read, has_transaction, has_written, is_driver_loaded
 from ._statements import Effect, effect_of, is_write, normalized
 
 _current: ContextVar[Commits | None] = ContextVar("onceward_commits", default=None)
@@ -28,6 +27,8 @@ class Commits:
         self.writers: WeakSet[Any] = WeakSet()
         #: The values of FastAPI's dependencies that have yet to exit.
         self.yielded: dict[object, object] = {}
+        #: Those of the values whose transaction has only read, by the answer of `ask`.
+        self._readers: list[object] = []
         #: Whether one of those dependencies has raised an error of its own in its exit, as when its commit fails.
         self.has_failed_exit = False
 
@@ -36,6 +37,7 @@ class Commits:
         for connection in list(self.connections):
             if connection.dialect.name == "postgresql" and connection.in_transaction():
                 (self.writers.add if await _has_written(connection) else self.writers.discard)(connection)
+        self._readers = [value for value in list(self.yielded.values()) if has_transaction(value) and await has_only_read(value)]
 
     def has_writes(self) -> bool:
         """Whether SQLAlchemy has an uncommitted write. A transaction that has only read doesn't count."""
@@ -44,14 +46,19 @@ class Commits:
         return has_changes or any(map(_is_in_transaction, list(self.writers)))
 
     def is_open(self) -> bool:
-        return self.has_writes() or any(map(self._may_commit, list(self.yielded.values())))
+        """Whether something may yet be committed."""
+        return self.has_writes() or any(self._has_transaction(value) is not False for value in list(self.yielded.values()))
 
-    def _may_commit(self, value: object) -> bool:
-        """Whether the exit of the dependency that has yielded this value may have something to commit."""
+    def may_outlast_a_kill(self) -> bool:
+        """Whether some of the work may be committed already, although `is_open`."""
+        return self.has_committed or any(self._has_transaction(value) is None for value in list(self.yielded.values()))
+
+    def _has_transaction(self, value: object) -> bool | None:
+        """Whether the exit of the dependency that has yielded this value has something to commit. `None` if it may."""
         if isinstance(value, str | int | dict | None):
             # Such a dependency can only hide the transaction of a library that finds its own connection.
-            return not self.has_committed and is_driver_loaded()
-        return has_transaction(value)
+            return None if not (self.has_committed or self.has_writes()) and is_driver_loaded() else False
+        return not any(value is reader for reader in self._readers) and has_transaction(value)
 
 
 def watch_commits() -> None:
@@ -119,15 +126,13 @@ def _is_in_transaction(connection: Any) -> bool:
     """Under autocommit, only the driver knows that there is none."""
     if not connection.in_transaction():
         return False
-    return bool(connection.invalidated) or has_transaction(connection.connection.driver_connection)
+    return bool(connection.invalidated) or has_transaction(connection.connection.driver_connection) is not False
 
 
 async def _has_written(connection: Any) -> bool:
     def ask(_session: object = None) -> bool:
-        # A transaction gets its id with its first write. The driver's cursor calls no listener.
-        with closing(connection.connection.cursor()) as cursor:
-            cursor.execute("SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL")
-            return bool(cursor.fetchall())
+        # The driver's cursor calls no listener.
+        return has_written(connection.connection)
 
     try:
         if not connection.dialect.is_async:
