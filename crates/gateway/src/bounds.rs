@@ -6,10 +6,6 @@ use std::time::Duration;
 /// JSON escapes.
 pub const EXPLAIN_BODY_BYTES_MAX: usize = 2 << 20;
 
-/// The most bytes of response headers, names and values, that are stored for an idempotency key. A content security
-/// policy alone may take several kB.
-pub const STORED_HEADER_BYTES_MAX: usize = 32 << 10;
-
 /// For a request with an idempotency key, a response of unknown length is treated as a stream if it hasn't ended after
 /// this time.
 pub const STREAM_AFTER: Duration = Duration::from_secs(1);

@@ -222,11 +222,10 @@
 - rule: A response whose headers are too large to store only reaches its client
   setup: keys
   steps:
-    - {key: a, handler: {headers: [[x-long, <7000 bytes>]]}, gets: 201}
-    - {key: a, gets: replay, has: {x-long: <7000 bytes>}}
-    - {key: b, handler: {headers: [[x-long, <4100 bytes>], [x-longer, <4100 bytes>]]}, gets: 201}
-    # Middleware stores a response through the HTTP API, which takes 8 KiB of headers. A gate stores 32 KiB.
-    - {key: b, gets: 409 answer_not_kept, except: {gate: {gets: replay}}}
+    - {key: a, handler: {padding: 32000}, gets: 201}
+    - {key: a, gets: replay, has: {x-padding: <32000 bytes>}}
+    - {key: b, handler: {padding: 29000, headers: [[x-long, <4100 bytes>]]}, gets: 201}
+    - {key: b, gets: 409 answer_not_kept}
 
 - rule: A replay has the same header bytes
   setup: keys

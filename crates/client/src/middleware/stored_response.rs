@@ -15,8 +15,8 @@ use super::problem::Problem;
 use crate::attempts::{BODY_BYTES_MAX, NOT_KEPT_HEADER, unstorable_result_placeholder};
 
 /// The most headers that a cluster stores, and their largest total size.
-const HEADERS_MAX: usize = 32;
-const HEADER_BYTES_MAX: usize = 8 << 10;
+const HEADERS_MAX: usize = 256;
+const HEADER_BYTES_MAX: usize = 32 << 10;
 /// The headers that are never stored, because they are specific to one client, one connection or one moment.
 const UNSTORED_HEADERS: [&str; 10] = [
     "connection",
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn cors_headers_are_not_stored_if_they_might_exceed_the_header_limits() {
-        for (others, length, kept) in [(31, 1, 32), (32, 1, 32), (1, HEADER_BYTES_MAX - 10, 1)] {
+        for (others, length, kept) in [(255, 1, 256), (256, 1, 256), (1, HEADER_BYTES_MAX - 10, 1)] {
             let other = |n| (format!("x-{n}").parse().unwrap(), "a".repeat(length).parse().unwrap());
             let mut headers: HeaderMap = (0..others).map(other).collect();
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));

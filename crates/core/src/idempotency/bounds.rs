@@ -31,10 +31,10 @@ pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 /// The largest body of a stored response, after base64 is decoded.
 pub const BODY_BYTES_MAX: usize = 256 << 10;
 /// The most distinct header names in a stored response.
-pub const HEADERS_MAX: usize = 32;
+pub const HEADERS_MAX: usize = 256;
 /// The most bytes that the header names and values of a stored response may have in total. An empty value counts as one
-/// byte, so that this also limits the number of values.
-pub const HEADER_BYTES_MAX: usize = 8 << 10;
+/// byte, so that this also limits the number of values. A content security policy alone may take several kB.
+pub const HEADER_BYTES_MAX: usize = 32 << 10;
 pub const STATUS_MIN: u16 = 100;
 pub const STATUS_MAX: u16 = 599;
 

@@ -711,14 +711,14 @@ fn the_system_shard_has_no_records() {
 
 /// Returns the largest possible completions, one for each shape that headers can have.
 fn largest_completions() -> Vec<Command> {
-    let name = |n: usize| format!("{n:0>2}");
+    let name = |n: usize| format!("{n:0>2x}");
     let one = |value: &str| HeaderValues::One(value.to_owned());
     let short: Vec<_> = (0..HEADERS_MAX).map(|n| (name(n), one(""))).collect();
     let mut text = short[1..].to_vec();
-    text.push((name(0), one(&"v".repeat(HEADER_BYTES_MAX - 3 * 31 - 2))));
+    text.push((name(0), one(&"v".repeat(HEADER_BYTES_MAX - 3 * (HEADERS_MAX - 1) - 2))));
     let many = |count: usize| HeaderValues::Many(vec![String::new(); count]);
     let mut empty = short[1..].to_vec();
-    empty.push((name(0), many(HEADER_BYTES_MAX - 3 * 31 - 2)));
+    empty.push((name(0), many(HEADER_BYTES_MAX - 3 * (HEADERS_MAX - 1) - 2)));
     let spread = HEADER_BYTES_MAX / HEADERS_MAX - 2;
     let spread: Vec<_> = (0..HEADERS_MAX).map(|n| (name(n), many(spread))).collect();
     let nothing: Vec<_> = (0..HEADERS_MAX).map(|n| (name(n), many(0))).collect();

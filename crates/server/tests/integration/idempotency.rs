@@ -644,7 +644,7 @@ async fn largest_response_is_accepted_in_any_encoding_and_one_more_byte_gets_413
     let api = api();
     // One-byte values maximize the number of quotes and commas.
     let names: Vec<String> = (0..32).map(|n| format!("h{n:02}")).collect();
-    let values = 8 * 1_024 - 3 * 32;
+    let values = 32 * 1_024 - 3 * 32;
     let headers = |values: usize| {
         let list = |count: usize| vec![r#""\u0041""#; count].join(",");
         let each = names.iter().enumerate().map(|(n, name)| {
@@ -688,21 +688,21 @@ async fn largest_response_is_accepted_in_any_encoding_and_one_more_byte_gets_413
     let empties = format!(r#"{{"status": 200, "headers": {{"a": [{}]}}}}"#, vec![r#""""#; 400_000].join(","));
     for (body, field, says) in [
         (escaped(MAX + 1, values), "response.body", "262145"),
-        (escaped(1, values + 1), "response.headers", "8193"),
+        (escaped(1, values + 1), "response.headers", "32769"),
         (complete(&format!(r#"{{"status": 200, "body": "{}"}}"#, "a".repeat(MAX + 1))), "response.body", "262145"),
         (base64(of_more), "response.body", "262145"),
-        (many(33), "response.headers", "33 headers"),
+        (many(257), "response.headers", "257 headers"),
         (many(50_000), "response.headers", "50000 headers"),
         (complete(&empties), "response.headers", "400000 values"),
         (
-            complete(&format!(r#"{{"status": 200, "headers": {{"a": "{}"}}}}"#, "v".repeat(8_192))),
+            complete(&format!(r#"{{"status": 200, "headers": {{"a": "{}"}}}}"#, "v".repeat(32_768))),
             "response.headers",
-            "8193",
+            "32769",
         ),
         (
-            complete(&format!(r#"{{"status": 200, "headers": {{"{}": "v"}}}}"#, "n".repeat(8_192))),
+            complete(&format!(r#"{{"status": 200, "headers": {{"{}": "v"}}}}"#, "n".repeat(32_768))),
             "response.headers",
-            "8193",
+            "32769",
         ),
     ] {
         let answer = post(&api, "complete", body).await;

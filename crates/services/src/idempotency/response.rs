@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 pub struct ResponseIn {
     #[schema(value_type = u16, minimum = 100, maximum = 599)]
     status: Field<u64>,
-    /// Each value is a string or a list of strings. At most 32 names, and 8 KiB of names and values in all.
+    /// Each value is a string or a list of strings. At most 256 names, and 32 KiB of names and values in all.
     #[schema(value_type = Object, required = false)]
     headers: Field<HeadersIn>,
     /// At most 256 KiB: as UTF-8, or decoded from base64. Default: empty.

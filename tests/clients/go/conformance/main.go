@@ -104,6 +104,7 @@ func (l layer) middleware(client *onceward.Client) routers.Middleware {
 func handle(w http.ResponseWriter, r *http.Request) {
 	var script struct {
 		Status         int
+		Padding        int
 		Headers        [][2]string
 		Size           *int
 		Cost           *int64
@@ -128,6 +129,9 @@ func handle(w http.ResponseWriter, r *http.Request) {
 		panic("the handler crashes")
 	}
 	w.Header().Set("Content-Type", "application/json")
+	if script.Padding > 0 {
+		w.Header().Set("x-padding", strings.Repeat("a", script.Padding))
+	}
 	for _, header := range script.Headers {
 		// Each character stands for one byte.
 		var value []byte

@@ -52,6 +52,8 @@ def handle(headers, body, attempt, cost):
         attempt.release()
     if "crash" in script:
         raise RuntimeError("the handler crashes")
+    if "padding" in script:
+        script["headers"].append(("x-padding", "a" * script["padding"]))
     content = b"\xff" * script["size"] if "size" in script else json.dumps(result).encode()
     return content, script["status"], {"content-type": "application/json", **dict(script["headers"])}
 

@@ -440,7 +440,7 @@ fn longest_message(payload_bytes: usize) -> NewMessage {
 fn longest_completion() -> CompleteCommand {
     let (text, headers) = (
         "ü".repeat(key_bounds::BODY_BYTES_MAX / 2),
-        vec![("n".repeat(250), HeaderValues::Many(vec!["v".to_owned(); 5])); key_bounds::HEADERS_MAX],
+        vec![("n".repeat(122), HeaderValues::Many(vec!["v".to_owned(); 5])); key_bounds::HEADERS_MAX],
     );
     let payload_bytes = COMPLETION_PAYLOAD_BYTES_MAX / COMPLETION_MESSAGES_MAX;
     let messages = (0..COMPLETION_MESSAGES_MAX).map(|n| NewMessage {

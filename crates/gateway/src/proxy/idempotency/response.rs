@@ -11,7 +11,10 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use onceward_core::{
     gates::bounds::CALL_MS_MAX,
-    idempotency::{Body as StoredBody, HeaderValues, Response as Stored, bounds::BODY_BYTES_MAX},
+    idempotency::{
+        Body as StoredBody, HeaderValues, Response as Stored,
+        bounds::{BODY_BYTES_MAX, HEADER_BYTES_MAX},
+    },
 };
 use onceward_gates::{
     request::cors,
@@ -24,10 +27,7 @@ use onceward_http::{
 use tokio::time::{Instant, timeout_at};
 
 use super::relay::BodyRelay;
-use crate::{
-    bounds::{STORED_HEADER_BYTES_MAX, STREAM_AFTER},
-    proxy::headers,
-};
+use crate::{bounds::STREAM_AFTER, proxy::headers};
 
 /// The media types that clients read incrementally, as streams.
 const STREAM_MEDIA_TYPES: [&str; 6] = [
@@ -160,7 +160,7 @@ fn headers_to_store(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> 
     for name in UNSTORED_HEADERS {
         cleaned.remove(name);
     }
-    if cleaned.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > STORED_HEADER_BYTES_MAX {
+    if cleaned.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > HEADER_BYTES_MAX {
         return None;
     }
     let is_latin_1 = cleaned.values().any(|value| str::from_utf8(value.as_bytes()).is_err());
@@ -203,7 +203,7 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
     if stored.headers.iter().any(|(name, _)| name == NOT_STORED_MARKER) {
         let detail = format!(
             "the first request with this Idempotency-Key was answered with {}, but its answer was too large to keep: at most \
-             {BODY_BYTES_MAX} bytes of body are kept, and {STORED_HEADER_BYTES_MAX} bytes of headers",
+             {BODY_BYTES_MAX} bytes of body are kept, and {HEADER_BYTES_MAX} bytes of headers",
             stored.status
         );
         return Err(Problem::new(Code::AnswerNotKept, detail));
